@@ -261,8 +261,8 @@ pub mod error {
 /// The parts of a [`State`], and the measurements behind it.
 pub mod health {
     pub use crate::model::{
-        BlockedBy, DomainState, DomainTolerance, Latency, Links, Metadata, NodeType, RaftState, ServerStats,
-        SuspensionCause, Witnesses, server_order,
+        BlockedBy, DomainState, DomainTolerance, Enforcement, Latency, Links, MemberReport, Metadata,
+        NodeType, RaftState, ServerStats, SuspensionCause, Witnesses, server_order,
     };
 }
 

@@ -17,7 +17,7 @@ use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
 
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
-    ServerStats, State, Witnesses,
+    MemberReport, ServerStats, State, Witnesses,
 };
 use crate::promoter::Promoter;
 
@@ -223,9 +223,20 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         let _ = events;
     }
 
+    /// Returns the latest report of each member, including this one. Called in each round, so collect them in the
+    /// background. Default: the round trips from [`ApplicationIntegration::links`].
+    ///
+    /// A member that reports that it cannot serve is unhealthy: it gains no vote, does not count for the failure
+    /// tolerance, is replaced if there is a standby, and gives up leadership. The round trips show broken links and a
+    /// badly connected leader. An omitted member is judged by Raft alone, so keep reporting a problem until the member
+    /// withdraws it or restarts. If the call fails, the previous reports stay in use.
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        self.links().await.into_iter().map(|(id, row)| (id, MemberReport::with_round_trips(row))).collect()
+    }
+
     /// Returns whether other servers can reach these servers, which the leader considers dead. Called only if
-    /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. The default returns no reports,
-    /// so no dead server is removed under that setting.
+    /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. For an omitted server, which is
+    /// the default, the round trips in the [member reports](ApplicationIntegration::member_reports) count.
     async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         let _ = suspects;
         BTreeMap::new()
@@ -233,14 +244,14 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
 
     /// Returns how many followers can (`alive`) and cannot (`dead`) connect to this server, for an application
     /// that forwards requests to the leader. If most cannot, the leader transfers leadership at once, so report
-    /// only failures that persist. Called in each round. Default: unknown.
+    /// only failures that persist. Called in each round. Default: `None`, and the round trips in the
+    /// [member reports](ApplicationIntegration::member_reports) count.
     async fn leader_reachability(&self) -> Option<Witnesses> {
         None
     }
 
-    /// Returns the round-trip times that each voter, including this one, has recently measured to the other members.
-    /// Only these show whether another leader would be better connected. Called in each round, so measure in the
-    /// background. Default: none.
+    /// Returns the members' round trips to each other, for an application that has nothing else to report. Only the
+    /// default [`ApplicationIntegration::member_reports`] calls it. Default: none.
     async fn links(&self) -> Links {
         Links::new()
     }
@@ -291,8 +302,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
 ///
 /// Leaders share no clock, so a ledger holds times relative to its creation, and the application reports lower and
 /// upper bounds on its age. Only the lower bound is subtracted from the remaining time of operator overrides. They may
-/// therefore expire late, but expire early only if the clock skew exceeds what the application assumes. This project's
-/// server assumes at most one second of skew; if it observes more, it reports the age as unknown.
+/// therefore expire late, but expire early only if the clock skew exceeds what the application assumes. For a
+/// lower bound that no wrong clock affects, use the time since this server received the ledger.
 #[derive(Clone, Debug)]
 pub struct StoredLedger {
     /// The output of [`Ledger::encode`]. The application need not validate it: if decoding fails, autopilot
@@ -411,6 +422,10 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
 
     async fn notify_events(&self, events: &[Event]) {
         (**self).notify_events(events).await;
+    }
+
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        (**self).member_reports().await
     }
 
     async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {

@@ -86,6 +86,20 @@ async fn removal_that_loses_quorum_requires_force() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_change_is_audited_as_forced() {
+    let servers = cluster(5).await;
+    let (application, autopilot) = start_with_all_alive(&servers).await;
+    autopilot.remove_server("n4").await.unwrap();
+    autopilot.force().remove_server("n5").await.unwrap();
+    let causes = || {
+        let removals = application.events().into_iter().filter(|it| it.what == EventKind::Removed);
+        removals.map(|it| it.reason.code()).collect::<Vec<_>>()
+    };
+    wait_until("both removals are events", async || causes().len() == 2).await;
+    assert_eq!(causes(), ["requested", "forced"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_and_surplus_voters_are_removed_on_request() {
     let servers = cluster(4).await;
     let (_, autopilot) = start_with_all_alive(&servers).await;

@@ -23,7 +23,7 @@ const fn ms(count: u64) -> Duration {
 
 /// Promotes standbys until three servers vote, and never demotes. It keeps voters with the metadata key `keep`,
 /// promotes servers with `vote`, and transfers leadership to a server with `lead`.
-struct KeepThreeVoters;
+pub(crate) struct KeepThreeVoters;
 
 impl Promoter for KeepThreeVoters {
     fn name(&self) -> &str {
@@ -99,19 +99,23 @@ fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
 }
 
 #[test]
-fn only_the_default_thresholds_allow_for_distance() {
+fn thresholds_allow_for_distance() {
     assert!(distant(300).state(&StablePromoter).healthy);
     // `Config::reference()` selects the rules of hashicorp/raft-autopilot.
     assert!(!distant(300).config(|config| *config = Config::reference()).state(&StablePromoter).healthy);
-    assert!(
-        !distant(300).config(|config| config.last_contact_threshold = ms(250)).state(&StablePromoter).healthy
-    );
+    let is_healthy = |threshold| {
+        distant(300)
+            .config(|config| config.last_contact_threshold = ms(threshold))
+            .state(&StablePromoter)
+            .healthy
+    };
+    assert_eq!([20, 100, 200, 250, 1_000].map(is_healthy), [false, true, true, true, true]);
 
     // At the current write rate, n3 lacks 600 entries even if it keeps up.
     let loaded = with_latency(distant(300), "n3", "in-flight", "600")
         .with(|inputs| inputs.view.stats.get_mut(&"n3".into()).unwrap().last_index = LogIndex(400));
     assert!(loaded.state(&StablePromoter).healthy);
-    assert!(!loaded.config(|config| config.max_trailing_logs = 300).state(&StablePromoter).healthy);
+    assert!(loaded.config(|config| config.max_trailing_logs = 300).state(&StablePromoter).healthy);
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod rejoin;
 mod removal;
 // Rate limits never delay the replacement of a failed voter.
 mod repairs;
+mod reports;
 mod round;
 // An exhaustive check that no change loses the quorum.
 mod safety;

@@ -140,7 +140,7 @@ fn unreachable_leader_transfers_leadership() {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };
     assert_eq!(step_text(&witnessed(1, 1), &StablePromoter), "");
-    let unreachable = witnessed(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
+    let unreachable = witnessed(2, 0);
     assert_eq!(
         unreachable.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(),
         "unreachable"

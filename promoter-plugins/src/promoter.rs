@@ -91,6 +91,10 @@ impl Promoter for Policies {
         (upgrading && voter.health.healthy).then(|| String::from("an upgrade is in progress"))
     }
 
+    fn leader_rank(&self, _: &PromoterInput<'_>, voter: &ServerState) -> i32 {
+        self.leader.as_ref().map_or(0, |preference| i32::from(preference.rank(voter)) - 1)
+    }
+
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         // Without zones, use the top level of the spread policy's hierarchy of domains.
         let largest = || tag(server, self.spread.as_ref()?.levels.first()?);

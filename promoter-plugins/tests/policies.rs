@@ -242,6 +242,19 @@ fn rolling_upgrade_keeps_configured_tolerance() {
     assert_eq!(next_and_needs(&upgrade, with_standby).0.as_deref(), Some("n4"));
 }
 
+#[test]
+fn every_transfer_passes_over_an_avoided_server() {
+    let mut leader = LeaderPreference::default();
+    leader.avoided = vec![Selector::Server("n2".into())];
+    let policies = Policies::from(leader);
+    let step = |situation: Situation| situation.round(&policies).plan.step.unwrap().step.to_string();
+    let three = Situation::new("n1").voter("n2").voter("n3");
+    let hung = three.clone().report("n1", autopilot::health::MemberReport::not_ready("apply hangs"));
+    assert_eq!(step(three.drained("n1")), "transfer leadership to server n3");
+    assert_eq!(step(hung.clone()), "transfer leadership to server n3");
+    assert_eq!(step(hung.cordoned("n3")), "transfer leadership to server n2");
+}
+
 /// By default, a leader that the policy would rather avoid is replaced only after it has led for ten minutes.
 #[test]
 fn leader_preference_waits_between_transfers() {

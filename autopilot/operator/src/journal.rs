@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use autopilot::core::{Inputs, Record};
+use autopilot::core::{Evidence, Inputs, Record};
 use autopilot::plan::PlannedStep;
 use autopilot::{Autopilot, Time};
 use flate2::Compression;
@@ -36,6 +36,7 @@ const SERVERS_MAX: usize = 500;
 struct Line<'a> {
     unix_ms: u64,
     inputs: &'a Inputs,
+    evidence: &'a Evidence,
     step: &'a Option<PlannedStep>,
     /// The policy settings ([`Rules`](crate::settings::Rules)), unless they are the default.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,11 +56,11 @@ impl ClockReading {
     }
 
     /// Serializes a round with its date and policy rules, without a newline.
-    pub(crate) fn line(self, record: &Record, rules: Option<&str>) -> String {
+    pub(crate) fn line(self, record: &Record, evidence: &Evidence, rules: Option<&str>) -> String {
         let Record { inputs, step } = record;
         let age = u64::try_from(self.now.since(inputs.now).as_millis()).unwrap_or(u64::MAX);
         let rules = rules.and_then(|rules| serde_json::from_str(rules).ok());
-        let line = Line { unix_ms: self.unix_ms.saturating_sub(age), inputs, step, rules };
+        let line = Line { unix_ms: self.unix_ms.saturating_sub(age), inputs, evidence, step, rules };
         serde_json::to_string(&line).expect("a record is serializable as JSON")
     }
 }
@@ -185,13 +186,15 @@ async fn follow(mut journal: Journal, autopilot: &Autopilot) -> Journal {
     let mut states = autopilot.state_changes();
     let mut last = None;
     loop {
-        let mut rounds = autopilot.recorded_rounds().await.unwrap_or_default();
+        let mut rounds = autopilot.rounds().await.unwrap_or_default();
         rounds.retain(|round| last.is_none_or(|last| round.record.inputs.now > last));
         last = rounds.last().map(|round| round.record.inputs.now).or(last);
         rounds.retain(|round| round.record.inputs.view.configuration.servers().len() <= SERVERS_MAX);
         let clock = ClockReading::of(autopilot);
         let write = move || {
-            let lines = rounds.iter().map(|round| clock.line(&round.record, round.settings.as_deref()));
+            let lines = rounds
+                .iter()
+                .map(|round| clock.line(&round.record, &round.evidence, round.settings.as_deref()));
             journal.append(clock.unix_ms, lines);
             journal
         };
@@ -223,7 +226,7 @@ mod tests {
     /// Appends a round one second after it ran.
     fn append(journal: &mut Journal, record: &Record, unix_ms: u64) {
         let clock = ClockReading { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
-        journal.append(unix_ms, std::iter::once(clock.line(record, None)));
+        journal.append(unix_ms, std::iter::once(clock.line(record, &Evidence::default(), None)));
     }
 
     fn lines(bytes: &[u8]) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
+use super::evidence::Evidence;
 use super::inputs::Inputs;
 use super::removal::time_since_contact;
 use super::safety::Safety;
@@ -87,8 +88,18 @@ pub fn may_evict(
     evicted: &[ServerId],
     is_automatic: bool,
 ) -> Result<(), (ServerId, Reason)> {
+    check_evictions(inputs, &Evidence::embedded_in(inputs), state, evicted, is_automatic)
+}
+
+pub(crate) fn check_evictions(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &State,
+    evicted: &[ServerId],
+    is_automatic: bool,
+) -> Result<(), (ServerId, Reason)> {
     let config = inputs.config.clone().unwrap_or_default();
-    let mut safety = Safety::new(inputs, &config, state);
+    let mut safety = Safety::new(inputs, evidence, &config, state);
     for id in evicted {
         let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };

@@ -8,8 +8,10 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
+use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode, Round};
-use super::{measurements, progress};
+use super::progress;
+use super::reuse::RoundBuffers;
 use crate::model::{
     Actor, ClusterView, HealthReason, Performed, PlannedStep, ServerStats, State, Step, duration_text,
 };
@@ -65,7 +67,11 @@ impl Preview {
     /// Simulates rounds from these inputs, as [`DryRunPlan::compute`] does.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        let (proposal, state) = DryRunPlan::simulate(inputs, promoter, true);
+        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
+    }
+
+    pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
+        let (proposal, state) = DryRunPlan::simulate(inputs, evidence, promoter, true);
         Self { proposal, state }
     }
 
@@ -74,6 +80,10 @@ impl Preview {
     /// The recorded health checks used the old thresholds, so they are discarded. Each server gets the upper quartile
     /// of its last contact and lag in `views`, and a history in which all checks had the same result.
     pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
+        Self::settle_health_with(inputs, &Evidence::embedded_in(inputs), views);
+    }
+
+    pub(crate) fn settle_health_with(inputs: &mut Inputs, evidence: &Evidence, views: &[ClusterView]) {
         let last = inputs.view.last.index;
         for (id, stats) in &mut inputs.view.stats {
             let samples = || views.iter().filter_map(|view| Some((view, view.stats.get(id)?)));
@@ -89,7 +99,9 @@ impl Preview {
         let exceeds = |it: &HealthReason| {
             matches!(it, HealthReason::LastContact { .. } | HealthReason::TrailingLogs { .. })
         };
-        for (id, server) in Round::run(inputs, &StablePromoter).state.servers {
+        for (id, server) in
+            Round::decide(inputs, evidence, &StablePromoter, &mut RoundBuffers::default()).state.servers
+        {
             let fails = server.health.failed_checks().any(exceeds);
             if let Some(history) = inputs.history_mut().servers.get_mut(&id).filter(|_| fails) {
                 // `samples` is a bitmap of the recent checks, in which 1 is a failure.
@@ -113,13 +125,23 @@ impl DryRunPlan {
     /// operator decides whether to apply the plan.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        Self::simulate(inputs, promoter, false).0
+        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
     }
 
-    fn simulate(inputs: &Inputs, promoter: &dyn Promoter, through_transfers: bool) -> (Self, State) {
+    pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
+        Self::simulate(inputs, evidence, promoter, false).0
+    }
+
+    fn simulate(
+        inputs: &Inputs,
+        evidence: &Evidence,
+        promoter: &dyn Promoter,
+        through_transfers: bool,
+    ) -> (Self, State) {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.overrides_mut().paused = None;
-        let mut round = Round::run(&simulated, promoter);
+        let run = |inputs: &Inputs| Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+        let mut round = run(&simulated);
         let mut proposal = Self {
             at: inputs.now,
             term: inputs.term,
@@ -146,7 +168,7 @@ impl DryRunPlan {
                         break;
                     }
                 }
-                (None, Some(wake)) => advance_clock(&mut simulated, wake),
+                (None, Some(wake)) => advance_clock(&mut simulated, evidence, wake),
                 (None, None) => {
                     proposal.complete = true;
                     break;
@@ -166,7 +188,7 @@ impl DryRunPlan {
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
                 record_step(&mut simulated, &last.planned);
             }
-            round = Round::run(&simulated, promoter);
+            round = run(&simulated);
             if let (true, Some(last)) = (stepped, proposal.steps.last_mut()) {
                 last.tolerance_after = round.state.failure_tolerance;
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
@@ -183,12 +205,11 @@ impl DryRunPlan {
 
 /// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding. This applies
 /// both to Raft's statistics (`view.stats`) and to the application's (`fetched`).
-fn advance_clock(simulated: &mut Inputs, wake: Time) {
+fn advance_clock(simulated: &mut Inputs, evidence: &Evidence, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
     let elapsed = wake.since(simulated.now);
     simulated.now = wake;
-    let limit =
-        |id: &ServerId| config.contact_limit(measurements::latency_stats_of(&simulated.known, id).latency);
+    let limit = |id: &ServerId| config.contact_limit(evidence.latency(id));
     for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
         if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
             *contact = contact.saturating_add(elapsed);

@@ -83,6 +83,12 @@ pub fn explain(state: &State, plan: &Plan, server: &ServerId) -> Option<Explanat
     let server = state.server(server)?;
     let mut facts = health(state, server);
     facts.extend(joining(state, server));
+    facts.extend(server.outlier_cause().map(|why| Fact {
+        topic: Topic::Health,
+        text: format!("Outlier: {why}."),
+        reason: Reason::Outlier { leader: server.id.clone(), why },
+        earliest: None,
+    }));
     facts.push(vote(state, server));
     let decisions = || plan.decisions.iter().filter(|decision| decision.server == server.id);
     facts.push(removal(plan, decisions().find(|decision| decision.action == Action::Remove)));
@@ -170,6 +176,9 @@ fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact>
     let (topic, what) = match decision.action {
         Action::Demote => (Topic::Vote, "Demotion"),
         Action::Swap => (Topic::Vote, "Promotion"),
+        Action::Transfer if state.leader.as_ref() == Some(&decision.server) => {
+            (Topic::Leadership, "Leadership transfer")
+        }
         Action::Transfer => (Topic::Leadership, "Leadership transfer to this server"),
         Action::Promote | Action::Remove => return None,
     };

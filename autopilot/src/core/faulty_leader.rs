@@ -1,41 +1,41 @@
-//! Moves leadership away from a leader whose disk has stalled or that its followers cannot reach.
+//! Moves leadership away from a leader that cannot persist entries or cannot serve requests.
 
-use super::inputs::Inputs;
 use super::plan::Candidate;
-use crate::model::{Action, HealthReason, Reason, ServerState, State, Step, candidate_order};
+use super::policy::Policy;
+use super::safety::Safety;
+use super::successor::Succession;
+use crate::model::{Action, HealthReason, Reason, ServerState, State};
+use crate::promoter::PromoterInput;
 
 /// Returns why the leader should transfer leadership, if it should.
 pub(super) fn cause(state: &State) -> Option<&HealthReason> {
     let mut reasons = state.server(state.leader.as_ref()?)?.health.reasons.iter();
-    reasons.find(|reason| matches!(reason, HealthReason::Stalled { .. } | HealthReason::Unreachable { .. }))
+    reasons.find(|reason| reason.is_stall() || reason.is_unready())
 }
 
-/// Returns the leadership transfer for autopilot to consider (a `Candidate` step, not a Raft candidate), or the reason
-/// why it is refused: `QuorumAfter` if the healthy followers alone are no quorum, and `NoSuccessor` if operator
-/// overrides bar all of them from leading. Returns `None` if the leader is not faulty.
-pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
-    let (cause, leader) = (cause(state)?, state.leader.as_ref()?);
-    let refused = |reason| Some(Candidate::refused(leader, Action::Transfer, reason));
-    if !inputs.capabilities.transfer {
-        return refused(Reason::Unsupported { what: String::from("transfer leadership") });
-    }
-    // An unreachable leader receives no gossip either, so only replication shows which followers work.
-    let unreachable = matches!(cause, HealthReason::Unreachable { .. });
-    let replicates = |server: &&ServerState| {
-        let mut problems = server.health.failed_checks();
-        problems.all(|problem| unreachable && matches!(problem, HealthReason::NotAlive { .. }))
+/// Returns the transfer, or why there is none. Returns nothing if the leader is not faulty.
+pub(super) fn transfer(
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    policy: &mut Policy<'_>,
+) -> Vec<Candidate> {
+    let state = input.state;
+    let (Some(cause), Some(leader)) = (cause(state), &state.leader) else { return Vec::new() };
+    // The next leader needs a quorum that it can connect to, and that persists entries.
+    let replicates = |voter: &&ServerState| {
+        voter
+            .health
+            .failed_checks()
+            .all(|it| it.is_unready() && !matches!(it, HealthReason::Unreachable { .. }))
     };
-    let followers = || state.servers.values().filter(|server| server.is_voter()).filter(replicates);
-    // The next leader cannot count on this one.
-    let healthy = followers().count();
+    let healthy = input.voters().filter(replicates).count();
     if healthy < state.quorum {
-        return refused(Reason::QuorumAfter { healthy, quorum: state.quorum });
+        let reason = Reason::QuorumAfter { healthy, quorum: state.quorum };
+        return vec![Candidate::refused(leader, Action::Transfer, reason)];
     }
-    let eligible = followers().filter(|server| !inputs.overrides().is_blocked(&server.id, inputs.now));
-    let Some(target) = eligible.min_by(|a, b| candidate_order(a, b)) else {
-        return refused(Reason::NoSuccessor);
-    };
-    let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };
-    let result = Ok((Step::Transfer { id: target.id.clone() }, reason));
-    Some(Candidate { server: target.id.clone(), action: Action::Transfer, result })
+    let succession = Succession::new(input, safety, policy);
+    succession.transfer(
+        succession.best(),
+        Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() },
+    )
 }

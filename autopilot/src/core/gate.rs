@@ -101,9 +101,14 @@ fn quorum_without(
         !appears_alive(server) || overrides.stop_hold_remaining(&voter.id, now).is_none()
     };
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
-    let (healthy, quorum) =
-        (others.filter(|it| is_working(it) && remains(it)).count(), (state.voters.len() - 1) / 2 + 1);
-    if healthy < quorum { Err(Reason::QuorumAfter { healthy, quorum }) } else { Ok(()) }
+    let working = || others.clone().filter(|it| is_working(it));
+    let (healthy, quorum) = (working().filter(|it| remains(it)).count(), (state.voters.len() - 1) / 2 + 1);
+    if healthy >= quorum {
+        return Ok(());
+    }
+    let is_complete = working().count() == state.voters.len() - 1;
+    let hold = overrides.stop_holds(working().map(|it| &it.id), now).next().filter(|_| is_complete);
+    Err(hold.unwrap_or(Reason::QuorumAfter { healthy, quorum }))
 }
 
 /// Returns whether the server responds, and the application does not report it as failed.

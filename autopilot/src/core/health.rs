@@ -11,25 +11,28 @@ use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 
+use super::evidence::Evidence;
 use super::flaps;
 use super::inputs::Inputs;
 use crate::model::{
-    Config, HealthPolicy, HealthReason, LatencyStats, NodeStatus, ServerHealth, ServerHistory, ServerStats,
+    Config, HealthPolicy, HealthReason, MemberReport, NodeStatus, ServerHealth, ServerHistory, ServerStats,
     Witnesses,
 };
 
 /// The newest measurement of a server, with its time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+pub(super) struct Sample<'a> {
     pub(super) stats: ServerStats,
     pub(super) at: Option<Time>,
     /// By how much the server's latency widens its limits.
     allowance: Limits,
+    report: Option<&'a MemberReport>,
 }
 
 /// The thresholds for all servers, computed once per round (iteration of the control loop).
 pub(super) struct Thresholds<'a> {
     inputs: &'a Inputs,
+    evidence: &'a Evidence,
     policy: &'a HealthPolicy,
     /// The end of the leader's log.
     pub(super) leader: Option<EntryId>,
@@ -69,10 +72,11 @@ impl Limits {
 }
 
 impl<'a> Thresholds<'a> {
-    pub(super) fn new(inputs: &'a Inputs, config: &'a Config) -> Self {
+    pub(super) fn new(inputs: &'a Inputs, evidence: &'a Evidence, config: &'a Config) -> Self {
         let policy = &config.health;
         Self {
             inputs,
+            evidence,
             policy,
             leader: leader_log(inputs),
             limits: Limits::of(config, 100),
@@ -112,40 +116,39 @@ pub(super) fn combined(
 }
 
 /// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
-pub(super) fn sample(
-    inputs: &Inputs,
+pub(super) fn sample<'a>(
+    &Thresholds { inputs, evidence, .. }: &Thresholds<'a>,
     config: &Config,
-    is_self: bool,
+    id: &ServerId,
     stats: Option<ServerStats>,
-    measured: &LatencyStats,
     previous: Option<&ServerHistory>,
-) -> Sample {
+) -> Sample<'a> {
     let view = &inputs.view;
     let leader_stats = ServerStats {
         last_contact: Some(Duration::ZERO),
         last_term: view.last.term,
         last_index: view.last.index,
     };
-    let (stats, at) = match (view.is_leader && is_self).then_some(leader_stats).or(stats) {
+    let (stats, at) = match (view.is_leader && view.id == *id).then_some(leader_stats).or(stats) {
         Some(stats) => (stats, Some(inputs.now)),
         None => {
             previous.map_or((ServerStats::default(), None), |previous| (previous.stats, previous.stats_at))
         }
     };
     let allowance = Limits {
-        last_contact: config.contact_allowance(measured.latency),
-        behind: config.trailing_allowance(measured.in_flight),
+        last_contact: config.contact_allowance(evidence.latency(id)),
+        behind: config.trailing_allowance(evidence.in_flight(id)),
     };
-    Sample { stats, at, allowance }
+    Sample { stats, at, allowance, report: evidence.report(id) }
 }
 
 /// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server. `fault`
-/// reports that the server persists nothing, or that it is a leader that its followers cannot reach. It takes effect
+/// reports that the server persists nothing, or that the others cannot reach it. It takes effect
 /// immediately.
 pub(super) fn evaluate(
     thresholds: &Thresholds<'_>,
     status: NodeStatus,
-    sample: &Sample,
+    sample: &Sample<'_>,
     fault: Option<HealthReason>,
     history: &mut ServerHistory,
     has_history: bool,
@@ -164,6 +167,9 @@ pub(super) fn evaluate(
     } else {
         let limits = if was_healthy == Some(false) { thresholds.recovery } else { thresholds.limits };
         check_stats(thresholds.leader, limits.widened_by(sample.allowance), &sample.stats, doubts);
+        // A report is a sample like any other. By its second one, a stall that all servers share shows in all reports,
+        // so that leadership does not move to a server whose report was merely older.
+        doubts.extend(sample.report.into_iter().flat_map(check_report));
         record_sample(thresholds, history, !doubts.is_empty());
         sampled_verdict(history, policy, was_healthy, doubts.is_empty())
     };
@@ -197,20 +203,29 @@ pub(super) fn evaluate(
     (health.healthy, health.stable_since) = (healthy, history.since);
 }
 
-/// Returns the reason if this is the leader and most followers cannot connect to it.
-pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) -> Option<HealthReason> {
-    // `dead` counts the followers that failed to connect, and `alive` those that succeeded.
-    let Witnesses { dead, alive } = *inputs.witnesses.get(id)?;
-    let leads = inputs.view.is_leader && inputs.view.id == *id && status == NodeStatus::Alive;
-    (leads && dead > alive)
+/// Returns the reason if most of the servers that tried cannot connect to this one.
+pub(super) fn unreachable(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    id: &ServerId,
+    status: NodeStatus,
+) -> Option<HealthReason> {
+    let of_application = inputs.witnesses.get(id).filter(|_| inputs.view.is_leader && inputs.view.id == *id);
+    let Witnesses { dead, alive } = of_application.copied().unwrap_or_else(|| evidence.reachability(id));
+    (status == NodeStatus::Alive && dead > alive)
         .then(|| HealthReason::Unreachable { failed: dead, of: dead.saturating_add(alive) })
+}
+
+fn check_report(report: &MemberReport) -> impl Iterator<Item = HealthReason> {
+    let not_ready = report.not_ready.clone().map(|cause| HealthReason::NotReady { cause });
+    not_ready.into_iter().chain(report.low_disk_space.clone().map(|text| HealthReason::LowDiskSpace { text }))
 }
 
 /// Adds the reasons that take effect immediately: no leader, the application's status, or no recent measurement.
 fn reported_reasons(
     thresholds: &Thresholds<'_>,
     status: NodeStatus,
-    sample: &Sample,
+    sample: &Sample<'_>,
     reasons: &mut Vec<HealthReason>,
 ) {
     let view = &thresholds.inputs.view;

@@ -2,18 +2,21 @@
 //!
 //! These rules apply under every promoter (the policy that selects the voters). A slow server, or outlier, is much
 //! slower than most voters, or cannot reach a member that they reach. It is swapped atomically with a standby, a
-//! healthy non-voter that is ready for promotion.
+//! healthy non-voter that is ready for promotion. A step for an outlier is optional, so it must not lower what the
+//! cluster survives, and must gain something noticeable.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::inputs::Inputs;
-use super::measurements::OUTLIER_GRACE;
+use super::measurements::NOTICEABLE;
 use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
-use super::{removal, what_if};
+use super::successor::Succession;
+use super::{limits, removal, what_if};
 use crate::model::duration_text::short;
-use crate::model::{Action, NodeStatus, Reason, ServerState, Step, server_order};
+use crate::model::{Action, LatencyStats, NodeStatus, Reason, ServerState, Step};
 use crate::promoter::PromoterInput;
 
 /// How long a running voter must be unhealthy to count as hung. By then a crashed one is reported as failed.
@@ -48,7 +51,9 @@ impl ImpairedRules<'_, '_> {
                 && overrides.stop_hold_remaining(&voter.id, now).is_none()
                 && proposed.iter().all(|it| it.server != voter.id)
         };
-        let impaired = |it: &&ServerState| self.is_hung(it) || is_persistent_outlier(it);
+        let impaired = |it: &&ServerState| {
+            self.is_hung(it) || (it.health.healthy && self.safety.evidence.is_lasting_outlier(&it.id))
+        };
         let voters =
             state.servers.values().filter(|server| server.is_voter()).filter(impaired).filter(is_not_exempt);
         let (hung, outliers): (Vec<_>, Vec<_>) = voters.partition(|voter| !voter.health.healthy);
@@ -62,20 +67,25 @@ impl ImpairedRules<'_, '_> {
         };
         let hung: Vec<_> = hung.into_iter().filter(|voter| !vetoed(voter, self)).collect();
         let (leader, slow): (Vec<_>, Vec<_>) = outliers.into_iter().partition(|voter| voter.is_leader());
-        let slow: Vec<_> =
-            slow.into_iter().filter(|voter| leader.is_empty() && !vetoed(voter, self)).collect();
+        let slow: Vec<_> = slow.into_iter().filter(|voter| !vetoed(voter, self)).collect();
 
+        // A better leader comes before a swap, because a bad leader distorts the measurements of its followers.
+        let transfer = leader.first().map(|leader| self.transfer(leader)).unwrap_or_default();
+        let slow = slow.iter().filter(|_| transfer.iter().all(|it| it.result.is_err()));
         if proposed.is_empty() {
-            candidates.extend(hung.iter().chain(&slow).find_map(|voter| self.swap(voter)));
+            candidates.extend(hung.iter().chain(slow).find_map(|voter| self.swap(voter)));
         }
         candidates.extend(self.demotions(&hung));
-        candidates.extend(leader.first().map(|leader| self.transfer(leader)));
+        candidates.extend(transfer);
         candidates
     }
 
     fn is_hung(&self, voter: &ServerState) -> bool {
         let health = &voter.health;
-        health.reasons.iter().any(|reason| reason.is_stall() || reason.is_unresponsive())
+        health
+            .reasons
+            .iter()
+            .any(|reason| reason.is_stall() || reason.is_unresponsive() || reason.is_unready())
             && voter.node_status == NodeStatus::Alive
             && !voter.is_leader()
             && self.input.now.since(health.stable_since) >= HUNG_AFTER
@@ -101,18 +111,23 @@ impl ImpairedRules<'_, '_> {
         hung.iter().map(demote).collect()
     }
 
-    /// Replaces a hung voter with any standby, and a slow one with a faster standby.
+    /// Replaces a hung voter with any standby, and an outlier with one that is faster or raises the failure tolerance.
     fn swap(&mut self, voter: &ServerState) -> Option<Candidate> {
         if !self.input.config.removal.swap || !self.inputs.capabilities.atomic {
             return None;
         }
-        let failure = voter.health.reasons.first();
-        // A voter is not replaced for failing to reach a member, because the fault may be at either end of the link.
-        let faster =
-            |it: &ServerState| voter.latency_stats().unreachable.unwrap_or(0) == 0 && is_faster(it, voter);
-        let standby =
-            what_if::replacement(self.input, self.policy, voter, |it| failure.is_some() || faster(it))?;
-        let why = failure.map_or_else(|| slowness_text(voter, standby), ToString::to_string);
+        let (failure, current) = (voter.health.reasons.first(), self.safety.current);
+        let mut suitable = BTreeSet::new();
+        for standby in self.input.candidates() {
+            let after = current.after(Some(standby), Some(voter));
+            let is_faster = !standby.is_outlier() && self.gain(voter, standby, |it| it.commit_time).is_some();
+            let gains = failure.is_some() || is_faster || after.tolerance() > current.tolerance();
+            if gains && after.is_as_strong_as(&current, self.policy) {
+                suitable.insert(&standby.id);
+            }
+        }
+        let standby = what_if::replacement(self.input, self.policy, voter, |it| suitable.contains(&it.id))?;
+        let why = failure.map(ToString::to_string).or_else(|| voter.outlier_cause()).unwrap_or_default();
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };
         // Without a `class` (a kind of dead server), the outgoing voter is demoted rather than removed.
@@ -124,57 +139,55 @@ impl ImpairedRules<'_, '_> {
         })
     }
 
-    /// Moves leadership to the fastest voter that is better than the leader.
-    fn transfer(&mut self, leader: &ServerState) -> Candidate {
-        let (now, state, overrides) = (self.input.now, self.input.state, self.input.overrides());
-        let unreachable = leader.latency_stats().unreachable.filter(|count| *count > 0);
-        let better = |it: &ServerState| match unreachable {
-            Some(_) => !it.is_outlier() && it.latency_stats().unreachable == Some(0),
-            None => is_faster(it, leader),
+    /// Moves leadership to a voter that reaches more members, or under which writes are faster.
+    fn transfer(&mut self, leader: &ServerState) -> Vec<Candidate> {
+        let succession = Succession::new(self.input, self.safety, self.policy);
+        let unreachable = |it: &ServerState| self.safety.evidence.latencies.get(&it.id)?.unreachable;
+        let why = |it: &ServerState| match unreachable(leader).filter(|count| *count > 0) {
+            Some(count) => (unreachable(it) == Some(0))
+                .then(|| format!("it cannot reach {count} of the members that {} reaches", it.label())),
+            None => self.gain(leader, it, |it| it.write_time).map(|(before, after)| {
+                format!(
+                    "a write takes {}, and would take {} if {} led",
+                    short(before),
+                    short(after),
+                    it.label()
+                )
+            }),
         };
-        let eligible = |it: &&ServerState| {
-            self.safety.check_transfer(it).is_ok()
-                && it.is_stable(now)
-                && !overrides.is_blocked(&it.id, now)
-                && better(it)
+        let is_sound = |it: &ServerState| {
+            it.is_stable(self.input.now) && !it.is_outlier() && self.safety.check_links(it).is_ok()
         };
-        let mut targets: Vec<_> = state.servers.values().filter(eligible).collect();
-        targets.sort_by(|a, b| {
-            a.latency_stats().commit_time.cmp(&b.latency_stats().commit_time).then(server_order(a, b))
-        });
-        let Some(target) = targets.iter().find(|it| what_if::accepts_leader(self.input, self.policy, &it.id))
-        else {
-            let (promoter, text) =
-                (self.policy.name().clone(), String::from("it would move leadership again"));
-            let reason = if targets.is_empty() {
-                Reason::NoSuccessor
-            } else {
-                Reason::KeptByPolicy { promoter, text }
-            };
-            return Candidate::refused(&leader.id, Action::Transfer, reason);
+        let better = succession.eligible().filter(|(it, _)| is_sound(it));
+        let better: Vec<_> =
+            better.filter_map(|(it, is_accepted)| Some((it, is_accepted, why(it)?))).collect();
+        let refusal = match better.iter().find(|(_, is_accepted, _)| *is_accepted) {
+            Some((target, _, why)) => match limits::check_transfer_rate(self.input, self.safety.evidence) {
+                Ok(()) => {
+                    let reason = Reason::Outlier { leader: leader.id.clone(), why: why.clone() };
+                    return succession.transfer(Some(target), reason);
+                }
+                Err(reason) => reason,
+            },
+            None if succession.best().is_none() => return succession.transfer(None, Reason::NoSuccessor),
+            None if better.is_empty() => Reason::NoGain,
+            None => Reason::KeptByPolicy {
+                promoter: self.policy.name().clone(),
+                text: String::from("it would move leadership again"),
+            },
         };
-        let why = match unreachable {
-            Some(count) => format!("it cannot reach {count} of the members that {} reaches", target.id),
-            None => slowness_text(leader, target),
-        };
-        let (step, reason) =
-            (Step::Transfer { id: target.id.clone() }, Reason::Outlier { leader: leader.id.clone(), why });
-        Candidate { server: target.id.clone(), action: Action::Transfer, result: Ok((step, reason)) }
+        vec![Candidate::refused(&leader.id, Action::Transfer, refusal)]
     }
-}
 
-fn is_persistent_outlier(server: &ServerState) -> bool {
-    server.health.healthy && server.latency_stats().outlier_for >= Some(OUTLIER_GRACE)
-}
-
-/// Returns whether `server` is no outlier and at least twice as fast as `other`, so that the move will not be reversed.
-/// A server's `commit_time` is how long a write would take if it led.
-fn is_faster(server: &ServerState, other: &ServerState) -> bool {
-    let times = server.latency_stats().commit_time.zip(other.latency_stats().commit_time);
-    !server.is_outlier() && times.is_some_and(|(time, other)| time.saturating_mul(2) < other)
-}
-
-fn slowness_text(slow: &ServerState, fast: &ServerState) -> String {
-    let time = |server: &ServerState| short(server.latency_stats().commit_time.unwrap_or_default());
-    format!("a sync and a round trip to a quorum take {}, and {} on {}", time(slow), time(fast), fast.id)
+    /// Returns a time of both servers if that of `fast` is noticeably shorter, and at most half, so that the move will
+    /// not be reversed.
+    fn gain(
+        &self,
+        slow: &ServerState,
+        fast: &ServerState,
+        time: impl Fn(&LatencyStats) -> Option<Duration>,
+    ) -> Option<(Duration, Duration)> {
+        let time = |server: &ServerState| time(self.safety.evidence.latencies.get(&server.id)?);
+        time(slow).zip(time(fast)).filter(|(slow, fast)| *slow > *fast + (*fast).max(NOTICEABLE))
+    }
 }

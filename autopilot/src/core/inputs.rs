@@ -16,7 +16,7 @@ use crate::model::{
 };
 use crate::promoter::PromoterInput;
 
-/// All inputs of a round.
+/// The inputs of a round, apart from the [`Evidence`](super::Evidence).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Inputs {
     /// The current time.
@@ -128,6 +128,17 @@ pub struct KnownServers {
     pub servers: BTreeMap<ServerId, KnownServer>,
     /// The error, if the application failed to respond this round. `servers` is then an earlier response, or empty.
     pub error: Option<String>,
+}
+
+impl KnownServers {
+    /// Returns the server's name for messages, or its id if it has no name.
+    pub(super) fn label<'a>(&'a self, id: &'a ServerId) -> &'a str {
+        self.servers
+            .get(id)
+            .map(|server| &*server.name)
+            .filter(|name| !name.is_empty())
+            .unwrap_or(id.as_str())
+    }
 }
 
 impl FromIterator<KnownServer> for KnownServers {

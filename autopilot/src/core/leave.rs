@@ -3,6 +3,7 @@
 
 use raft_types::{ServerAddress, ServerId};
 
+use super::evidence::Evidence;
 use super::inputs::Inputs;
 use super::safety::Safety;
 use crate::model::{NodeStatus, Reason, ServerState, State, candidate_order};
@@ -36,9 +37,13 @@ pub enum Leave {
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
 pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
+    plan_leave(inputs, &Evidence::embedded_in(inputs), state, server)
+}
+
+pub(crate) fn plan_leave(inputs: &Inputs, evidence: &Evidence, state: &State, server: &ServerId) -> Leave {
     let Some(leaving) = state.server(server) else { return Leave::Gone };
     let config = inputs.config.clone().unwrap_or_default();
-    let safety = Safety::new(inputs, &config, state);
+    let safety = Safety::new(inputs, evidence, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
     let is_eligible =
         |other: &&ServerState| may_vote(inputs, other) && safety.check_early_promotion(other).is_ok();
@@ -188,7 +193,8 @@ mod tests {
             let until = inputs.now + Overrides::LEAVING;
             inputs.overrides_mut().leaving.insert("n2".into(), until);
         });
-        assert_eq!(check(&both, "n1"), needed(0, 1, true));
+        let reason = Reason::StopHold { server: "n2".into(), left: Overrides::LEAVING };
+        assert_eq!(check(&both, "n1"), Leave::Needed { reason, soon: true });
         assert_eq!(check(&both, "n2"), Leave::Free);
     }
 }

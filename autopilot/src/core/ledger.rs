@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::hash::fnv;
 use super::inputs::Inputs;
-use super::{flaps, progress};
+use super::{flaps, limits, progress};
 use crate::model::{
     AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
     Override, Overrides, PromoterMemory, ServerHistory, State, StoredHistory,
@@ -78,7 +78,7 @@ impl Ledger {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
-            stored: StoredHistory { history, audit: Vec::new() },
+            stored: StoredHistory { history, audit: Vec::new(), transfers: Vec::new() },
             overrides,
             local: ExportInfo { exported_at: now, ..ExportInfo::default() },
         }
@@ -100,6 +100,20 @@ impl Ledger {
         let mut audit = self.stored.audit.clone();
         audit.iter_mut().for_each(|entry| shift(&mut entry.at, ORIGIN + age, now));
         audit
+    }
+
+    pub(super) fn with_transfers(mut self, times: &[Time]) -> Self {
+        self.stored.transfers = times.to_vec();
+        self.stored.transfers.iter_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    /// Returns the transfers that still count for a leader that loads a ledger of this age at `now`. A clock that has
+    /// just started cannot represent earlier times, so they may count for longer, but never for shorter.
+    pub(super) fn transfers(&self, now: Time, age: Duration) -> Vec<Time> {
+        let ages = self.stored.transfers.iter().map(|at| (ORIGIN + age).since(*at));
+        let recent = ages.filter(|age| *age < limits::TRANSFERS_WINDOW);
+        recent.take(CHANGES_REMEMBERED_MAX).map(|age| now - age).collect()
     }
 
     /// Returns whether this ledger differs from an earlier one of the same leader only in health history. If writes

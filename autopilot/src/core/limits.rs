@@ -14,8 +14,14 @@ use std::time::Duration;
 
 use raft_types::Time;
 
+use super::evidence::Evidence;
 use super::inputs::Inputs;
 use crate::model::{Config, Reason, ServerState, State, Step};
+use crate::promoter::PromoterInput;
+
+/// The rate limit on optional leadership transfers. It allows for one move and its reversal.
+pub(super) const TRANSFERS_MAX: usize = 2;
+pub(super) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);
 
 /// Checks the remaining number of voters against `min_quorum`.
 pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
@@ -116,6 +122,14 @@ pub(super) fn rate_limit_reason(inputs: &Inputs, config: &Config) -> Option<Reas
     let policy = &config.changes;
     let left = wait_time(&inputs.history().changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
+}
+
+/// Checks the rate limit on optional leadership transfers. It is off if the limit on all steps is.
+pub(super) fn check_transfer_rate(input: &PromoterInput<'_>, evidence: &Evidence) -> Result<(), Reason> {
+    let (max, window) = (TRANSFERS_MAX, TRANSFERS_WINDOW);
+    let left =
+        wait_time(&evidence.transfers, max, window, input.now).filter(|_| input.config.changes.max > 0);
+    left.map_or(Ok(()), |left| Err(Reason::RateLimit { left, max, window }))
 }
 
 /// Checks the budget and cool-down for removing a server or demoting it as unhealthy.

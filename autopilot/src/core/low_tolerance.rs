@@ -26,7 +26,8 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     let selected = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1));
     let possible = usable.saturating_sub(1) / 2;
-    if possible <= state.failure_tolerance || state.leader.is_none() {
+    // What a broken link costs has a finding of its own.
+    if possible <= healthy.saturating_sub(state.quorum) || state.leader.is_none() {
         return Vec::new();
     }
     let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
@@ -92,6 +93,7 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::NotWanted { .. } | Reason::KeptByPolicy { .. } | Reason::PromoterFault { .. } => {
             "check the policy, and any cordon or drain of this server"
         }
+        Reason::BrokenLink { .. } => "repair that link",
         Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } => "bring the unhealthy voters back",
         reason if reason.left().is_some() => "wait, or add a server",
         _ => "fix that cause, or replace the server",

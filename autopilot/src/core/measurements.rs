@@ -1,48 +1,36 @@
-//! Collects the members' disk sync times and network round trips, compares them, and adds the result to the inputs of
-//! the control loop. If the Raft implementation measures neither, a server's sync time is how long it took to persist
-//! the no-op entry of the last [`Probe`].
-//!
-//! A server is an *outlier* if a write would take much longer with it as the leader (its commit time) than with most
-//! other voters, or if it cannot reach a member that another voter reaches. If all servers are slow, none is.
+//! Turns the members' reports, the engine's latencies and the leader's probes into the [`Evidence`] of a round. If the
+//! engine measures no latencies, a server's sync time is how long it took to persist the last [`Probe`].
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
+use super::evidence::{Evidence, Reports, witnesses};
 use super::inputs::KnownServers;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, History, Latency, LatencyStats, Links};
+use crate::model::duration_text::short;
+use crate::model::{ClusterView, Config, Latency, LatencyStats, NodeStatus};
 
-/// An outlier's commit time exceeds this multiple of the median among the voters, plus the margin.
+/// An outlier's commit time exceeds this multiple of the typical one, plus [`NOTICEABLE`].
 const OUTLIER_FACTOR: u32 = 4;
-const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
-/// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an
-/// idle cluster.
-pub(super) const OUTLIER_GRACE: Duration = Duration::from_secs(25);
-/// How long a new leader observes itself and its predecessor, which includes a periodic probe.
-const PREDECESSOR_OBSERVATION_TIME: Duration = Duration::from_secs(15);
-/// How long a leader keeps leadership if it became an outlier only after its election.
-const TRANSFER_BACKOFF: Duration = Duration::from_secs(3_600);
-/// In the history that the next leader imports, marks the server that gave up leadership as an outlier.
-const STEPPED_DOWN_KEY: &str = "autopilot.abdicated";
+/// The smallest difference in the time of a write that is worth a step.
+pub(super) const NOTICEABLE: Duration = Duration::from_millis(50);
 /// The write rate is measured over at least this long.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// The measurements of one leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measurements {
-    /// The latencies that the Raft implementation reports.
-    pub(super) reported: BTreeMap<ServerId, Latency>,
-    /// The round trips that the servers measure to each other.
-    pub(super) links: Links,
+    /// The latencies that the engine reports.
+    pub(super) engine: BTreeMap<ServerId, Latency>,
+    pub(super) reports: Reports,
     /// How long each server needed for its last probe.
     probed: BTreeMap<ServerId, Duration>,
     outlier_since: BTreeMap<ServerId, Time>,
-    /// The server that gave up leadership as an outlier, and when this leader learned of it. It is kept only if this
-    /// server has become the outlier in its place: leadership itself is then the cause, and a transfer is futile.
-    predecessor: Option<(ServerId, Time)>,
+    failing_since: BTreeMap<(ServerId, ServerId), Time>,
+    /// The durable index of each member that is in contact, and whether it has advanced during that contact.
+    durable: BTreeMap<ServerId, (LogIndex, bool)>,
     /// The time and log index at which the current window for measuring the write rate began.
     rate_window: Option<(Time, LogIndex)>,
     /// The entries per second in the previous window.
@@ -54,81 +42,113 @@ impl Measurements {
         self.probed.extend(probe.durations().map(|(id, duration)| (id.clone(), duration)));
     }
 
-    /// Marks the leader in the history that is exported for the next leader. The next iteration clears the mark.
-    pub(super) fn mark_stepped_down(history: &mut History, leader: &ServerId) {
-        if let Some(server) = history.servers.get_mut(leader) {
-            Arc::make_mut(&mut server.meta).insert(STEPPED_DOWN_KEY.to_owned(), String::new());
-        }
-    }
-
-    /// Reads that mark from the history of the previous leader.
-    pub(super) fn imported(&mut self, history: &History, now: Time) {
-        let marked = history.servers.iter().find(|(_, server)| server.meta.contains_key(STEPPED_DOWN_KEY));
-        self.predecessor = marked.map(|(id, _)| (id.clone(), now));
-    }
-
-    /// Compares the members, and writes the results into the metadata of `known`.
-    pub(super) fn annotate(&mut self, now: Time, view: &ClusterView, known: &mut KnownServers) {
+    pub(super) fn evidence(
+        &mut self,
+        now: Time,
+        config: &Config,
+        view: &ClusterView,
+        known: &KnownServers,
+    ) -> Evidence {
         self.probed.retain(|id, _| view.stats.contains_key(id) || *id == view.id);
-        let mut stats_by_server = if view.is_leader { self.compare(now, view) } else { BTreeMap::new() };
-        let outliers = outliers(view, &stats_by_server);
-        self.outlier_since.retain(|id, _| outliers.contains(id));
-        for id in outliers {
-            let since = *self.outlier_since.entry(id.clone()).or_insert(now);
-            stats_by_server.entry(id).or_default().outlier_for = Some(now.since(since));
+        self.reports.retain(|id, _| view.configuration.server(id).is_some());
+        let mut evidence = Evidence { reports: self.reports.clone(), ..Evidence::default() };
+        if !view.is_leader {
+            return evidence;
         }
-        let outlier_duration = |id: &ServerId| self.outlier_since.get(id).map(|since| now.since(*since));
-        self.predecessor.take_if(|(id, at)| {
-            let is_fast =
-                now.since(*at) >= PREDECESSOR_OBSERVATION_TIME && outlier_duration(&view.id).is_none();
-            is_fast
-                || outlier_duration(id) >= Some(PREDECESSOR_OBSERVATION_TIME)
-                || now.since(*at) > TRANSFER_BACKOFF
+        if let Some(timeout) = config.stall_timeout() {
+            evidence.broken_links = self.broken_links(now, view, timeout);
+            evidence.progressing = self.progressing(view, known);
+        }
+        evidence.latencies = self.compare(now, view);
+        self.mark_outliers(now, view, known, &mut evidence);
+        evidence
+    }
+
+    /// A failure to reach a server that is down says nothing about the link. The timeout outlasts the reports that were
+    /// made before that server came back.
+    fn broken_links(
+        &mut self,
+        now: Time,
+        view: &ClusterView,
+        timeout: Duration,
+    ) -> BTreeSet<(ServerId, ServerId)> {
+        let runs = |id| {
+            view.configuration.server(id).is_some()
+                && (responds(view, id) || witnesses(self.reports.values(), id).alive > 0)
+        };
+        let failing = self.reports.iter().flat_map(|(from, report)| {
+            let failed = report.round_trips.iter().filter(|(_, time)| time.is_none());
+            failed.map(move |(to, _)| (from, to))
         });
-        if let (Some(_), Some(leader_stats)) = (&self.predecessor, stats_by_server.get_mut(&view.id)) {
-            leader_stats.outlier_for = None;
+        let failing =
+            failing.filter(|(from, to)| from != to && runs(to)).map(|(from, to)| (from.clone(), to.clone()));
+        let since = |link| (self.failing_since.get(&link).copied().unwrap_or(now), link);
+        self.failing_since = failing.map(since).map(|(since, link)| (link, since)).collect();
+        let lasting = self.failing_since.iter().filter(|(_, since)| now.since(**since) >= timeout);
+        lasting.map(|(link, _)| link.clone()).collect()
+    }
+
+    /// If such a server stops persisting but stays in contact, it fails the check for a stall.
+    fn progressing(&mut self, view: &ClusterView, known: &KnownServers) -> BTreeSet<ServerId> {
+        self.durable.retain(|id, _| view.stats.get(id).is_some_and(Probe::is_in_contact));
+        for (id, stats) in view.stats.iter().filter(|(_, stats)| Probe::is_in_contact(stats)) {
+            let (index, has_advanced) = self.durable.entry(id.clone()).or_insert((stats.last_index, false));
+            (*has_advanced, *index) = (*has_advanced || stats.last_index > *index, stats.last_index);
         }
-        for (id, server) in &mut known.servers {
-            let measured = stats_by_server.get(id).copied().unwrap_or_default();
-            if measured != LatencyStats::read(&server.meta) {
-                measured.write(Arc::make_mut(&mut server.meta));
-            }
-        }
+        let failed = known.servers.values().filter(|server| server.node_status == NodeStatus::Failed);
+        let has_advanced =
+            |id: &&ServerId| self.durable.get(*id).is_some_and(|(_, has_advanced)| *has_advanced);
+        failed.map(|server| &server.id).filter(has_advanced).cloned().collect()
     }
 
     fn latency(&self, id: &ServerId) -> Latency {
-        let probed = || Latency::new(self.probed.get(id).copied().filter(|_| self.reported.is_empty()), None);
-        self.reported.get(id).copied().unwrap_or_else(probed)
+        let probed = || Latency::new(self.probed.get(id).copied().filter(|_| self.engine.is_empty()), None);
+        self.engine.get(id).copied().unwrap_or_else(probed)
+    }
+
+    /// Returns the round trip between two members; `None` if they do not reach each other.
+    fn round_trip(&self, view: &ClusterView, from: &ServerId, to: &ServerId) -> Option<Duration> {
+        let from_leader = |id| responds(view, id).then(|| self.latency(id).round_trip.unwrap_or_default());
+        match self.reports.get(from).and_then(|report| report.round_trips.get(to)) {
+            _ if from == to => Some(Duration::ZERO),
+            Some(measured) if *from != view.id => *measured,
+            // The path through the leader is an upper bound.
+            _ => Some(from_leader(from)? + from_leader(to)?),
+        }
     }
 
     fn compare(&mut self, now: Time, view: &ClusterView) -> BTreeMap<ServerId, LatencyStats> {
-        if self.reported.is_empty() && self.probed.is_empty() {
+        if self.engine.is_empty() && self.probed.is_empty() {
             return BTreeMap::new();
         }
         let rate = self.write_rate(now, view.last.index);
-        let leader_quorum_rtt = quorum_round_trip(view, &view.id, |id| {
-            self.latency(id).round_trip.filter(|_| responds(view, id))
-        });
+        let sync_time = |id: &ServerId| self.latency(id).sync_time.filter(|_| responds(view, id));
+        let voters = || view.configuration.voters().map(|voter| &voter.id);
+        // The time until a quorum has responded to `from`: without their syncs, and with them.
+        let quorum_times = |from: &ServerId| {
+            let others = voters().filter(|to| *to != from).filter_map(|to| self.round_trip(view, from, to));
+            let stored = voters().filter_map(|to| Some(self.round_trip(view, from, to)? + sync_time(to)?));
+            (of_quorum(view, others.chain([Duration::ZERO])), of_quorum(view, stored))
+        };
+        let of_leader = quorum_times(&view.id);
         let measure = |id: &ServerId| {
             let latency = self.latency(id);
             let (sync, round_trip) =
                 (latency.sync_time.unwrap_or_default(), latency.round_trip.unwrap_or_default());
-            let quorum_rtt = match self.links.get(id) {
-                _ if *id == view.id => leader_quorum_rtt,
-                Some(row) => quorum_round_trip(view, id, |other| *row.get(other)?),
-                // The path through the leader is an upper bound.
-                None => Some(round_trip + leader_quorum_rtt.unwrap_or_default()),
+            let (quorum_rtt, write_time) = match self.reports.get(id) {
+                Some(report) if *id != view.id && !report.round_trips.is_empty() => quorum_times(id),
+                _ => (of_leader.0.map(|time| time + round_trip), of_leader.1.map(|time| time + round_trip)),
             };
             // Doubled, because an entry may have to wait for the previous replication request.
             let in_flight_time =
                 (round_trip.min(Config::ROUND_TRIP_MAX) + sync.min(Config::STALL_TIMEOUT_MIN / 2)) * 2;
-            let commit_time = latency.sync_time.filter(|_| responds(view, id));
             LatencyStats {
                 latency,
-                commit_time: commit_time.map(|sync| sync + quorum_rtt.unwrap_or(round_trip)),
+                commit_time: sync_time(id).map(|sync| sync + quorum_rtt.unwrap_or(round_trip)),
+                // An engine that measures nothing, such as etcd, may wait for the leader's disk in every write.
+                write_time: write_time.map(|time| if self.engine.is_empty() { time.max(sync) } else { time }),
                 in_flight: u64::try_from(rate * in_flight_time.as_millis() / 1_000).unwrap_or(u64::MAX),
-                unreachable: self.unreachable(view, id),
-                outlier_for: None,
+                ..LatencyStats::default()
             }
         };
         view.configuration.servers().iter().map(|server| (server.id.clone(), measure(&server.id))).collect()
@@ -146,55 +166,67 @@ impl Measurements {
         rate
     }
 
-    /// Counts the members that `id` cannot reach although another voter can. For the leader, a member counts only if it
-    /// does not respond to Raft requests either.
-    fn unreachable(&self, view: &ClusterView, id: &ServerId) -> Option<u64> {
-        let reached = |member| self.links.values().any(|row| matches!(row.get(member), Some(Some(_))));
-        let failed = self.links.get(id)?.iter().filter(|(member, round_trip)| {
-            let is_member = view.configuration.server(member).is_some();
-            round_trip.is_none()
-                && is_member
-                && reached(*member)
-                && !(*id == view.id && responds(view, member))
-        });
-        Some(failed.count() as u64)
+    /// An outlier is much slower than is typical, or cannot reach a member that another one reaches.
+    fn mark_outliers(
+        &mut self,
+        now: Time,
+        view: &ClusterView,
+        known: &KnownServers,
+        evidence: &mut Evidence,
+    ) {
+        let typical = typical_commit_time(view, &evidence.latencies);
+        let mut outlier_since = BTreeMap::new();
+        for (id, stats) in &mut evidence.latencies {
+            let has_measured = self.reports.get(id).is_some_and(|report| !report.round_trips.is_empty());
+            let failing = self.failing_since.keys().filter(|(from, _)| from == id).map(|(_, to)| to);
+            // For the leader, a member counts only if it does not respond to Raft requests either.
+            let missed: Vec<_> = failing
+                .filter(|to| {
+                    witnesses(self.reports.values(), to).alive > 0 && !(*id == view.id && responds(view, to))
+                })
+                .collect();
+            stats.unreachable = has_measured.then_some(missed.len() as u64);
+            let is_broken = |to: &&&ServerId| evidence.broken_links.contains(&(id.clone(), (**to).clone()));
+            stats.outlier_cause = match (missed.iter().find(is_broken), stats.commit_time.zip(typical)) {
+                (Some(to), _) => Some(format!("it cannot reach {}, which others reach", known.label(to))),
+                (None, Some((time, typical))) if time > typical * OUTLIER_FACTOR + NOTICEABLE => {
+                    let sync = stats.latency.sync_time.unwrap_or_default();
+                    Some(format!(
+                        "a sync takes {} and a round trip to a quorum {}, where {} is typical for both together",
+                        short(sync),
+                        short(time - sync),
+                        short(typical)
+                    ))
+                }
+                _ => continue,
+            };
+            let since = self.outlier_since.get(id).copied().unwrap_or(now);
+            stats.outlier_for = Some(now.since(since));
+            outlier_since.insert(id.clone(), since);
+        }
+        self.outlier_since = outlier_since;
     }
 }
 
-fn outliers(view: &ClusterView, stats_by_server: &BTreeMap<ServerId, LatencyStats>) -> Vec<ServerId> {
-    if stats_by_server.is_empty() {
-        return Vec::new();
-    }
-    let voters = view.configuration.voters();
-    let mut times: Vec<Duration> =
-        voters.filter_map(|voter| stats_by_server.get(&voter.id)?.commit_time).collect();
-    times.sort_unstable();
-    let typical = times.get(view.configuration.quorum().saturating_sub(1));
-    let limit = typical.map_or(Duration::MAX, |typical| {
-        typical.saturating_mul(OUTLIER_FACTOR).saturating_add(OUTLIER_MARGIN)
-    });
-    let is_outlier = |it: &LatencyStats| it.commit_time > Some(limit) || it.unreachable > Some(0);
-    stats_by_server.iter().filter(|(_, it)| is_outlier(it)).map(|(id, _)| id.clone()).collect()
+/// Returns the commit time that a quorum could reach. Standbys show what disks can do. They do not count for the round
+/// trip, because a distance that most voters share is probably intended.
+fn typical_commit_time(view: &ClusterView, latencies: &BTreeMap<ServerId, LatencyStats>) -> Option<Duration> {
+    let parts = |stats: &LatencyStats| {
+        let (commit_time, sync) = stats.commit_time.zip(stats.latency.sync_time)?;
+        Some((sync, commit_time - sync))
+    };
+    let of_voters = view.configuration.voters().filter_map(|voter| parts(latencies.get(&voter.id)?));
+    let sync = of_quorum(view, latencies.values().filter_map(parts).map(|(sync, _)| sync))?;
+    Some(sync + of_quorum(view, of_voters.map(|(_, round_trip)| round_trip))?)
 }
 
-/// Returns the round trip in which `from` reaches enough other voters for a quorum.
-fn quorum_round_trip(
-    view: &ClusterView,
-    from: &ServerId,
-    round_trip: impl Fn(&ServerId) -> Option<Duration>,
-) -> Option<Duration> {
-    let others = view.configuration.voters().filter(|voter| voter.id != *from);
-    let mut times: Vec<Duration> =
-        others.filter_map(|voter| round_trip(&voter.id)).chain([Duration::ZERO]).collect();
+/// Returns the shortest time within which as many of these times lie as a quorum has voters.
+fn of_quorum(view: &ClusterView, times: impl Iterator<Item = Duration>) -> Option<Duration> {
+    let mut times: Vec<Duration> = times.collect();
     times.sort_unstable();
     times.get(view.configuration.quorum().saturating_sub(1)).copied()
 }
 
 fn responds(view: &ClusterView, id: &ServerId) -> bool {
     *id == view.id || view.stats.get(id).is_some_and(Probe::is_in_contact)
-}
-
-/// Returns the measurements of a server among the inputs.
-pub(super) fn latency_stats_of(known: &KnownServers, id: &ServerId) -> LatencyStats {
-    known.servers.get(id).map(|known| LatencyStats::read(&known.meta)).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! The pure decision logic of the control loop. Each iteration, or round, maps [`Inputs`] to a [`Round`]. This module
-//! reads no clock and does no I/O.
+//! The pure decision logic of the control loop. Each iteration, or round, maps [`Inputs`] and [`Evidence`] to a
+//! [`Round`]. This module reads no clock and does no I/O.
 //!
 //! A round first evaluates each server's health and builds the state. It lets rejoined and flapping servers be promoted
 //! early if their votes are needed, and suspends removals if the leader's own observations are unreliable. It then
@@ -16,6 +16,7 @@ mod conditions; // Tracks alarms, slow disks and unfinished joint configurations
 mod drain; // Takes away a server's leadership and vote at an operator's request.
 mod dry_run; // Simulates rounds to predict the next steps.
 mod events; // Derives events by comparing consecutive rounds.
+mod evidence; // The members' reports and the leader's measurements.
 mod explain; // Explains a server's health and role in sentences.
 mod faulty_leader; // Moves leadership off a stalled or unreachable leader.
 mod flap_exemption; // Lets a flapping server be promoted if its vote is needed.
@@ -30,12 +31,14 @@ mod ledger; // Exports and imports the state that survives a failover.
 mod limits; // The minimum number of voters, and rate limits on changes.
 mod low_tolerance; // Explains why failure tolerance is lower than it could be.
 mod measurements; // Compares disk sync times and network round trips.
+mod member_findings; // Findings about links, outliers and reports.
 mod plan; // Chooses one of the candidate steps.
 mod policy; // Wraps the promoter and catches its panics.
 mod probe; // Which servers have persisted a probe's no-op entry.
 mod probing; // Drives a probe: when to poll, and when the result is known.
 mod progress; // Detects servers that are behind and persist nothing.
 mod proposed_changes; // Checks and orders the promoter's proposals.
+mod released; // The functions that take inputs without separate evidence.
 pub(crate) mod removal; // Decides which dead members can be removed.
 mod repair; // Replaces a failed voter without waiting for the usual interval.
 mod replay; // Reruns recorded rounds under other settings.
@@ -47,27 +50,32 @@ mod safety; // The safety checks that every candidate step must pass.
 mod sequence; // The order of operations around a round.
 mod state; // Builds the cluster state, and the history for the next round.
 mod stop_holds; // Counts a server that was approved to stop as down until it restarts.
+mod successor; // Chooses the next leader.
 mod suspension; // Suspends removals while the leader's observations are unreliable.
 mod swap; // Replaces a voter with a non-voter in one step.
 mod tolerance; // Computes failure tolerance.
 mod what_if; // Asks the promoter about a hypothetical state.
 
+pub(crate) use add::check_evictions;
 pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
-pub use drain::successor;
 pub use dry_run::{DryRunPlan, Preview, ProposedStep};
+pub use evidence::Evidence;
 pub use explain::{Explanation, Fact, Topic, explain};
 pub use gate::Purpose;
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, Round, RoundEvent, UnresponsivePromoter};
+pub(crate) use leave::plan_leave;
 pub use leave::{Leave, leave};
 pub use ledger::Takeover;
 pub use probe::Probe;
 pub use probing::Probing;
+pub use released::successor;
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
 pub use reuse::RoundBuffers;
 pub use run::{Gathered, Run, Trigger, all_responded, expected};
 pub use safe_to_stop::safe_to_stop;
 pub use sequence::{Operation, Outcome, Published, Sequence};
+pub use successor::successors;
 
 pub use crate::deprecated::core::*;
 pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};
@@ -80,30 +88,30 @@ use crate::model::{Config, State};
 use crate::promoter::{Promoter, PromoterInput};
 
 impl Round {
-    /// Runs one round. The same inputs always give the same round.
+    /// Runs one round. The same inputs and evidence always give the same round. It reuses the allocations in
+    /// `buffers`.
     ///
     /// A promoter panic is reported in the plan, and its proposals are treated as empty. An unresponsive promoter
     /// ([`Inputs::silent_promoter`]) is not called.
     #[must_use]
-    pub fn run(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        Self::run_with(inputs, promoter, &mut RoundBuffers::default())
-    }
-
-    /// Like [`Round::run`], but reuses the allocations in `buffers`.
-    #[must_use]
-    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, buffers: &mut RoundBuffers) -> Self {
+    pub fn decide(
+        inputs: &Inputs,
+        evidence: &Evidence,
+        promoter: &dyn Promoter,
+        buffers: &mut RoundBuffers,
+    ) -> Self {
         let mut policy = Policy::of(inputs, promoter);
         let config = inputs.config.clone().unwrap_or_default();
-        let (mut state, mut history) = observe(inputs, &config, &mut policy, buffers);
+        let (mut state, mut history) = observe(inputs, evidence, &config, &mut policy, buffers);
         history.suspended = suspension::evaluate(inputs, &config, &state);
         let suspended = suspension::reason(history.suspended, inputs.now);
-        let safety = Safety::new(inputs, &config, &state);
         let plan = {
+            let safety = Safety::new(inputs, evidence, &config, &state);
             let input = inputs.promoter_input(&config, &state);
             let candidates = consider(inputs, &input, &safety, &mut policy);
             plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
-        let promotion_at = plan::set_blocked_by(inputs, &mut state.servers, &safety, &plan, &mut policy);
+        let promotion_at = plan::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut policy);
         // `left` is the time until the reason for a decision expires by itself.
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
@@ -116,18 +124,26 @@ impl Round {
     /// Returns the state as the promoter sees it, before any decision.
     pub(crate) fn promoter_view(inputs: &Inputs, promoter: &dyn Promoter) -> State {
         let config = inputs.config.clone().unwrap_or_default();
-        observe(inputs, &config, &mut Policy::of(inputs, promoter), &mut RoundBuffers::default()).0
+        observe(
+            inputs,
+            &Evidence::embedded_in(inputs),
+            &config,
+            &mut Policy::of(inputs, promoter),
+            &mut RoundBuffers::default(),
+        )
+        .0
     }
 }
 
 /// Builds the state on which the round decides, and the history for the next round.
 fn observe(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     policy: &mut Policy<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
-    let (mut state, servers) = state::build_state(inputs, config, policy, buffers);
+    let (mut state, servers) = state::build_state(inputs, evidence, config, policy, buffers);
     let history = state::next_history(inputs, &state, servers);
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
     if inputs.overrides_load_error().is_none() {
@@ -151,8 +167,9 @@ fn consider(
     let proposed = proposed_changes::candidates(inputs, input, safety, policy);
     let removals = removal::removals(inputs, input, safety, policy);
     let swap = swap::swap(inputs, input.config, state, safety, &proposed, &removals);
-    let mut changes: Vec<_> = faulty_leader::transfer(inputs, state).into_iter().chain(swap).collect();
-    changes.extend(drain::drains(inputs, state, safety));
+    let mut changes = faulty_leader::transfer(input, safety, policy);
+    changes.extend(swap);
+    changes.extend(drain::drains(input, safety, policy));
     let impaired = ImpairedRules { inputs, input, safety, policy }.candidates(&proposed);
     changes.extend(proposed);
     changes.extend(impaired);

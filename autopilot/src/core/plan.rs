@@ -8,7 +8,7 @@ use raft_types::{ServerId, Time};
 use super::inputs::{CoolDown, Inputs, Mode};
 use super::limits;
 use super::policy::Policy;
-use super::safety::Safety;
+use super::safety::stabilization_wait;
 use crate::model::{
     Action, BlockedBy, Config, Decision, Plan, PlannedStep, RaftState, Reason, ServerState, State, Step,
     Verdict,
@@ -62,8 +62,11 @@ pub(super) fn plan(
         let (server, action) = (leader.clone(), Action::Promote);
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
-    let blocking_reason = blocking_reason(inputs);
-    let automatic = blocking_reason.clone().or_else(|| automatic_blocking_reason(inputs));
+    let disabled = (!inputs.reconciliation_enabled).then_some(Reason::ReconciliationDisabled);
+    // A faulty leader gives way despite a pause, as a crashed one would.
+    let faulty_leader = blocking_reason(inputs, None).or_else(|| disabled.clone());
+    let blocking_reason = blocking_reason(inputs, inputs.overrides_load_error());
+    let automatic = blocking_reason.clone().or(disabled).or_else(|| pause_reason(inputs));
     let rate = limits::rate_limit_reason(inputs, config);
     // Steps are taken only in those rounds (iterations) of the control loop that reconcile.
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
@@ -75,6 +78,9 @@ pub(super) fn plan(
         let blocking_reason = match (inputs.mode, candidate.action) {
             // A requested cleanup of dead servers is not subject to the limits on automatic changes.
             (Mode::Prune, Action::Remove) => blocking_reason.as_ref(),
+            _ if matches!(candidate.result, Ok((_, Reason::LeaderUnhealthy { .. }))) => {
+                faulty_leader.as_ref().or(not_due.as_ref())
+            }
             _ => automatic.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
         };
         let at = plan.decisions.len();
@@ -92,22 +98,19 @@ pub(super) fn plan(
     plan
 }
 
-/// Returns the reason if automatic changes are blocked.
-fn automatic_blocking_reason(inputs: &Inputs) -> Option<Reason> {
-    if !inputs.reconciliation_enabled {
-        return Some(Reason::ReconciliationDisabled);
-    }
+/// Returns the reason if an override blocks automatic changes.
+fn pause_reason(inputs: &Inputs) -> Option<Reason> {
     let (overrides, now) = (inputs.overrides(), inputs.now);
     overrides.pause_reason(now).or_else(|| overrides.maintenance_reason(None, now))
 }
 
 /// Returns the reason if all changes are blocked, including requested ones.
-fn blocking_reason(inputs: &Inputs) -> Option<Reason> {
+fn blocking_reason(inputs: &Inputs, load_error: Option<&String>) -> Option<Reason> {
     let view = &inputs.view;
     if !view.is_leader || view.term != inputs.term {
         return Some(Reason::NotLeader);
     }
-    if let Some(error) = inputs.overrides_load_error() {
+    if let Some(error) = load_error {
         // The previous leader's operator overrides ("orders") may forbid the step.
         return Some(Reason::OrdersUnread { error: error.clone() });
     }
@@ -167,8 +170,8 @@ fn cool_down_reason(inputs: &Inputs, cool_down: &CoolDown) -> Reason {
 /// ends.
 pub(super) fn set_blocked_by(
     inputs: &Inputs,
+    config: &Config,
     servers: &mut BTreeMap<ServerId, ServerState>,
-    safety: &Safety<'_>,
     plan: &Plan,
     policy: &mut Policy<'_>,
 ) -> Option<Time> {
@@ -177,7 +180,7 @@ pub(super) fn set_blocked_by(
     let by_server: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
     let mut first = None;
     for server in servers.values_mut() {
-        server.blocked_by = blocked_by(inputs, safety, by_server.get(&server.id).copied(), policy, server);
+        server.blocked_by = blocked_by(inputs, config, by_server.get(&server.id).copied(), policy, server);
         let earliest = server.blocked_by.as_ref().and_then(|blocked| blocked.earliest);
         first = first.into_iter().chain(earliest.filter(|at| *at > inputs.now)).min();
     }
@@ -186,7 +189,7 @@ pub(super) fn set_blocked_by(
 
 fn blocked_by(
     inputs: &Inputs,
-    safety: &Safety<'_>,
+    config: &Config,
     decision: Option<&Decision>,
     policy: &mut Policy<'_>,
     server: &ServerState,
@@ -211,7 +214,7 @@ fn blocked_by(
     }
     if !server.is_stable(inputs.now) {
         // The rest of its stabilization time.
-        let reason = safety.stabilization_wait(server);
+        let reason = stabilization_wait(config, server, inputs.now);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {

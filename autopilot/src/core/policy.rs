@@ -72,6 +72,16 @@ impl<'a> Policy<'a> {
         self.call(|promoter| promoter.may_vote(server)).unwrap_or(false)
     }
 
+    /// Returns whether the promoter bars the server from voting. A promoter that fails bars nobody, so that a faulty
+    /// leader can still give way.
+    pub(super) fn bars(&mut self, server: &ServerState) -> bool {
+        self.call(|promoter| promoter.may_vote(server)) == Some(false)
+    }
+
+    pub(super) fn leader_rank(&mut self, input: &PromoterInput<'_>, voter: &ServerState) -> i32 {
+        self.call(|promoter| promoter.leader_rank(input, voter)).unwrap_or(0)
+    }
+
     /// Describes all servers in one call. If that panics, describes each separately, so that a panic for one server
     /// does not affect the others.
     pub(super) fn describe(&mut self, state: &State, servers: &mut [Description]) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
-use super::safe_to_stop::safe_to_stop;
+use super::safe_to_stop::{dependable_voters, safe_to_stop};
 use crate::model::{ClusterView, Overrides, Reason, ServerState, ServerStats, State, Step, StopResponse};
 
 /// Records which servers persist an entry that was appended after the probe began.
@@ -181,8 +181,15 @@ impl Probe {
         }
         let after =
             state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
-        self.quorum_of(after, |id| {
-            outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none()
+        self.quorum_of(after.clone(), |_| true)?;
+        let is_counted =
+            |id: &ServerId| outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none();
+        // If others may still persist the entry, the probe goes on.
+        self.quorum_of(after.clone(), is_counted).map_err(|reason| match reason {
+            Reason::Unproven { ref servers } if servers.is_empty() => {
+                overrides.stop_holds(after, self.began).next().unwrap_or(reason)
+            }
+            reason => reason,
         })
     }
 
@@ -199,8 +206,7 @@ impl Probe {
         let mut response = safe_to_stop(state, overrides, server, now);
         let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
         let remains = |id: &ServerId| id != server && overrides.stop_hold_remaining(id, now).is_none();
-        // An undoubted voter is healthy and passed its latest health check.
-        let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && remains(&it.id));
+        let remaining = dependable_voters(state, server).filter(|it| remains(&it.id));
         let (confirmed, unproven): (Vec<_>, Vec<_>) =
             remaining.map(|it| it.id.clone()).partition(|id| self.has_persisted(id));
         let slow: Vec<_> = confirmed.iter().filter(|id| self.late.contains(*id)).cloned().collect();
@@ -212,7 +218,8 @@ impl Probe {
         } else if member.is_voter() && has_fast_quorum && confirmed.len() - slow.len() < state.quorum {
             response.reasons.push(Reason::SlowDisk { servers: slow, limit: Self::SLOW });
         }
-        response.failure_tolerance = confirmed.len().saturating_sub(state.quorum);
+        response.failure_tolerance =
+            confirmed.len().saturating_sub(state.quorum).min(state.failure_tolerance);
         response.safe = response.reasons.is_empty();
         response
     }

@@ -11,8 +11,9 @@ use raft_types::ServerId;
 use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::policy::Policy;
-use super::safety::Safety;
-use super::{drain, removal, returning, what_if};
+use super::safety::{Safety, stabilization_wait};
+use super::successor::{self, Succession};
+use super::{limits, removal, returning, what_if};
 use crate::model::{Action, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
@@ -49,19 +50,25 @@ pub(super) fn candidates(
         Ok(Step::Demote { id: server.id.clone() })
     });
     defer_paired_demotions(inputs, input, &promotions, &mut demotions);
-    let transfer = check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
-        check_overrides(inputs, server)?;
-        safety.check_transfer(server)?;
-        // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
-        // wait until it is stable.
-        if server.flapping_until.is_some_and(|until| until > inputs.now) {
-            return Err(safety.stabilization_wait(server));
-        }
-        Ok(Step::Transfer { id: server.id.clone() })
-    });
-    let step_down =
-        leader.is_none().then(|| transfer_before_demotion(inputs, input, safety, policy, &changes)).flatten();
-    if step_down.as_ref().is_some_and(|transfer| transfer.result.is_ok()) {
+    let transfer =
+        check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |policy, server| {
+            successor::check(input, safety, policy, server)?;
+            // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
+            // wait until it is stable.
+            if server.flapping_until.is_some_and(|until| until > inputs.now) {
+                return Err(stabilization_wait(input.config, server, inputs.now));
+            }
+            if is_optional_transfer(input, policy, server) {
+                safety.check_links(server)?;
+                limits::check_transfer_rate(input, safety.evidence)?;
+            }
+            Ok(Step::Transfer { id: server.id.clone() })
+        });
+    let step_down = match leader {
+        None if inputs.capabilities.demotion => transfer_before_demotion(input, safety, policy, &changes),
+        _ => Vec::new(),
+    };
+    if step_down.iter().any(|transfer| transfer.result.is_ok()) {
         demotions.retain(|demotion| !matches!(demotion.result, Err(Reason::IsLeader)));
     }
     let mut ordered = Vec::new();
@@ -84,29 +91,34 @@ pub(super) fn candidates(
     ordered
 }
 
+/// Returns whether a transfer to `target` is a mere preference. It is not if the leader is unhealthy, is to lose its
+/// vote afterwards, or makes way for another version.
+fn is_optional_transfer(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerState) -> bool {
+    input.voters().next().filter(|it| it.is_leader()).is_some_and(|leader| {
+        leader.health.healthy
+            && leader.version == target.version
+            && what_if::changes_under(input, policy, &target.id)
+                .demotions
+                .iter()
+                .all(|it| it.server != leader.id)
+    })
+}
+
 /// Turns a proposal to demote the leader into a transfer to a voter that stays. The next leader makes the demotion.
 fn transfer_before_demotion(
-    inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
     changes: &Changes,
-) -> Option<Candidate> {
-    let leader = input.state.leader.as_ref().filter(|_| inputs.capabilities.demotion)?;
-    let demotion = changes.demotions.iter().find(|demotion| demotion.server == *leader)?;
-    // `is_ruled_out` means that an operator override or the promoter bars the server from voting.
-    let remains = |it: &&ServerState| {
-        !it.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != it.id)
-    };
+) -> Vec<Candidate> {
+    let demotion_of = |id: &ServerId| changes.demotions.iter().find(|demotion| demotion.server == *id);
+    let Some(demotion) = input.state.leader.as_ref().and_then(demotion_of) else { return Vec::new() };
+    let succession = Succession::new(input, safety, policy);
     // Under a promoter that demotes every leader, leadership would move for ever.
-    let successors: BTreeSet<&ServerId> = input
-        .voters()
-        .filter(remains)
-        .map(|it| &it.id)
-        .filter(|id| what_if::accepts_leader(input, policy, id))
-        .collect();
+    let target =
+        succession.eligible().find(|(it, is_accepted)| *is_accepted && demotion_of(&it.id).is_none());
     let why = Reason::Policy { promoter: policy.name().clone(), text: demotion.reason.clone() };
-    Some(drain::transfer_leadership(inputs, input.state, safety, why, |it| successors.contains(&it.id)))
+    succession.transfer(target.map(|(it, _)| it), why)
 }
 
 /// Defers one demotion for each promotion that cannot be made now, so that the voters never become fewer than the

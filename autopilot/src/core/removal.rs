@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use raft_types::ServerId;
 
+use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode};
 use super::limits;
 use super::plan::Candidate;
@@ -32,10 +33,15 @@ pub(super) struct Removal {
 
 /// Returns the dead members: those that the application does not know (stale), and those that it reports as failed
 /// or left (failed). Members with unknown status are in neither class.
-pub(crate) fn dead(state: &State) -> DeadServers {
+///
+/// Those that still make progress are included. A requested cleanup then waits for one that has only just stopped, and
+/// reports the others as kept.
+pub(crate) fn dead(state: &State, evidence: &Evidence) -> DeadServers {
     let mut dead = DeadServers::new();
     for server in state.servers.values() {
-        if matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left) {
+        if matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left)
+            || evidence.progressing.contains(&server.id)
+        {
             let class = DeadClass::of(server.known, server.suffrage);
             dead.entry(class).or_default().insert(server.id.clone());
         }
@@ -51,7 +57,7 @@ pub(super) fn removals(
     policy: &mut Policy<'_>,
 ) -> Vec<Removal> {
     let state = input.state;
-    let dead = dead(state);
+    let dead = dead(state, safety.evidence);
     let context = RemovalContext {
         list_error: server_list_error(inputs, state),
         cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
@@ -120,7 +126,10 @@ fn evaluate(
         true => Ok(()),
         false => limits::check_removal_rate(inputs, input.config, input.state, server),
     });
-    let cause = if server.known { Reason::Failed { status: server.node_status } } else { Reason::Stale };
+    let cause = match inputs.known.servers.get(&server.id) {
+        Some(known) => Reason::Failed { status: known.node_status },
+        None => Reason::Stale,
+    };
     let replaceable =
         (server.is_voter() && may_remove.is_ok() && confirmed_dead.is_ok()).then(|| (class, cause.clone()));
     let step = Step::Remove { id: server.id.clone(), class };
@@ -226,7 +235,9 @@ fn check_grace_period(
     };
     let required = after.unwrap_or_else(|| input.stabilization());
     let time_since_contact = time_since_contact(inputs, server);
-    if time_since_contact <= input.config.contact_limit(server.latency()) {
+    if server.node_status == NodeStatus::Alive
+        || time_since_contact <= input.config.contact_limit(server.latency())
+    {
         return Err(Reason::StillAnswers { last_contact: time_since_contact });
     }
     let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);

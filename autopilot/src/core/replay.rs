@@ -7,8 +7,10 @@ use std::sync::Arc;
 use raft_types::Time;
 use serde::{Deserialize, Serialize};
 
+use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode, Round};
-use crate::model::{BlockedBy, Config, Decision, History, PlannedStep};
+use super::reuse::RoundBuffers;
+use crate::model::{BlockedBy, Config, Decision, History, InputsHash, PlannedStep};
 use crate::promoter::Promoter;
 
 /// A recorded round.
@@ -28,6 +30,23 @@ pub struct RecordedRound {
     pub record: Arc<Record>,
     /// The promoter's settings, if it reports them ([`Promoter::settings`]).
     pub settings: Option<Arc<str>>,
+    /// The members' reports and the leader's measurements.
+    pub evidence: Arc<Evidence>,
+}
+
+impl RecordedRound {
+    /// Returns the hash with which events refer to this round.
+    #[must_use]
+    pub fn inputs_hash(&self) -> InputsHash {
+        self.self_contained().record.inputs.hash_of_all()
+    }
+
+    /// Returns the round with a record that holds the evidence too.
+    pub(crate) fn self_contained(&self) -> Self {
+        let mut record = Record::clone(&self.record);
+        self.evidence.embed_in(&mut record.inputs);
+        Self { record: Arc::new(record), ..self.clone() }
+    }
 }
 
 /// The result of replaying one round.
@@ -89,14 +108,28 @@ impl Replay {
         map_config: impl FnOnce(&Config) -> Config,
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
+        self.decide_with(record, None, map_config, promoter)
+    }
+
+    /// Like [`Replay::decide`], for a record whose evidence is separate, if it is given.
+    #[must_use]
+    pub fn decide_with(
+        &mut self,
+        record: &Record,
+        evidence: Option<&Evidence>,
+        map_config: impl FnOnce(&Config) -> Config,
+        promoter: &dyn Promoter,
+    ) -> ReplayedRound {
+        let evidence = evidence.cloned().unwrap_or_else(|| Evidence::embedded_in(&record.inputs));
+        let run = |inputs: &Inputs| Round::decide(inputs, &evidence, promoter, &mut RoundBuffers::default());
         let mut inputs = record.inputs.clone();
         if let Some(history) = self.history.take().filter(|history| history.continues_in(inputs.history())) {
             *inputs.history_mut() = history.merge_with(inputs.history());
         }
         inputs.config = inputs.config.as_ref().map(map_config);
-        let mut round = Round::run(&inputs, promoter);
+        let mut round = run(&inputs);
         self.history = Some(PreviousRound {
-            recorded: Round::run(&record.inputs, promoter).take_history(),
+            recorded: run(&record.inputs).take_history(),
             replayed: round.take_history(),
             before_import: inputs.overrides_load_error().is_some(),
         });

@@ -13,15 +13,17 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
+use super::evidence::{Evidence, witnesses};
 use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use super::measurements::Measurements;
 use super::probe::Probe;
 use super::repair::{Latest, Repair};
 use super::stop_holds::StopHolds;
-use super::{faulty_leader, progress, returning};
+use super::{faulty_leader, limits, progress, returning};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency, Links,
-    NodeStatus, Overrides, Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
+    Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
+    Ledger, MemberReport, NodeStatus, Overrides, Performed, Plan, Reason, ServerState, ServerStats, State,
+    Step, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -48,7 +50,7 @@ const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
 pub enum Trigger {
     /// The update interval has passed.
     Interval,
-    /// A voter may be down, and a standby (a healthy non-voter) could replace it.
+    /// A voter may be down, and a standby (a healthy non-voter) could replace it; or the leader must give way.
     Repair,
     /// A server that rejoined after its removal is awaiting promotion.
     Return,
@@ -57,7 +59,7 @@ pub enum Trigger {
 /// The state that one autopilot run carries between rounds.
 ///
 /// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and
-/// call [`Round::run`](super::Round::run) with [`Run::inputs`]. Store the round's history in [`Run::memory`]. After a
+/// call [`Round::decide`](super::Round::decide) with [`Run::observe`]. Store the round's history in [`Run::memory`]. After a
 /// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
 #[derive(Clone, Debug)]
@@ -86,6 +88,10 @@ pub struct Run {
     may_write: bool,
     ledger_stored_at: Time,
     measurements: Measurements,
+    /// When leadership last moved away from a healthy leader, oldest first.
+    transfers: Vec<Time>,
+    /// Whether the last of those is this leader's own attempt.
+    is_transferring: bool,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
@@ -137,6 +143,8 @@ impl Run {
             may_write: false,
             ledger_stored_at: Time::ZERO,
             measurements: Measurements::default(),
+            transfers: Vec::new(),
+            is_transferring: false,
         }
     }
 
@@ -201,8 +209,11 @@ impl Run {
         overrides: &Overrides,
         now: Time,
     ) -> Option<(Duration, Trigger)> {
-        let repair = self
-            .extra_update(state, plan, overrides)
+        let mut decisions = plan.decisions.iter();
+        let gives_way = faulty_leader::cause(state).is_some()
+            && decisions.any(|it| it.action == Action::Transfer && it.reason == Reason::NextRound);
+        let repair = (gives_way.then_some(now))
+            .or_else(|| self.extra_update(state, plan, overrides))
             .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
         let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));
         repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
@@ -329,14 +340,46 @@ impl Run {
         }
     }
 
-    /// Records the engine's latencies and the application's round trips between servers (`links`) for the next round.
-    pub fn measured(&mut self, latencies: BTreeMap<ServerId, Latency>, links: Links) {
-        (self.measurements.reported, self.measurements.links) = (latencies, links);
+    /// Records the engine's latencies and the members' reports for the next round.
+    pub fn reported(
+        &mut self,
+        latencies: BTreeMap<ServerId, Latency>,
+        reports: BTreeMap<ServerId, MemberReport>,
+    ) {
+        (self.measurements.engine, self.measurements.reports) = (latencies, reports);
     }
 
-    /// Call this with the inputs into which the previous leader's ledger was imported.
-    pub fn imported(&mut self, inputs: &Inputs) {
-        self.measurements.imported(inputs.history(), inputs.now);
+    /// Returns the members' latest reports.
+    #[must_use]
+    pub const fn reports(&self) -> &BTreeMap<ServerId, MemberReport> {
+        &self.measurements.reports
+    }
+
+    /// Counts a leadership transfer that is about to be made towards the rate limit.
+    pub(super) fn record_transfer(&mut self, now: Time) {
+        self.transfers.retain(|at| now.since(*at) < limits::TRANSFERS_WINDOW);
+        self.transfers.drain(..self.transfers.len().saturating_sub(limits::TRANSFERS_MAX));
+        self.transfers.push(now);
+        self.is_transferring = true;
+    }
+
+    /// Adds the usage of the rate limit on leadership transfers to a ledger that is about to be stored.
+    #[must_use]
+    pub fn export_transfers(&self, ledger: Ledger) -> Ledger {
+        ledger.with_transfers(&self.transfers)
+    }
+
+    /// Takes that usage from the previous leader's ledger, which is at least `age_min` old, and adds it to the evidence
+    /// of the round at `now`.
+    pub fn import_transfers(
+        &mut self,
+        ledger: &Ledger,
+        now: Time,
+        age_min: Duration,
+        evidence: &mut Evidence,
+    ) {
+        self.transfers = ledger.transfers(now, age_min);
+        evidence.transfers.clone_from(&self.transfers);
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -365,24 +408,41 @@ impl Run {
         &self.known
     }
 
-    /// Builds the inputs of a round. This moves [`Run::memory`] into them; the caller must store the round's history
-    /// back.
+    /// Builds the inputs and the evidence of a round. This moves [`Run::memory`] into the inputs; the caller must store
+    /// the round's history back.
     ///
     /// `requested_at` is when the round's first request was sent, not when the last response arrived, so that timers
     /// never count unobserved time.
-    pub fn inputs(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
+    pub fn observe(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> (Inputs, Evidence) {
         self.reset_timers_after_gap(requested_at);
-        let Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled } =
-            gathered;
+        let Gathered {
+            view,
+            capabilities,
+            fetched,
+            witnesses: mut testimony,
+            hand: overrides,
+            reconciliation_enabled,
+        } = gathered;
         self.swaps_allowed =
             capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
-        let mut known = self.known.clone();
-        self.measurements.annotate(requested_at, &view, &mut known);
+        let (known, config) = (self.known.clone(), self.config.clone().unwrap_or_default());
+        let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
+        let evidence = Evidence { transfers: self.transfers.clone(), ..evidence };
+        let is_alive =
+            |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
+        let members =
+            view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
+        for id in members.filter(|id| !is_alive(id) && **id != view.id) {
+            // The leader is no witness of its own observation.
+            let others =
+                evidence.reports.iter().filter(|(from, _)| **from != view.id).map(|(_, report)| report);
+            testimony.entry(id.clone()).or_insert_with(|| witnesses(others, id));
+        }
         let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
         self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none_or(responds));
-        Inputs {
+        let inputs = Inputs {
             now: requested_at,
             term: self.term,
             config: self.config.clone(),
@@ -399,9 +459,10 @@ impl Run {
             // The driver sets these two if the overrides are not loaded or the promotion policy does not respond.
             orders_unread: None,
             silent_promoter: None,
-            witnesses,
+            witnesses: testimony,
             memory: std::mem::take(&mut self.memory),
-        }
+        };
+        (inputs, evidence)
     }
 
     /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
@@ -429,6 +490,7 @@ impl Run {
 
     /// Records an applied step.
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
+        self.is_transferring = false;
         match step {
             Step::Demote { id } if self.memory.servers.get(id).is_some_and(|history| !history.healthy) => {
                 self.refund_budget(id);
@@ -464,6 +526,9 @@ impl Run {
     /// The cool-down is two intervals, plus one for each other step in cool-down. However many steps keep failing,
     /// there is then a round in which all of them wait and another step gets its turn.
     pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
+        if std::mem::take(&mut self.is_transferring) {
+            self.transfers.pop();
+        }
         if matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. })) {
             // The same replacement is made in two steps instead.
             self.reconcile_soon(now);

@@ -4,7 +4,7 @@
 
 use raft_types::{ServerId, Time};
 
-use crate::model::{Overrides, Reason, State, StopResponse};
+use crate::model::{Overrides, Reason, ServerState, State, StopResponse};
 
 /// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
 /// remaining voters must form a quorum of the current configuration. Only undoubted voters count (those that are
@@ -16,7 +16,7 @@ use crate::model::{Overrides, Reason, State, StopResponse};
 pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
     let leaving = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
     let is_stopping = |id: &ServerId| id == server || leaving(id);
-    let healthy = state.servers.values().filter(|s| s.is_undoubted_voter() && !is_stopping(&s.id)).count();
+    let healthy = dependable_voters(state, server).filter(|voter| !is_stopping(&voter.id)).count();
     let mut reasons = Vec::new();
     let member = state.server(server);
     if state.is_empty() {
@@ -34,10 +34,7 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
         // Stopping a non-voter is harmless, even if the cluster has no quorum.
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
-            for other in state.voters.iter().filter(|id| *id != server) {
-                let hold = overrides.stop_hold_remaining(other, now);
-                reasons.extend(hold.map(|left| Reason::StopHold { server: other.clone(), left }));
-            }
+            reasons.extend(overrides.stop_holds(state.voters.iter().filter(|id| *id != server), now));
         }
     }
     let others = overrides.leaving.keys().filter(|id| *id != server && leaving(id)).count();
@@ -47,7 +44,20 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
     StopResponse {
         server: server.clone(),
         safe: reasons.is_empty(),
-        failure_tolerance: healthy.saturating_sub(state.quorum),
+        failure_tolerance: healthy.saturating_sub(state.quorum).min(state.failure_tolerance),
         reasons,
     }
+}
+
+/// Returns the voters that count for the stop of this server. If it is unhealthy, its stop takes nothing from clients,
+/// so voters that only replicate count too. Otherwise two servers that cannot serve could not be restarted.
+pub(super) fn dependable_voters<'a>(
+    state: &'a State,
+    server: &ServerId,
+) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+    let is_unhealthy = state.server(server).is_some_and(|it| !it.health.healthy);
+    state
+        .servers
+        .values()
+        .filter(move |it| it.is_undoubted_voter() || (is_unhealthy && it.is_unready_voter()))
 }

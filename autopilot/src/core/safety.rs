@@ -6,6 +6,9 @@
 //!   cluster stays available;
 //! * when a voter is demoted or removed, suspect voters (which failed their latest health check) and voters approved
 //!   to stop do not count;
+//! * voters that replicate but cannot serve requests count as well, unless the step takes a healthy server's vote.
+//!   Otherwise they could not be replaced;
+//! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
 //! * the leader is never demoted, and the module `removal` ensures that it is never removed;
 //! * no demotion or removal leaves fewer than `min_quorum` voters;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
@@ -13,13 +16,15 @@
 //! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
 //! * the health of non-voters never affects a quorum check.
 //!
-//! Under the first rule fewer than half of the voters can be unhealthy, so no sequence of removals takes half of
+//! Under the first rule fewer than half of the voters can be dead, so no sequence of removals takes half of
 //! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
 
 use raft_types::Time;
 
+use super::evidence::Evidence;
 use super::inputs::Inputs;
 use super::limits;
+use super::tolerance::VoterSet;
 use crate::model::{Capabilities, Config, Overrides, RaftState, Reason, ServerState, State};
 
 /// Checks steps against one state.
@@ -29,23 +34,55 @@ pub(super) struct Safety<'a> {
     config: &'a Config,
     capabilities: Capabilities,
     overrides: &'a Overrides,
+    pub(super) evidence: &'a Evidence,
+    pub(super) current: VoterSet<'a>,
+    state: &'a State,
     voters: usize,
-    healthy_voters: usize,
+    /// The voters that are healthy, or unhealthy only because they cannot serve requests.
+    replicating_voters: usize,
     /// The healthy voters that are neither suspect nor approved to stop.
     reliable_voters: usize,
+    /// The voters that replicate but cannot serve requests, and are not approved to stop.
+    unready_voters: usize,
 }
 
 impl<'a> Safety<'a> {
-    pub(super) fn new(inputs: &'a Inputs, config: &'a Config, state: &State) -> Self {
+    pub(super) fn new(
+        inputs: &'a Inputs,
+        evidence: &'a Evidence,
+        config: &'a Config,
+        state: &'a State,
+    ) -> Self {
         let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, inputs.overrides());
-        let (voters, healthy_voters) = (state.voters.len(), state.healthy_voters_count());
-        let reliable_voters =
-            state.servers.values().filter(|server| is_reliable(overrides, server, now)).count();
-        Self { now, config, capabilities, overrides, voters, healthy_voters, reliable_voters }
+        let unready = || state.servers.values().filter(|server| server.is_unready_voter());
+        Self {
+            now,
+            config,
+            capabilities,
+            overrides,
+            evidence,
+            current: VoterSet::current(state, evidence),
+            state,
+            voters: state.voters.len(),
+            replicating_voters: state.healthy_voters_count() + unready().count(),
+            reliable_voters: state
+                .servers
+                .values()
+                .filter(|server| is_reliable(overrides, server, now))
+                .count(),
+            unready_voters: unready()
+                .filter(|it| overrides.stop_hold_remaining(&it.id, now).is_none())
+                .count(),
+        }
     }
 
     /// Checks whether the member may be promoted.
     pub(super) fn check_promotion(&self, server: &ServerState) -> Result<(), Reason> {
+        self.check_standby(server)?;
+        self.check_early_promotion(server)
+    }
+
+    fn check_standby(&self, server: &ServerState) -> Result<(), Reason> {
         match server.raft_state {
             // The Raft implementation promotes a staging server by itself.
             RaftState::Staging => return Err(Reason::IsStaging),
@@ -54,16 +91,17 @@ impl<'a> Safety<'a> {
         }
         check_health(server)?;
         if !server.is_stable(self.now) {
-            return Err(self.stabilization_wait(server));
+            return Err(stabilization_wait(self.config, server, self.now));
         }
-        self.check_early_promotion(server)
+        self.quorum_before()
     }
 
     /// Checks whether the member may be promoted to replace a leaving voter, without the stabilization time.
     pub(super) fn check_early_promotion(&self, server: &ServerState) -> Result<(), Reason> {
         check_health(server)?;
         self.quorum_before()?;
-        quorum_after(self.voters + 1, self.healthy_voters + 1)
+        quorum_after(self.voters + 1, self.replicating_voters + 1)?;
+        self.check_tolerance(Some(server), None)
     }
 
     /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
@@ -72,8 +110,9 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        let others = self.reliable_voters.saturating_sub(usize::from(self.is_reliable(server)));
-        quorum_after(self.voters.saturating_sub(1), others)
+        let remaining = self.voters.saturating_sub(1);
+        self.naming_holds(server, |held| quorum_after(remaining, self.counted_without(server) + held))?;
+        self.check_tolerance(None, Some(server))
     }
 
     /// Checks whether the voter may be demoted.
@@ -103,7 +142,7 @@ impl<'a> Safety<'a> {
     /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
     /// of each.
     pub(super) fn check_swap(&self, incoming: &ServerState, outgoing: &ServerState) -> Result<(), Reason> {
-        self.check_promotion(incoming)?;
+        self.check_standby(incoming)?;
         if outgoing.is_leader() {
             return Err(Reason::IsLeader);
         }
@@ -113,7 +152,10 @@ impl<'a> Safety<'a> {
         if !self.capabilities.atomic || !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("change two members in one step") });
         }
-        quorum_after(self.voters, self.reliable_voters + 1 - usize::from(self.is_reliable(outgoing)))
+        self.naming_holds(outgoing, |held| {
+            quorum_after(self.voters, self.counted_without(outgoing) + held + 1)
+        })?;
+        self.check_tolerance(Some(incoming), Some(outgoing))
     }
 
     /// Checks whether leadership may be transferred to the server.
@@ -131,18 +173,10 @@ impl<'a> Safety<'a> {
         self.quorum_before()
     }
 
-    /// Returns why, and for how long, the healthy server must still wait before it counts as stable and can be
-    /// promoted. `Probation` stands for the stabilization time.
-    pub(super) fn stabilization_wait(&self, server: &ServerState) -> Reason {
-        if let Some(until) =
-            server.flapping_until.filter(|until| *until > self.now && server.stable_at >= *until)
-        {
-            return Reason::Flapping { left: until.since(self.now), count: server.flaps };
-        }
-        Reason::Probation {
-            left: server.stable_at.since(self.now),
-            required: self.config.server_stabilization_time,
-        }
+    /// Checks that the voter has no broken link to a healthy voter, which it would lose as the leader.
+    pub(super) fn check_links(&self, voter: &ServerState) -> Result<(), Reason> {
+        let broken = self.current.broken_links().find(|(from, to)| *from == voter.id || *to == voter.id);
+        broken.cloned().map_or(Ok(()), |(from, to)| Err(Reason::BrokenLink { from, to }))
     }
 
     /// Checks whether the member may be removed because a new server has its address. Later checks assume that it was.
@@ -152,7 +186,8 @@ impl<'a> Safety<'a> {
         }
         self.check_vote_loss(server)?;
         self.voters = self.voters.saturating_sub(1);
-        self.healthy_voters = self.healthy_voters.saturating_sub(usize::from(server.health.healthy));
+        self.replicating_voters -= usize::from(server.health.healthy || server.is_unready_voter());
+        self.unready_voters = self.unready_voters.saturating_sub(usize::from(server.is_unready_voter()));
         self.reliable_voters = self.reliable_voters.saturating_sub(usize::from(self.is_reliable(server)));
         Ok(())
     }
@@ -161,16 +196,62 @@ impl<'a> Safety<'a> {
         is_reliable(self.overrides, server, self.now)
     }
 
+    /// Returns how many voters count for a step that takes this one's vote: with it, and without it.
+    fn counted(&self, outgoing: &ServerState) -> (usize, usize) {
+        let is_held = self.overrides.stop_hold_remaining(&outgoing.id, self.now).is_some();
+        let all = self.reliable_voters + if outgoing.health.healthy { 0 } else { self.unready_voters };
+        let counts = self.is_reliable(outgoing) || (outgoing.is_unready_voter() && !is_held);
+        (all, all.saturating_sub(usize::from(counts)))
+    }
+
+    fn counted_without(&self, outgoing: &ServerState) -> usize {
+        self.counted(outgoing).1
+    }
+
     fn check_vote_loss(&self, server: &ServerState) -> Result<(), Reason> {
-        self.quorum(self.reliable_voters)?;
-        let remaining = self.voters.saturating_sub(1);
-        let lost = usize::from(self.is_reliable(server));
-        quorum_after(remaining, self.reliable_voters.saturating_sub(lost))?;
-        limits::min_quorum(self.config, remaining)
+        let ((before, after), remaining) = (self.counted(server), self.voters.saturating_sub(1));
+        self.naming_holds(server, |held| {
+            self.quorum(before + held).and(quorum_after(remaining, after + held))
+        })?;
+        limits::min_quorum(self.config, remaining)?;
+        self.check_tolerance(None, Some(server))
+    }
+
+    /// Runs a quorum check, whose argument is a number of additional voters. If it fails only because other voters
+    /// were approved to stop, the refusal names one of their holds.
+    fn naming_holds(
+        &self,
+        outgoing: &ServerState,
+        check: impl Fn(usize) -> Result<(), Reason>,
+    ) -> Result<(), Reason> {
+        let Err(reason) = check(0) else { return Ok(()) };
+        let is_other = |id: &&_| {
+            **id != outgoing.id && self.state.server(id).is_some_and(ServerState::is_undoubted_voter)
+        };
+        let mut holds: Vec<_> =
+            self.overrides.stop_holds(self.overrides.leaving.keys().filter(is_other), self.now).collect();
+        Err(if check(holds.len()).is_ok() { holds.swap_remove(0) } else { reason })
+    }
+
+    /// Checks a step against broken links. A new vote must not lower the failure tolerance. The loss of a vote may do
+    /// that on purpose, but must leave a connected quorum.
+    fn check_tolerance(
+        &self,
+        incoming: Option<&ServerState>,
+        outgoing: Option<&ServerState>,
+    ) -> Result<(), Reason> {
+        let after = self.current.after(incoming, outgoing);
+        let involves_incoming =
+            |(from, to): &&(_, _)| incoming.is_some_and(|it| it.id == *from || it.id == *to);
+        let Some((from, to)) = after.broken_links().max_by_key(involves_incoming).cloned() else {
+            return Ok(());
+        };
+        let required = self.current.tolerance().map(|now| if incoming.is_some() { now } else { 0 });
+        if after.tolerance() < required { Err(Reason::BrokenLink { from, to }) } else { Ok(()) }
     }
 
     fn quorum_before(&self) -> Result<(), Reason> {
-        self.quorum(self.healthy_voters)
+        self.quorum(self.replicating_voters)
     }
 
     /// Checks that `healthy` voters form a quorum of the current configuration.
@@ -178,6 +259,14 @@ impl<'a> Safety<'a> {
         let quorum = self.voters / 2 + 1;
         if healthy < quorum { Err(Reason::NoQuorum { healthy, quorum }) } else { Ok(()) }
     }
+}
+
+/// Returns why, and for how long, the healthy server must still wait before it counts as stable and can be promoted.
+pub(super) fn stabilization_wait(config: &Config, server: &ServerState, now: Time) -> Reason {
+    if let Some(until) = server.flapping_until.filter(|until| *until > now && server.stable_at >= *until) {
+        return Reason::Flapping { left: until.since(now), count: server.flaps };
+    }
+    Reason::Probation { left: server.stable_at.since(now), required: config.server_stabilization_time }
 }
 
 /// Returns whether this is a healthy voter that is neither suspect nor approved to stop. An approval is recorded as a

@@ -13,10 +13,9 @@
 use super::conditions::Conditions;
 use super::gate::Purpose;
 use super::inputs::Mode;
-use super::measurements::Measurements;
 use super::probe::Probe;
 use super::run::{Run, Trigger};
-use crate::model::{Overrides, Plan, PlannedStep, Reason, State};
+use crate::model::{Overrides, Plan, PlannedStep, Reason, State, Step};
 use raft_types::{LogIndex, Time};
 
 /// What the caller of [`Sequence::next`] must do.
@@ -151,6 +150,13 @@ impl Sequence {
         self.result.as_ref()?.as_ref().err()
     }
 
+    /// Returns the leadership transfer that the next operation performs, if it performs one.
+    #[must_use]
+    pub fn next_transfer(&self) -> Option<&PlannedStep> {
+        let Stage::Perform(planned) = &self.stage else { return None };
+        matches!(planned.step, Step::Transfer { .. }).then_some(planned)
+    }
+
     /// Returns the next operation, given the outcome of the previous one.
     pub fn next(&mut self, run: &mut Run, latest: Published<'_>, outcome: &Outcome) -> Option<Operation> {
         while !matches!(self.stage, Stage::End) {
@@ -249,7 +255,7 @@ impl Sequence {
             // A slow disk held the probe up, so a new round must choose the same step.
             return (Stage::Compare(planned, plan.configuration_index), Some(Operation::Round(self.mode)));
         }
-        proceed(planned, run)
+        proceed(planned, run, latest)
     }
 
     fn compare(
@@ -266,7 +272,7 @@ impl Sequence {
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
             Some(reason) => self.defer(planned, reason, false),
-            None => proceed(planned, run),
+            None => proceed(planned, run, latest),
         }
     }
 
@@ -280,14 +286,14 @@ impl Sequence {
 type Transition = (Stage, Option<Operation>);
 
 /// Continues with a step that has passed every check.
-fn proceed(planned: PlannedStep, run: &mut Run) -> Transition {
-    // The leader steps down because it is much slower, or worse connected, than the other voters.
-    if let Reason::Outlier { leader, .. } = &planned.reason {
-        Measurements::mark_stepped_down(run.history_mut(), leader);
+fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transition {
+    let is_transfer = matches!(planned.step, Step::Transfer { .. });
+    if is_transfer && matches!(planned.reason, Reason::Outlier { .. } | Reason::Policy { .. }) {
+        run.record_transfer(latest.now);
     }
-    // The next leader must know that this server was unhealthy or slow, or a policy may move leadership straight back.
-    let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. } | Reason::Outlier { .. });
-    (Stage::Perform(planned), store.then_some(Operation::StoreLedger))
+    // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
+    // audit log, and of this server's health, or a policy may move leadership straight back.
+    (Stage::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
 }
 
 /// Checks that the plan is recent and that there is no alarm.

@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use raft_types::{Server, ServerId, Suffrage, Time};
 
+use super::evidence::Evidence;
 use super::health::{self, Thresholds};
 use super::inputs::Inputs;
 use super::policy::Policy;
 use super::progress::Progress;
 use super::reuse::{self, Cursor, RoundBuffers, share_arc};
-use super::{flaps, limits, returning, tolerance};
+use super::tolerance::{VoterSet, is_standby};
+use super::{flaps, limits, returning};
 use crate::model::{
     BlockedBy, Config, CopyOnWrite, History, KnownServer, LatencyStats, NodeStatus, NodeType, RaftState,
     Reason, ServerHistory, ServerState, ServerStats, Severity, State, server_order,
@@ -26,6 +28,7 @@ use crate::promoter::Description;
 /// yet, because it depends on this round's decisions.
 pub(super) fn build_state(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     policy: &mut Policy<'_>,
     buffers: &mut RoundBuffers,
@@ -34,9 +37,10 @@ pub(super) fn build_state(
     let members = reuse::by_id(view.configuration.servers());
     let mut sources = Sources {
         inputs,
+        evidence,
         config,
         first_state_at: inputs.history().first_state_at.unwrap_or(inputs.now),
-        thresholds: Thresholds::new(inputs, config),
+        thresholds: Thresholds::new(inputs, evidence, config),
         known: Cursor::new(&inputs.known.servers),
         engine: Cursor::new(&view.stats),
         fetched: inputs.fetched.as_ref().map(Cursor::new),
@@ -48,7 +52,7 @@ pub(super) fn build_state(
     for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
         evaluate_member(member, &mut sources, server, history);
     }
-    let mut descriptions = reset_details(inputs, &mut servers);
+    let mut descriptions = reset_details(evidence, &mut servers);
     let mut state = State {
         at: inputs.now,
         first_state_at: sources.first_state_at,
@@ -62,7 +66,7 @@ pub(super) fn build_state(
         servers,
         ..State::default()
     };
-    summarise(&mut state);
+    summarise(&mut state, evidence);
     // The stable size is the number of voters that autopilot maintains.
     let observed = limits::stable_size(inputs, &state);
     state.stable_size = inputs.history().stable_size;
@@ -71,7 +75,7 @@ pub(super) fn build_state(
     let eligible = mark_blocked(inputs, &mut state, policy);
     // A server that rejoined after its automatic removal may count as stable early.
     returning::mark_stable(inputs, config, policy, &mut state);
-    describe(inputs, &mut state, policy, &mut descriptions);
+    describe(inputs, evidence, &mut state, policy, &mut descriptions);
     // The promoter may set the stable size itself.
     let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
     // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
@@ -84,13 +88,13 @@ pub(super) fn build_state(
 
 /// Resets each server's `details` (key-value pairs for operators) to this round's latency measurements. Returns the
 /// entries that the promoter set earlier, for reuse.
-fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
-    let mut known = Cursor::new(&inputs.known.servers);
+fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
+    let mut latencies = Cursor::new(&evidence.latencies);
     let reset = |server: &mut ServerState| {
         let mut details = take(&mut server.details);
         details.retain(|key, _| !LatencyStats::is_key(key));
-        if let Some(known) = known.find(&server.id) {
-            server.details.extend(LatencyStats::entries(&known.meta));
+        if let Some(stats) = latencies.find(&server.id) {
+            stats.write(&mut server.details);
         }
         Description { details, ..Description::default() }
     };
@@ -116,6 +120,7 @@ fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> 
 /// The data from which members are evaluated. Lookups must be in id order.
 struct Sources<'a> {
     inputs: &'a Inputs,
+    evidence: &'a Evidence,
     config: &'a Config,
     first_state_at: Time,
     thresholds: Thresholds<'a>,
@@ -141,9 +146,8 @@ fn evaluate_member(
         Some(fetched) => health::combined(sources.config, engine, fetched.find(id)),
         None => engine.copied(),
     };
-    let measured = known.map(|known| LatencyStats::read(&known.meta)).unwrap_or_default();
     let previous = sources.previous.find(id);
-    let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
+    let Sources { inputs, evidence, config, first_state_at, thresholds, .. } = sources;
     let (view, policy) = (&inputs.view, &config.health);
     match previous {
         Some(previous) => reuse::copy_history(history, previous),
@@ -151,23 +155,27 @@ fn evaluate_member(
     }
     // A member counts as left if the application omits it, but not if the application failed to respond.
     let omitted = if inputs.known.error.is_some() { NodeStatus::Unknown } else { NodeStatus::Left };
-    let node_status = known.map_or(omitted, |server| server.node_status);
-    let sample = health::sample(inputs, config, view.id == *id, stats, &measured, previous);
+    let node_status = match evidence.progressing.contains(id) {
+        true => NodeStatus::Alive,
+        false => known.map_or(omitted, |server| server.node_status),
+    };
+    let sample = health::sample(thresholds, config, id, stats, previous);
     let progress = Progress::measure(
         inputs,
-        config.contact_limit(measured.latency),
+        config.contact_limit(evidence.latency(id)),
         thresholds.leader,
         id,
         &sample.stats,
     );
-    let fault =
-        progress.stall(config, sample.at, history).or_else(|| health::unreachable(inputs, id, node_status));
+    let fault = progress
+        .stall(config, sample.at, history)
+        .or_else(|| health::unreachable(inputs, evidence, id, node_status));
     let has_history = previous.is_some();
     health::evaluate(thresholds, node_status, &sample, fault, history, has_history, &mut server.health);
     history.stats = ServerStats { last_index: progress.durable, ..sample.stats };
     history.stats_at = sample.at;
     if let Some(known) = known {
-        remember_identity(known, &measured, history);
+        remember_identity(known, history);
     }
     share_arc(&mut server.name, &history.name);
     share_arc(&mut server.version, &history.version);
@@ -196,18 +204,19 @@ fn evaluate_member(
 }
 
 /// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.
-fn remember_identity(known: &KnownServer, measured: &LatencyStats, history: &mut ServerHistory) {
+fn remember_identity(known: &KnownServer, history: &mut ServerHistory) {
     share_arc(&mut history.name, &known.name);
     share_arc(&mut history.version, &known.version);
     let application_meta = known.meta.iter().filter(|(key, _)| !LatencyStats::is_key(key));
-    if *measured == LatencyStats::default() {
+    // Only the inputs of the functions in `released` have reserved keys.
+    if !known.meta.keys().any(|key| LatencyStats::is_key(key)) {
         share_arc(&mut history.meta, &known.meta);
     } else if !application_meta.clone().eq(history.meta.iter()) {
         history.meta = Arc::new(application_meta.map(|(key, value)| (key.clone(), value.clone())).collect());
     }
 }
 
-pub(super) fn summarise(state: &mut State) {
+pub(super) fn summarise(state: &mut State, evidence: &Evidence) {
     let mut voters = Vec::with_capacity(state.servers.len());
     voters.extend(state.servers.values().filter(|server| server.is_voter()));
     voters.sort_unstable_by(|a, b| server_order(a, b));
@@ -217,19 +226,27 @@ pub(super) fn summarise(state: &mut State) {
     let all_voters_healthy = !voters.is_empty() && presumed == voters.len();
     state.voters = voters.into_iter().map(|voter| voter.id.clone()).collect();
     state.quorum = state.voters.len() / 2 + 1;
-    state.failure_tolerance = healthy.saturating_sub(state.quorum);
+    state.failure_tolerance = VoterSet::current(state, evidence).tolerance().unwrap_or(0);
+    // Healthy voters that do not count because of a broken link.
+    let uncounted = healthy.saturating_sub(state.quorum) - state.failure_tolerance;
     state.healthy = !state.is_empty() && state.servers.values().all(|server| server.health.healthy);
     state.severity = match (state.healthy, all_voters_healthy) {
         (true, _) => Severity::Healthy,
         (false, true) => Severity::Informational,
-        (false, false) if presumed > state.quorum => Severity::Degraded,
+        (false, false) if presumed > state.quorum + uncounted => Severity::Degraded,
         (false, false) => Severity::QuorumAtRisk,
     };
 }
 
 /// Adds the promoter's descriptions (each server's role and details). It sees the state without them, so the order of
 /// servers does not matter. Also computes the optimistic failure tolerance, which counts promotable non-voters.
-fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descriptions: &mut [Description]) {
+fn describe(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+    descriptions: &mut [Description],
+) {
     policy.describe(state, descriptions);
     for (server, description) in state.servers.values_mut().zip(descriptions) {
         let measurements = std::mem::replace(&mut server.details, take(&mut description.details));
@@ -244,8 +261,8 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descrip
     }
     state.details = details;
     state.set_encoded_memory(inputs.history().encoded_memory());
-    let (promotable, by_domain) = tolerance::compute(inputs, state, policy);
-    state.domain_tolerance = by_domain;
+    let promotable = state.servers.values().filter(|server| is_standby(server)).count();
+    state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(policy);
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
         // Without a quorum no server can be promoted.
         let working = state.healthy_voters_count() >= state.quorum;

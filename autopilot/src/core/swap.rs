@@ -83,6 +83,8 @@ fn unhealthy<'a>(
                     Reason::MinQuorum { .. }
                     | Reason::AwaitsPromotion { .. }
                     | Reason::QuorumAfter { .. }
+                    | Reason::StopHold { .. }
+                    | Reason::BrokenLink { .. }
                     | Reason::RemovalBudget { .. }
                     | Reason::RemovalCoolDown { .. },
                 ) => state.server(&change.server)?.health.reasons.first()?.to_string(),

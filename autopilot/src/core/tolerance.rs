@@ -1,63 +1,132 @@
-//! Computes failure tolerance, in servers and in failure domains.
+//! Computes what a set of voters survives, from their health, the links between them and their failure domains. The
+//! result is both the reported failure tolerance and the measure against which steps are checked.
 //!
-//! A failure domain is a group of servers that can fail together, such as a zone or rack. It is expendable if the
-//! quorum survives its loss. `Policy` is the promotion policy, and `is_blocked` means that an operator override bars
-//! the server from promotion.
+//! After a failure, Raft is sure to elect a leader only among voters that all reach each other. One that reaches
+//! the rest may lack the latest entry, while those that have it lack a quorum. So of two voters with a broken link
+//! between them, only one counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::inputs::Inputs;
+use raft_types::ServerId;
+
+use super::evidence::Evidence;
 use super::policy::Policy;
-use crate::model::{DomainState, DomainTolerance, State};
+use crate::model::{DomainState, DomainTolerance, ServerState, State};
 
-/// Returns the number of standbys (healthy non-voters that may be promoted) and, if any member has a failure
-/// domain, the tolerance by domain.
-pub(super) fn compute(
-    inputs: &Inputs,
-    state: &State,
-    policy: &mut Policy<'_>,
-) -> (usize, Option<DomainTolerance>) {
-    let (mut standbys, mut without_domain) = (0, 0);
-    let mut domains: BTreeMap<String, DomainState> = BTreeMap::new();
-    for server in state.servers.values() {
-        let is_standby = !server.is_voter()
-            && server.health.healthy
-            && !inputs.overrides().is_blocked(&server.id, inputs.now)
-            && policy.may_vote(server);
-        standbys += usize::from(is_standby);
-        let Some(name) = policy.failure_domain(server) else {
-            without_domain += usize::from(server.is_healthy_voter());
-            continue;
-        };
-        let domain = match domains.get_mut(name) {
-            Some(domain) => domain,
-            None => domains.entry(name.to_owned()).or_default(),
-        };
-        domain.voters += usize::from(server.is_voter());
-        domain.healthy_voters += usize::from(server.is_healthy_voter());
-        domain.standbys += usize::from(is_standby);
-    }
-    (standbys, (!domains.is_empty()).then(|| by_domain(state, domains, without_domain)))
+/// The current voters, or those after a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct VoterSet<'a> {
+    state: &'a State,
+    evidence: &'a Evidence,
+    promoted: Option<&'a ServerState>,
+    demoted: Option<&'a ServerState>,
 }
 
-/// Computes the tolerance by domain. `without_domain` is the number of healthy voters that are in no domain.
-fn by_domain(
-    state: &State,
-    mut domains: BTreeMap<String, DomainState>,
-    without_domain: usize,
-) -> DomainTolerance {
-    let healthy = state.healthy_voters_count();
-    for domain in domains.values_mut() {
-        domain.expendable = healthy - domain.healthy_voters >= state.quorum;
+impl<'a> VoterSet<'a> {
+    pub(super) const fn current(state: &'a State, evidence: &'a Evidence) -> Self {
+        Self { state, evidence, promoted: None, demoted: None }
     }
-    // Only the loss of a domain with healthy voters affects the quorum.
-    let mut sizes: Vec<usize> = domains.values().map(|domain| domain.healthy_voters).collect();
-    sizes.extend(std::iter::repeat_n(1, without_domain));
-    sizes.retain(|size| *size > 0);
-    sizes.sort_unstable();
-    let best = tolerated_failures(healthy, state.quorum, sizes.iter());
-    let worst = tolerated_failures(healthy, state.quorum, sizes.iter().rev());
-    DomainTolerance { worst, best, domains }
+
+    /// The voters after a non-voter gains a vote, a voter loses it, or both.
+    pub(super) const fn after(
+        self,
+        promoted: Option<&'a ServerState>,
+        demoted: Option<&'a ServerState>,
+    ) -> Self {
+        Self { promoted, demoted, ..self }
+    }
+
+    /// Returns how many voters may fail; `None` if those that count are not a quorum even now.
+    pub(super) fn tolerance(&self) -> Option<usize> {
+        let healthy = |it: Option<&ServerState>| usize::from(it.is_some_and(|it| it.health.healthy));
+        let healthy = self.state.healthy_voters_count() + healthy(self.promoted) - healthy(self.demoted);
+        (healthy - self.uncounted().len()).checked_sub(self.quorum())
+    }
+
+    /// Returns how many failure domains may fail; `None` if no member has one.
+    pub(super) fn domain_tolerance(&self, policy: &mut Policy<'_>) -> Option<DomainTolerance> {
+        let uncounted = self.uncounted();
+        // With the number of voters that count in each.
+        let mut domains: BTreeMap<&str, (DomainState, usize)> = BTreeMap::new();
+        let mut without_domain = 0;
+        for server in self.state.servers.values() {
+            let counts = usize::from(self.is_healthy_voter(server) && !uncounted.contains(&server.id));
+            let Some(name) = policy.failure_domain(server) else {
+                without_domain += counts;
+                continue;
+            };
+            let (domain, counted) = domains.entry(name).or_default();
+            domain.voters += usize::from(self.is_voter(server));
+            domain.healthy_voters += usize::from(self.is_healthy_voter(server));
+            domain.standbys += usize::from(is_standby(server));
+            *counted += counts;
+        }
+        if domains.is_empty() {
+            return None;
+        }
+        let mut sizes: Vec<usize> =
+            domains.values().map(|(_, counted)| *counted).filter(|it| *it > 0).collect();
+        sizes.extend(std::iter::repeat_n(1, without_domain));
+        sizes.sort_unstable();
+        let (total, quorum) = (sizes.iter().sum(), self.quorum());
+        let finish = |(name, (domain, counted)): (&str, (DomainState, usize))| {
+            (name.to_owned(), DomainState { expendable: total >= quorum + counted, ..domain })
+        };
+        Some(DomainTolerance {
+            worst: tolerated_failures(total, quorum, sizes.iter().rev()),
+            best: tolerated_failures(total, quorum, sizes.iter()),
+            domains: domains.into_iter().map(finish).collect(),
+        })
+    }
+
+    /// Returns whether these voters survive every number of failed servers and domains that `other` survives.
+    pub(super) fn is_as_strong_as(&self, other: &Self, policy: &mut Policy<'_>) -> bool {
+        let mut domains = |it: &Self| it.domain_tolerance(policy).map_or((0, 0), |it| (it.worst, it.best));
+        let (own, others) = (domains(self), domains(other));
+        self.tolerance() >= other.tolerance() && own.0 >= others.0 && own.1 >= others.1
+    }
+
+    /// Returns the broken links between healthy voters.
+    pub(super) fn broken_links(&self) -> impl Iterator<Item = &'a (ServerId, ServerId)> + use<'a> {
+        let this = *self;
+        let is_included = move |id| this.state.server(id).is_some_and(|it| this.is_healthy_voter(it));
+        self.evidence.broken_links.iter().filter(move |(from, to)| is_included(from) && is_included(to))
+    }
+
+    /// Returns healthy voters without which no link is broken. They are chosen greedily, so the tolerance may be too
+    /// low, but never too high.
+    fn uncounted(&self) -> BTreeSet<&'a ServerId> {
+        let mut links: BTreeSet<_> = self.broken_links().map(|(a, b)| (a.min(b), a.max(b))).collect();
+        let mut uncounted = BTreeSet::new();
+        loop {
+            let degree = |id: &&ServerId| links.iter().filter(|(a, b)| a == id || b == id).count();
+            let Some(worst) = links.iter().flat_map(|(a, b)| [*a, *b]).max_by_key(degree) else {
+                return uncounted;
+            };
+            links.retain(|(a, b)| *a != worst && *b != worst);
+            uncounted.insert(worst);
+        }
+    }
+
+    fn quorum(&self) -> usize {
+        (self.state.voters.len() + usize::from(self.promoted.is_some()) - usize::from(self.demoted.is_some()))
+            / 2
+            + 1
+    }
+
+    fn is_voter(&self, server: &ServerState) -> bool {
+        let is = |it: Option<&ServerState>| it.is_some_and(|it| it.id == server.id);
+        is(self.promoted) || (server.is_voter() && !is(self.demoted))
+    }
+
+    fn is_healthy_voter(&self, server: &ServerState) -> bool {
+        server.health.healthy && self.is_voter(server)
+    }
+}
+
+/// Returns whether the server is a healthy non-voter that may be promoted, now or once it is stable.
+pub(super) fn is_standby(server: &ServerState) -> bool {
+    !server.is_voter() && server.health.healthy && !server.is_ruled_out()
 }
 
 /// Returns how many groups can fail, in this order, while a quorum remains.

@@ -3,10 +3,9 @@
 //!
 //! `Policy` wraps the calls to the promoter, and `summarise` recomputes the cluster-wide fields of an edited state.
 
-use std::collections::BTreeSet;
-
 use raft_types::{ServerId, Suffrage, Time};
 
+use super::evidence::Evidence;
 use super::policy::Policy;
 use super::state::summarise;
 use crate::model::{HealthReason, RaftState, ServerState, State};
@@ -14,20 +13,27 @@ use crate::promoter::{Changes, PromoterInput};
 
 /// Returns whether the promoter would leave leadership with `target`, however long it leads.
 pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerId) -> bool {
+    let changes = changes_under(input, policy, target);
+    changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
+}
+
+/// Returns what the promoter would propose if `target` had led for a long time.
+pub(super) fn changes_under(
+    input: &PromoterInput<'_>,
+    policy: &mut Policy<'_>,
+    target: &ServerId,
+) -> Changes {
     let mut state = input.state.clone();
     if let Some(leader) = state.leader.replace(target.clone()) {
         set_role(&mut state, &leader, RaftState::Voter);
     }
     set_role(&mut state, target, RaftState::Leader);
-    // Makes it look as if `target` had led for a long time.
     state.first_state_at = Time::ZERO;
-    let changes = proposed_changes(input, policy, state);
-    changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
+    proposed_changes(input, policy, state)
 }
 
 /// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The
-/// promoter must accept the result although `voter` remains a member, and the voters must span at least as many failure
-/// domains as before.
+/// promoter must accept the result although `voter` remains a member.
 pub(super) fn replacement<'a>(
     input: &PromoterInput<'a>,
     policy: &mut Policy<'_>,
@@ -53,13 +59,7 @@ pub(super) fn replacement<'a>(
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
     set_role(&mut after, &nonvoter.id, RaftState::Voter);
-    let keeps_spread = voter_domain_count(&after, policy) >= voter_domain_count(input.state, policy);
-    (keeps_spread && proposed_changes(input, policy, after).is_empty()).then_some(nonvoter)
-}
-
-fn voter_domain_count(state: &State, policy: &mut Policy<'_>) -> usize {
-    let voters = state.servers.values().filter(|server| server.is_voter());
-    voters.filter_map(|voter| policy.failure_domain(voter)).collect::<BTreeSet<_>>().len()
+    proposed_changes(input, policy, after).is_empty().then_some(nonvoter)
 }
 
 fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
@@ -70,6 +70,6 @@ fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
 }
 
 fn proposed_changes(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
-    summarise(&mut state);
+    summarise(&mut state, &Evidence::default());
     policy.changes(&PromoterInput { state: &state, ..*input })
 }

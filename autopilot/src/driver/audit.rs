@@ -10,7 +10,7 @@ use super::command::Command;
 use super::error::RequestError;
 use super::handle::Autopilot;
 use super::state::Task;
-use crate::model::{Actor, AuditEntry};
+use crate::model::{Actor, AuditEntry, Reason};
 
 impl Autopilot {
     /// Returns the last [`AuditEntry::KEPT_MAX`] entries of the audit log that earlier leaders stored in the ledger,
@@ -64,6 +64,27 @@ impl Task {
         code: &str,
         text: String,
     ) {
+        self.append_audit_entry(kind, by, &server, code, text);
+        // The flag says whether automatic changes are enabled.
+        if self.shared.reconciliation.load(Ordering::Relaxed) {
+            self.try_store_ledger().await;
+        }
+    }
+
+    /// Adds the entry of a leadership transfer that is about to be made. Store the ledger next, because this server
+    /// cannot write afterwards.
+    pub(super) fn audit_transfer(&mut self, to: &ServerId, reason: &Reason, by: &Actor) {
+        self.append_audit_entry("transferring".to_owned(), by, to, reason.code(), reason.to_string());
+    }
+
+    pub(super) fn append_audit_entry(
+        &mut self,
+        kind: String,
+        by: &Actor,
+        server: &ServerId,
+        code: &str,
+        text: String,
+    ) {
         self.event_log.append_audit_entry(AuditEntry {
             term: self.shared.term(),
             sequence: self.event_log.sequence,
@@ -75,9 +96,5 @@ impl Task {
             text,
             ..AuditEntry::default()
         });
-        // The flag says whether automatic changes are enabled.
-        if self.shared.reconciliation.load(Ordering::Relaxed) {
-            self.try_store_ledger().await;
-        }
     }
 }

@@ -25,25 +25,26 @@ impl Task {
     pub(super) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
         // Until the operator overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
-        let inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        let (inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
         self.loop_state.history_mut().clone_from(inputs.history());
-        let result = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
+        let result =
+            self.call_promoter(move |promoter| DryRunPlan::decide(&inputs, &evidence, promoter)).await;
         result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
     /// Predicts what autopilot would do with other settings, without changing anything.
     pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
-        let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        let (mut inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
         self.loop_state.history_mut().clone_from(inputs.history());
         let current = inputs.config.replace(settings.config.clone()).unwrap_or_default();
         let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
         let same_health = thresholds(&current) == thresholds(&settings.config);
         if !same_health {
             // Evaluate health as if the new thresholds had long been in force.
-            Preview::settle_health(&mut inputs, &self.sample_views().await);
+            Preview::settle_health_with(&mut inputs, &evidence, &self.sample_views().await);
         }
-        let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
+        let compute = move |promoter: &dyn Promoter| Preview::decide(&inputs, &evidence, promoter);
         let preview = match settings.promoter {
             Some(promoter) => self.external.call_promoter(promoter, compute).await,
             None => self.call_promoter(compute).await,

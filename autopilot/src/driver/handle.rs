@@ -351,6 +351,15 @@ impl Autopilot {
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn recorded_rounds(&self) -> Result<Vec<RecordedRound>, RequestError> {
+        Ok(self.rounds().await?.iter().map(RecordedRound::self_contained).collect())
+    }
+
+    /// Like [`Autopilot::recorded_rounds`], but cheaper: the records do not hold the evidence, so pass that to
+    /// [`Replay::decide_with`](crate::core::Replay::decide_with).
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn rounds(&self) -> Result<Vec<RecordedRound>, RequestError> {
         self.call(|reply| Command::Records { reply }).await
     }
 

@@ -1,6 +1,6 @@
 //! Handles a server's request to leave the cluster gracefully.
 //!
-//! `Autopilot` is the caller's handle, and `Task` is the background task that serves it. The function `leave` decides
+//! `Autopilot` is the caller's handle, and `Task` is the background task that serves it. `plan_leave` decides
 //! the next step: the server is no longer a member (`Gone`), is the last voter (`Last`), is needed for the quorum
 //! (`Needed`, where `soon` means that this may change within seconds), must be replaced first (`Replace`), or can be
 //! removed (`Free`). Overrides are the operator's instructions to autopilot, and include the holds on stopping servers.
@@ -13,7 +13,7 @@ use super::error::RequestError;
 use super::handle::Autopilot;
 use super::membership::Observation;
 use super::state::Task;
-use crate::core::{Leave, Purpose, leave};
+use crate::core::{Leave, Purpose, plan_leave};
 use crate::model::{Actor, ClusterError, LeaveResponse, Reason, Step};
 
 /// An upper bound on the steps of one leave, which takes up to three promotions, then the removal.
@@ -48,7 +48,7 @@ impl Task {
         self.ensure_ready().await?;
         for _ in 0..STEPS_MAX {
             let observation = self.observe_as_leader().await?;
-            let next = leave(&observation.record.inputs, &observation.state, &id);
+            let next = plan_leave(&observation.record.inputs, &observation.evidence, &observation.state, &id);
             let change = match next.clone() {
                 Leave::Replace { id, address } => Some(Step::Promote { id, address }),
                 // For the quorum, a voter that leaves is the same as one that is demoted.

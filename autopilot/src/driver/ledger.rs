@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::error::RequestError;
 use super::state::Task;
-use crate::core::Inputs;
+use crate::core::{Evidence, Inputs};
+use crate::model::duration_text::short;
 use crate::model::{
     Actor, AuditEntry, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason,
 };
@@ -48,7 +49,7 @@ impl Task {
     /// Loads the previous leader's ledger, if there is one. Call it only on the leader, since another leader
     /// could still be updating the ledger. Until loading succeeds, autopilot must neither overwrite the ledger
     /// nor take a step that an override in it could forbid.
-    pub(super) async fn load_ledger(&mut self, inputs: &mut Inputs) {
+    pub(super) async fn load_ledger(&mut self, inputs: &mut Inputs, evidence: &mut Evidence) {
         let stored = match self.external.load_ledger().await {
             Ok(stored) => stored,
             Err(error) => {
@@ -61,18 +62,15 @@ impl Task {
         let Some(stored) = stored else { return };
         let decoded = Ledger::decode(&stored.ledger);
         // `age_min` and `age` are a lower and an upper bound on the age of the stored ledger.
-        let imported = decoded.and_then(|ledger| {
-            Ok((
-                ledger.import_between(inputs, stored.age_min, stored.age)?,
-                ledger.audit(inputs.now, stored.age),
-            ))
-        });
+        let imported = decoded
+            .and_then(|ledger| Ok((ledger.import_between(inputs, stored.age_min, stored.age)?, ledger)));
         let refused = match imported {
-            Ok((inherited, audit)) => {
-                self.inherit_audit(audit);
+            Ok((inherited, ledger)) => {
+                self.inherit_audit(ledger.audit(inputs.now, stored.age));
+                self.audit_expired(&ledger.overrides, inherited.overrides(), stored.age_min);
                 inputs.history_mut().clone_from(inherited.history());
                 inputs.overrides_mut().clone_from(inherited.overrides());
-                self.loop_state.imported(inputs);
+                self.loop_state.import_transfers(&ledger, inputs.now, stored.age_min, evidence);
                 self.overrides.clone_from(inherited.overrides());
                 self.publish_overrides();
                 inherited.refused
@@ -110,6 +108,28 @@ impl Task {
         *self.shared.inherited_audit.lock() = inherited.into();
     }
 
+    /// Records the pause and the maintenance windows that ended between two leaders. That rests on the application's
+    /// estimate of the ledger's age, which a wrong clock can distort.
+    fn audit_expired(&mut self, stored: &Overrides, active: &Overrides, age: Duration) {
+        let count = |it: &Overrides| usize::from(it.paused.is_some()) + it.windows.len();
+        let expired = count(stored).saturating_sub(count(active));
+        if expired > 0 {
+            let text = format!(
+                "{expired} pause or maintenance window ended before this leader took over, because the ledger is at \
+                 least {} old; if it is not, check the clocks",
+                short(age)
+            );
+            tracing::warn!("{text}");
+            self.append_audit_entry(
+                "expired".to_owned(),
+                &Actor::AUTOPILOT,
+                &self.leader(),
+                "ledger-taken",
+                text,
+            );
+        }
+    }
+
     /// Pauses automatic changes, because an undecodable ledger may have contained any override. An operator
     /// must reapply the overrides, if any, and resume. The pause is itself an override, so later leaders
     /// inherit it through the new ledger.
@@ -131,7 +151,8 @@ impl Task {
         let state = self.shared.state.borrow().clone();
         let ledger =
             Ledger::export(&state, self.loop_state.history(), &self.overrides, &self.config, self.now());
-        Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
+        let ledger = Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log());
+        self.loop_state.export_transfers(ledger)
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
@@ -14,28 +15,32 @@ use super::change::{Change, ChangeRequest, Precondition};
 use super::command::{Join, JoinKind, Reply};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::state::Task;
-use crate::core::{AddPlan, AddRefusal, Mode, Purpose, Record, may_evict, plan_add, successor};
+use crate::core::{
+    AddPlan, AddRefusal, Evidence, Mode, Purpose, Record, RecordedRound, check_evictions, plan_add,
+    successors,
+};
 use crate::model::{
     Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, Plan,
     PruneReport, Reason, RemovedServer, State, Step, Verdict,
 };
+use crate::promoter::{Promoter, StablePromoter};
 
 impl Task {
     /// Runs a round (an iteration of the control loop) to get a fresh observation for a request. Fails unless this
     /// server is the leader. `Mode::Watch` only observes, and changes nothing.
     pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
         self.run_round_and_notify(Mode::Watch).await?;
-        let Some(record) = self.recent_rounds.newest().cloned() else {
+        let Some(round) = self.recent_rounds.newest_round().cloned() else {
             return Err(ClusterError::Unavailable {
                 reason: String::from("the cluster state is not known yet"),
             });
         };
-        let view = &record.inputs.view;
+        let view = &round.record.inputs.view;
         if !self.leads(view) {
             return Err(ClusterError::NotLeader { leader: view.leader.clone() });
         }
         let state = self.shared.state.borrow().clone();
-        Ok(Observation { record, state })
+        Ok(Observation { record: round.record, evidence: round.evidence, state })
     }
 
     pub(super) async fn add_server(
@@ -107,8 +112,14 @@ impl Task {
         let address_taken =
             |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
         if !self.skip_safety_check {
-            may_evict(&observation.record.inputs, &observation.state, removals, is_automatic)
-                .map_err(address_taken)?;
+            check_evictions(
+                &observation.record.inputs,
+                &observation.evidence,
+                &observation.state,
+                removals,
+                is_automatic,
+            )
+            .map_err(address_taken)?;
         }
         for other in removals {
             let confirmed = self.check_safety(&observation.state, Purpose::Removal(other.clone())).await;
@@ -135,6 +146,10 @@ impl Task {
         AddServerError::PartlyDone { removed, source }
     }
 
+    const fn request_reason(&self) -> Reason {
+        if self.skip_safety_check { Reason::Forced } else { Reason::Requested }
+    }
+
     /// Executes one explicitly requested change.
     async fn request_change(
         &mut self,
@@ -143,7 +158,12 @@ impl Task {
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
         let index = self
-            .submit_change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition })
+            .submit_change(ChangeRequest {
+                change,
+                reason: self.request_reason(),
+                by: by.clone(),
+                precondition,
+            })
             .await?;
         Ok(index.unwrap_or(precondition.index))
     }
@@ -227,9 +247,13 @@ impl Task {
     ) {
         match self.choose_transfer_target(to).await {
             Ok((to, precondition)) => {
-                let change = Change::Transfer(to);
+                let reason = self.request_reason();
+                self.audit_transfer(&to, &reason, by);
+                if self.overrides_dirty || self.shared.reconciliation.load(Ordering::Relaxed) {
+                    self.try_store_ledger().await;
+                }
                 let request =
-                    ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition };
+                    ChangeRequest { change: Change::Transfer(to), reason, by: by.clone(), precondition };
                 self.submit_transfer(request, reply).await;
             }
             Err(error) => {
@@ -247,35 +271,51 @@ impl Task {
         if !observation.record.inputs.capabilities.transfer {
             return Err(ClusterError::Unsupported { what: "transfer leadership" });
         }
-        let mut candidates = State::clone(&observation.state);
-        let to = loop {
-            let id = to.clone().or_else(|| successor(&observation.record.inputs, &candidates));
-            let id = id.ok_or_else(|| refused(Reason::NoSuccessor))?;
+        let is_named = to.is_some();
+        let targets = match to {
+            Some(to) => vec![to],
+            None => self.successors(&observation).await?,
+        };
+        let mut result = Err(refused(Reason::NoSuccessor));
+        for id in targets {
             // Leave it to Raft to reject a target that is not a voter.
-            if !observation.state.voters.contains(&id) {
-                break id;
-            }
-            match self
-                .check_safety(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() }))
-                .await
-            {
-                Ok(()) => break id,
-                // The target did not persist a test write, so try the next best.
-                Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
-                    candidates.voters.retain(|voter| *voter != id);
-                    candidates.servers.remove(&id);
+            let verdict = match observation.state.voters.contains(&id) {
+                true => {
+                    self.check_safety(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() }))
+                        .await
+                }
+                false => Ok(()),
+            };
+            match verdict {
+                Ok(()) => {
+                    result = Ok(id);
+                    break;
+                }
+                // The target did not persist the probe, so try the next best.
+                Err(Reason::Unproven { servers }) if !is_named && servers == [id] => {
+                    result = Err(refused(Reason::Unproven { servers }));
                 }
                 Err(Reason::NotLeader) => return Err(ClusterError::NotLeader { leader: None }),
                 Err(reason) => return Err(refused(reason)),
             }
-        };
-        // Store any unsaved operator overrides in the ledger, the state that the next leader inherits.
-        if self.overrides_dirty {
-            self.try_store_ledger().await;
         }
+        let to = result?;
         // A transfer is allowed during a membership change, so `Observation::precondition` does not apply.
         let index = observation.record.inputs.view.configuration_index;
         Ok((to, Precondition { index, inputs: observation.hash() }))
+    }
+
+    /// Returns the voters that may take over, best first. A promoter that fails is not asked.
+    async fn successors(&self, observation: &Observation) -> Result<Vec<ServerId>, ClusterError> {
+        let Observation { record, evidence, state } = observation.clone();
+        let choose = move |promoter: &dyn Promoter| successors(&record.inputs, &evidence, &state, promoter);
+        let result = self.call_promoter(choose.clone()).await.unwrap_or_else(|_| choose(&StablePromoter));
+        result.map_err(|obstacles| {
+            let name = |id| observation.state.server(id).map_or("", |server| server.label());
+            let obstacles = obstacles.iter().map(|(id, reason)| format!("{}: {reason}", name(id)));
+            let parts: Vec<_> = [Reason::NoSuccessor.to_string()].into_iter().chain(obstacles).collect();
+            ClusterError::Refused { reason: parts.join("; ") }
+        })
     }
 
     /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
@@ -326,9 +366,11 @@ impl Task {
 }
 
 /// The observation that a request is decided on.
+#[derive(Clone)]
 pub(super) struct Observation {
     /// The inputs of the round, and the step that it chose.
     pub(super) record: Arc<Record>,
+    pub(super) evidence: Arc<Evidence>,
     pub(super) state: Arc<State>,
 }
 
@@ -345,7 +387,8 @@ impl Observation {
     }
 
     fn hash(&self) -> Option<InputsHash> {
-        Some(self.record.inputs.hash_of_all())
+        let (record, evidence) = (Arc::clone(&self.record), Arc::clone(&self.evidence));
+        Some(RecordedRound { record, evidence, settings: None }.inputs_hash())
     }
 }
 

@@ -17,8 +17,8 @@ use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
-    NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger,
+    MemberReport, NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
 };
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
@@ -45,7 +45,7 @@ pub(super) struct CallSlots {
     change: CallSlot,
     noop: CallSlot,
     reachability: CallSlot,
-    links: CallSlot,
+    reports: CallSlot,
     config: CallSlot,
     policy: CallSlot,
     known_servers: CallSlot,
@@ -122,11 +122,12 @@ impl ExternalCalls {
         self.faults.record("leader_reachability", result).ok().flatten()
     }
 
-    /// Returns the round trips that the servers measure to each other.
-    async fn links(&self) -> Links {
+    /// Returns `None` if the call fails.
+    async fn member_reports(&self) -> Option<BTreeMap<ServerId, MemberReport>> {
         let application = self.application.clone();
-        let result = self.slots.links.call(self.intervals.query, async move { application.links().await });
-        self.faults.record("links", result.await).unwrap_or_default()
+        let result =
+            self.slots.reports.call(self.intervals.query, async move { application.member_reports().await });
+        self.faults.record("member_reports", result.await).ok()
     }
 
     /// Waits until this server has applied everything that earlier leaders committed.
@@ -143,15 +144,17 @@ impl ExternalCalls {
         now: Time,
         loop_state: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
-        let (engine, config, known, reachability, links) = tokio::join!(
+        let (engine, config, known, reachability, reports) = tokio::join!(
             self.engine_report(),
             self.config(),
             self.known_servers(),
             self.leader_reachability(),
-            self.links()
+            self.member_reports()
         );
         let EngineReport { view, capabilities, alarms, latencies } = engine?;
-        loop_state.measured(latencies, links);
+        // A failing application must not make a member look ready again.
+        let reports = reports.unwrap_or_else(|| loop_state.reports().clone());
+        loop_state.reported(latencies, reports);
         loop_state.record_responses(now, config, known);
         let enabled = loop_state.config().is_some_and(|config| config.health.witnesses > 0);
         let known = loop_state.known();

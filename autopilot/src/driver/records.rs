@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::core::{Inputs, Record, RecordedRound};
+use crate::core::{Evidence, Inputs, Record, RecordedRound};
 use crate::model::{CopyOnWrite, History, PlannedStep};
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
@@ -27,11 +27,12 @@ impl RecentRounds {
     pub(super) fn push(
         &mut self,
         inputs: Inputs,
+        evidence: Arc<Evidence>,
         step: Option<PlannedStep>,
         settings: Option<Arc<str>>,
     ) -> Option<History> {
         self.size += Self::size_of(&inputs, self.ring.back());
-        self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings });
+        self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings, evidence });
         let mut reusable = None;
         while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.size > Self::SIZE_MAX) {
             let Some(oldest) = self.ring.pop_front() else { break };
@@ -49,6 +50,10 @@ impl RecentRounds {
 
     pub(super) fn newest(&self) -> Option<&Arc<Record>> {
         self.ring.back().map(|round| &round.record)
+    }
+
+    pub(super) fn newest_round(&self) -> Option<&RecordedRound> {
+        self.ring.back()
     }
 
     /// The size of a round, excluding data shared with the adjacent round. The overrides are the cordoned and drained
@@ -90,7 +95,7 @@ mod tests {
     fn unchanged_overrides_are_counted_once() {
         let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), RecentRounds::default());
         for _ in 0..RecentRounds::ROUNDS_MAX * 2 {
-            records.push(situation.inputs.clone(), None, None);
+            records.push(situation.inputs.clone(), Arc::default(), None, None);
         }
         assert_eq!(
             (records.ring.len(), records.size),
@@ -104,13 +109,13 @@ mod tests {
         for _ in 0..20 {
             let server = "n2".into();
             situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });
-            records.push(situation.inputs.clone(), None, None);
+            records.push(situation.inputs.clone(), Arc::default(), None, None);
             situation.apply_override(OverrideRequest::Uncordon { server: "n2".into() });
         }
         assert_eq!(records.ring.len(), RecentRounds::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
-        records.push(Situation::new("n1").inputs, None, None);
+        records.push(Situation::new("n1").inputs, Arc::default(), None, None);
         (0..RecentRounds::ROUNDS_MAX)
-            .for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
+            .for_each(|_| drop(records.push(Situation::new("n1").inputs, Arc::default(), None, None)));
         assert_eq!(records.size, RecentRounds::ROUNDS_MAX, "evicted rounds no longer count");
     }
 }

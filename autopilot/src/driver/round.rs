@@ -20,7 +20,9 @@ use tokio::time::Instant;
 use super::error::RequestError;
 use super::isolate::CallError;
 use super::state::Task;
-use crate::core::{Gathered, Inputs, Mode, Round, RoundEvent, Run, UnresponsivePromoter};
+use crate::core::{
+    Evidence, Gathered, Inputs, Mode, Round, RoundBuffers, RoundEvent, Run, UnresponsivePromoter,
+};
 use crate::model::{ClusterError, EventKind, Plan, State};
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -30,12 +32,12 @@ impl Task {
         let deadline = Instant::now() + self.loop_state.first_round_wait();
         loop {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
-            let inputs = self.gather_inputs(Mode::Watch).await?;
-            let (mut inputs, round) = self.compute_round(inputs).await;
+            let (inputs, evidence) = self.gather_inputs(Mode::Watch).await?;
+            let (mut inputs, round) = self.compute_round(inputs, &evidence).await;
             let complete =
                 self.loop_state.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
             if complete || Instant::now() >= deadline {
-                self.publish(inputs, round);
+                self.publish(inputs, evidence, round);
                 self.notify_application().await;
                 return Ok(());
             }
@@ -60,26 +62,26 @@ impl Task {
     /// Like [`Task::run_round_and_notify`], but the caller calls [`Task::notify_application`] after executing the
     /// step, so that a slow application cannot make the plan stale.
     pub(super) async fn run_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let inputs = self.fresh_inputs(mode).await?;
-        let (inputs, round) = self.compute_round(inputs).await;
-        Ok(self.publish(inputs, round))
+        let (inputs, evidence) = self.fresh_inputs(mode).await?;
+        let (inputs, round) = self.compute_round(inputs, &evidence).await;
+        Ok(self.publish(inputs, evidence, round))
     }
 
     /// Runs a round for an operator-approved step, even if automatic changes are paused or disabled.
     pub(super) async fn run_approved_round(&mut self) -> Result<Round, ClusterError> {
-        let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        let (mut inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
         inputs.reconciliation_enabled = true;
         inputs.overrides_mut().paused = None;
-        let (inputs, round) = self.compute_round(inputs).await;
-        self.publish(inputs, round.clone());
+        let (inputs, round) = self.compute_round(inputs, &evidence).await;
+        self.publish(inputs, evidence, round.clone());
         Ok(round)
     }
 
     /// Gathers inputs and runs a round without recording or publishing it.
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
-        let inputs = self.fresh_inputs(Mode::Watch).await?;
+        let (inputs, evidence) = self.fresh_inputs(Mode::Watch).await?;
         self.loop_state.history_mut().clone_from(inputs.history());
-        let (_, mut round) = self.compute_round(inputs).await;
+        let (_, mut round) = self.compute_round(inputs, &evidence).await;
         self.conditions.apply(&mut round.state);
         Ok(Arc::new(round.state))
     }
@@ -117,12 +119,12 @@ impl Task {
     }
 
     /// Gathers fresh inputs from the Raft engine and the application.
-    pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+    pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
         self.catch_up(self.external.intervals.query).await?;
         self.gather_inputs(mode).await
     }
 
-    async fn gather_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+    async fn gather_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
         self.expire_overrides();
         let requested_at = self.now();
         let (gathered, policy) =
@@ -148,22 +150,22 @@ impl Task {
             reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
             ..gathered
         };
-        let mut inputs = self.loop_state.inputs(requested_at, mode, gathered);
+        let (mut inputs, mut evidence) = self.loop_state.observe(requested_at, mode, gathered);
         if self.ledger_load_error.is_some() && self.caught_up && self.leads(&inputs.view) {
-            self.load_ledger(&mut inputs).await;
+            self.load_ledger(&mut inputs, &mut evidence).await;
         }
         // No change is made until the previous leader's overrides ("orders") are loaded.
         inputs.orders_unread.clone_from(&self.ledger_load_error);
-        Ok(inputs)
+        Ok((inputs, Arc::new(evidence)))
     }
 
     /// Runs a round. If the promoter (the promotion policy) fails or times out, the round runs without it.
-    async fn compute_round(&mut self, inputs: Inputs) -> (Inputs, Round) {
-        let inputs = Arc::new(inputs);
+    async fn compute_round(&mut self, inputs: Inputs, evidence: &Arc<Evidence>) -> (Inputs, Round) {
+        let (inputs, shared_evidence) = (Arc::new(inputs), Arc::clone(evidence));
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
         let result = self.call_promoter(move |promoter| {
             let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
-            (Round::run_with(&shared_inputs, promoter, &mut buffers), settings.ok().flatten())
+            (Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers), settings.ok().flatten())
         });
         match result.await {
             Ok((round, settings)) => {
@@ -180,7 +182,7 @@ impl Task {
                 tracing::warn!(promoter = name, %error, "the promoter failed");
                 let mut inputs = Arc::unwrap_or_clone(inputs);
                 inputs.silent_promoter = Some(UnresponsivePromoter { name, fault: error.to_string() });
-                let round = Round::run(&inputs, &StablePromoter);
+                let round = Round::decide(&inputs, evidence, &StablePromoter, &mut RoundBuffers::default());
                 (inputs, round)
             }
         }
@@ -194,7 +196,7 @@ impl Task {
         self.external.call_promoter(self.policy.clone()?, call).await
     }
 
-    fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
+    fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) -> Arc<Plan> {
         let history = round.take_history();
         for RoundEvent { what, server, reason } in round.events {
             if what == EventKind::Refused {
@@ -204,12 +206,14 @@ impl Task {
         }
         self.config = inputs.config.clone().unwrap_or_default();
         let (step, settings) = (round.plan.step.clone(), self.policy_settings.clone());
+        let member_findings = evidence.findings(&round.state);
         // Reuse the allocations of an evicted record's history.
-        self.buffers.memory = self.recent_rounds.push(inputs, step, settings).unwrap_or_default();
+        self.buffers.memory = self.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
         *self.loop_state.history_mut() = history;
         self.conditions.apply(&mut round.state);
         // Findings are warnings for the operator.
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
+        self.cluster_findings.extend(member_findings);
         self.publish_findings();
         // Servers that were approved to stop count as available again once they have restarted.
         self.end_stop_holds(&round.state);

@@ -12,7 +12,7 @@ use raft_types::LogIndex;
 
 use super::change::{Change, ChangeRequest, Precondition};
 use super::state::Task;
-use crate::core::{Mode, Operation, Outcome, Published, Sequence, Trigger};
+use crate::core::{Mode, Operation, Outcome, Published, RecordedRound, Sequence, Trigger};
 use crate::model::{Actor, ClusterError, EventKind, PlannedStep, Reason};
 
 impl Task {
@@ -73,7 +73,12 @@ impl Task {
                     outcome =
                         outcome_of(self.submit_step(planned, actor).await.map(|new_index| index = new_index));
                 }
-                Operation::StoreLedger => self.try_store_ledger().await,
+                Operation::StoreLedger => {
+                    if let Some(PlannedStep { step, reason }) = sequence.next_transfer() {
+                        self.audit_transfer(step.id(), reason, actor);
+                    }
+                    self.try_store_ledger().await;
+                }
                 Operation::FinishJointChange => self.finish_joint_change().await,
                 Operation::BeginPeriodicProbe => self.begin_periodic_probe().await,
             }
@@ -93,7 +98,7 @@ impl Task {
         actor: &Actor,
     ) -> Result<Option<LogIndex>, ClusterError> {
         let PlannedStep { step, reason } = planned;
-        let inputs = self.recent_rounds.newest().map(|record| record.inputs.hash_of_all());
+        let inputs = self.recent_rounds.newest_round().map(RecordedRound::inputs_hash);
         let precondition = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };
         let request = ChangeRequest { change: Change::Step(step), reason, by: actor.clone(), precondition };
         self.submit_change(request).await

@@ -28,7 +28,6 @@ impl Task {
         &mut self,
         request: ChangeRequest,
     ) -> Result<Option<LogIndex>, ClusterError> {
-        self.audit_transfer(&request).await;
         self.in_flight = Some(InFlight { request, reply: None });
         self.execute_in_flight_change().await
     }
@@ -40,29 +39,9 @@ impl Task {
         request: ChangeRequest,
         reply: Reply<ServerId, RequestError>,
     ) {
-        self.audit_transfer(&request).await;
         self.in_flight = Some(InFlight { request, reply: Some(reply) });
         // The outcome has already been sent to the caller.
         let _ = self.execute_in_flight_change().await;
-    }
-
-    /// Stores the audit entry of a transfer beforehand, because this server cannot write afterwards. An unhealthy
-    /// leader skips this, so that the transfer is not delayed.
-    async fn audit_transfer(&mut self, request: &ChangeRequest) {
-        let state = self.shared.state.borrow().clone();
-        let is_healthy =
-            state.leader.as_ref().and_then(|id| state.server(id)).is_some_and(|it| it.health.healthy);
-        if request.change.is_transfer() && is_healthy {
-            let ChangeRequest { change, reason, by, .. } = request;
-            self.add_audit_entry(
-                "transferring".to_owned(),
-                by,
-                change.server().clone(),
-                reason.code(),
-                reason.to_string(),
-            )
-            .await;
-        }
     }
 
     async fn execute_in_flight_change(&mut self) -> Result<Option<LogIndex>, ClusterError> {

@@ -113,9 +113,9 @@ pub enum HealthReason {
         #[serde(with = "duration_text")]
         limit: Duration,
     },
-    /// The server is the leader, and most followers cannot connect to it.
+    /// Most of the other servers that tried cannot connect to it.
     Unreachable {
-        /// How many followers failed to connect.
+        /// How many failed to connect.
         failed: usize,
         /// How many tried.
         of: usize,
@@ -124,6 +124,16 @@ pub enum HealthReason {
     OnFollower,
     /// Health is unknown, because the application has not listed its servers for three update intervals.
     ApplicationFailing,
+    /// The server reports that it cannot serve requests.
+    NotReady {
+        /// The cause that it reports.
+        cause: String,
+    },
+    /// The server reports too little disk space to take writes.
+    LowDiskSpace {
+        /// What it reports.
+        text: String,
+    },
 }
 
 impl HealthReason {
@@ -135,6 +145,11 @@ impl HealthReason {
     /// Returns whether the reason says nothing about the server, only that its health could not be evaluated.
     pub(crate) const fn is_unknown(&self) -> bool {
         matches!(self, Self::OnFollower | Self::ApplicationFailing)
+    }
+
+    /// Returns whether the reason keeps a server from serving requests, but not from replicating.
+    pub(crate) const fn is_unready(&self) -> bool {
+        matches!(self, Self::NotReady { .. } | Self::LowDiskSpace { .. } | Self::Unreachable { .. })
     }
 
     pub(crate) const fn is_stall(&self) -> bool {
@@ -175,7 +190,11 @@ impl fmt::Display for HealthReason {
                 let (stalled, limit) = (duration_text::short(*stalled_for), duration_text::short(*limit));
                 write!(f, "stalled, {behind} behind and nothing written to disk for {stalled}, limit {limit}")
             }
-            Self::Unreachable { failed, of } => write!(f, "{failed} of {of} followers cannot connect to it"),
+            Self::Unreachable { failed, of } => {
+                write!(f, "{failed} of {of} other servers cannot connect to it")
+            }
+            Self::NotReady { cause } => write!(f, "not ready: {cause}"),
+            Self::LowDiskSpace { text } => write!(f, "low on disk space: {text}"),
         }
     }
 }

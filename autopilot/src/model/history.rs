@@ -198,7 +198,8 @@ impl History {
             id: id.clone(),
             incarnation: details.incarnation,
             by: details.by.clone(),
-            why: details.why.clone(),
+            // Tombstones are stored, and release 0.1.1 cannot decode `Forced`.
+            why: if *details.why == Reason::Forced { Reason::Requested } else { details.why.clone() },
             at: details.at,
             term: details.term,
             index: details.index,

@@ -1,16 +1,13 @@
 //! Measured disk sync times and network round trips.
-//!
-//! Adding a field to the public input and state structs would break callers that construct them. The measurements
-//! are therefore stored as text under reserved keys: in
-//! [`KnownServer::meta`](super::KnownServer::meta) among the inputs, and in
-//! [`ServerState::details`](super::ServerState::details) in the state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_types::ServerId;
+use serde::{Deserialize, Serialize};
 
-/// The prefix of all reserved keys.
+/// The prefix of the keys under which [`ServerState::details`](super::ServerState::details) shows the measurements.
+/// That struct cannot gain a field.
 const PREFIX: &str = "autopilot.latency.";
 const SYNC_TIME: &str = "autopilot.latency.sync-time";
 const ROUND_TRIP: &str = "autopilot.latency.round-trip";
@@ -18,9 +15,10 @@ const COMMIT_TIME: &str = "autopilot.latency.commit-time";
 const IN_FLIGHT: &str = "autopilot.latency.in-flight";
 const UNREACHABLE: &str = "autopilot.latency.unreachable";
 const OUTLIER_FOR: &str = "autopilot.latency.outlier-for";
+const OUTLIER_CAUSE: &str = "autopilot.latency.outlier-cause";
 
 /// A server's disk and network latency, as the leader measures them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Latency {
     /// How long it needs to persist an entry. If the Raft implementation reports no round trip, this includes one.
@@ -42,17 +40,21 @@ impl Latency {
 pub type Links = BTreeMap<ServerId, BTreeMap<ServerId, Option<Duration>>>;
 
 /// A server's latency, and how it compares with the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct LatencyStats {
     pub(crate) latency: Latency,
-    /// Its sync time plus its round trip to a quorum: what a write would take if it led.
+    /// Its sync time plus its round trip to a quorum, which shows how slow the server itself is.
     pub(crate) commit_time: Option<Duration>,
+    /// For a voter: what a write would take if it led. Its own disk does not count if the others are a faster quorum.
+    pub(crate) write_time: Option<Duration>,
     /// How many entries are in flight to it at the current write rate. It trails by this many even if it keeps up.
     pub(crate) in_flight: u64,
     /// How many members it cannot reach although another voter can; `None` if it has not reported its links.
     pub(crate) unreachable: Option<u64>,
     /// For how long it has been an outlier: much slower than most voters, or unable to reach a member that they reach.
     pub(crate) outlier_for: Option<Duration>,
+    pub(crate) outlier_cause: Option<String>,
 }
 
 impl LatencyStats {
@@ -70,13 +72,16 @@ impl LatencyStats {
         Self {
             latency: Latency::new(time(SYNC_TIME), time(ROUND_TRIP)),
             commit_time: time(COMMIT_TIME),
+            // It is not shown. Release 0.1.1 decided on the commit time instead.
+            write_time: time(COMMIT_TIME),
+            outlier_cause: from.get(OUTLIER_CAUSE).cloned(),
             in_flight: count(IN_FLIGHT).unwrap_or(0),
             unreachable: count(UNREACHABLE),
             outlier_for: time(OUTLIER_FOR),
         }
     }
 
-    /// Replaces the reserved keys. Times are rounded down to microseconds.
+    /// Adds the reserved keys. Times are rounded down to microseconds.
     pub(crate) fn write(&self, into: &mut BTreeMap<String, String>) {
         let time = |time: Duration| {
             humantime::format_duration(Duration::new(time.as_secs(), time.subsec_micros() * 1_000))
@@ -89,13 +94,8 @@ impl LatencyStats {
             (IN_FLIGHT, (self.in_flight > 0).then(|| self.in_flight.to_string())),
             (UNREACHABLE, self.unreachable.map(|count| count.to_string())),
             (OUTLIER_FOR, self.outlier_for.map(time)),
+            (OUTLIER_CAUSE, self.outlier_cause.clone()),
         ];
-        into.retain(|key, _| !Self::is_key(key));
         into.extend(values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
-    }
-
-    /// Returns the entries with reserved keys.
-    pub(crate) fn entries(of: &BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
-        of.iter().filter(|(key, _)| Self::is_key(key)).map(|(key, value)| (key.clone(), value.clone()))
     }
 }

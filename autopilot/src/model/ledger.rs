@@ -38,6 +38,9 @@ pub(crate) struct StoredHistory {
     pub(crate) history: History,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) audit: Vec<AuditEntry>,
+    /// When leadership last moved away from a healthy leader, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) transfers: Vec<Time>,
 }
 
 /// What only the exporting leader knows about a ledger. It is neither stored nor compared.

@@ -19,6 +19,7 @@ mod health;
 mod history; // What one iteration of the control loop passes to the next.
 mod latency; // Measured disk sync times and network round trips.
 mod ledger;
+mod member_report;
 mod overrides; // Operator overrides: cordon, drain, pause and maintenance.
 mod promoter_memory; // The promotion policy's own state.
 mod reason; // Why a change is made, deferred or refused.
@@ -41,6 +42,7 @@ pub(crate) use latency::LatencyStats;
 pub use latency::{Latency, Links};
 pub(crate) use ledger::{ExportInfo, StoredHistory};
 pub use ledger::{Ledger, LedgerError};
+pub use member_report::{Enforcement, MemberReport};
 pub use overrides::{
     Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Overrides, Pause,
     StopResponse,

@@ -233,6 +233,17 @@ impl Overrides {
         self.leaving.get(server).filter(|until| now < **until).map(|until| until.since(now))
     }
 
+    /// Returns a refusal for each of these servers that has a stop hold.
+    pub(crate) fn stop_holds<'a>(
+        &self,
+        servers: impl Iterator<Item = &'a ServerId>,
+        now: Time,
+    ) -> impl Iterator<Item = Reason> {
+        servers.filter_map(move |id| {
+            Some(Reason::StopHold { server: id.clone(), left: self.stop_hold_remaining(id, now)? })
+        })
+    }
+
     /// The pause, while it lasts.
     pub(crate) fn pause_reason(&self, now: Time) -> Option<Reason> {
         let Pause { order: entry, until } = self.paused.as_ref().filter(|pause| now < pause.until)?;

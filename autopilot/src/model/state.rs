@@ -31,7 +31,7 @@ pub struct State {
     pub healthy: bool,
     /// The overall severity. Unhealthy non-voters weigh less than unhealthy voters.
     pub severity: Severity,
-    /// How many voters can fail without loss of quorum.
+    /// How many voters can fail without loss of quorum. Of two that cannot reach each other, only one counts.
     pub failure_tolerance: usize,
     /// How many servers can fail one after another without loss of quorum, given time to replace each.
     pub optimistic_failure_tolerance: usize,
@@ -145,7 +145,7 @@ pub struct ServerState {
     /// Whether the application knows it. A member that it does not know is stale.
     pub known: bool,
     /// Its liveness according to the application; `Left` if the application does not know it, and `Unknown`
-    /// while the application fails to list its servers.
+    /// while the application fails to list its servers. `Alive` instead of `Failed` while it persists new entries.
     pub node_status: NodeStatus,
     /// Whether it counts towards quorums.
     pub suffrage: Suffrage,
@@ -209,6 +209,12 @@ impl ServerState {
         self.is_healthy_voter() && !self.health.is_suspect()
     }
 
+    /// Whether it is a voter that replicates, and is unhealthy only because it cannot serve requests. It still helps to
+    /// commit a repair.
+    pub(crate) fn is_unready_voter(&self) -> bool {
+        self.is_voter() && !self.health.healthy && self.health.failed_checks().all(HealthReason::is_unready)
+    }
+
     /// Whether it is a healthy non-voter whose stabilization time has passed, and that neither an operator override
     /// nor the promoter's `may_vote` rules out.
     #[must_use]
@@ -263,7 +269,13 @@ impl ServerState {
         self.latency_stats().outlier_for.is_some()
     }
 
-    pub(crate) fn latency_stats(&self) -> LatencyStats {
+    /// Returns why it is an outlier, with the measurements.
+    #[must_use]
+    pub fn outlier_cause(&self) -> Option<String> {
+        self.latency_stats().outlier_cause
+    }
+
+    fn latency_stats(&self) -> LatencyStats {
         LatencyStats::read(&self.details)
     }
 

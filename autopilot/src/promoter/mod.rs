@@ -72,6 +72,12 @@ pub trait Promoter: Send + Sync + 'static {
         self.wrapped()?.keep_voter(input, voter)
     }
 
+    /// Ranks a voter as the next leader, whenever autopilot moves leadership and has the choice. A lower rank is
+    /// preferred. Default: 0.
+    fn leader_rank(&self, input: &PromoterInput<'_>, voter: &ServerState) -> i32 {
+        self.wrapped().map_or(0, |inner| inner.leader_rank(input, voter))
+    }
+
     /// Returns how many servers can fail one after another, given time to replace each. Default (`None`): the
     /// failure tolerance plus the number of healthy non-voters that may be promoted.
     fn optimistic_failure_tolerance(&self, state: &State) -> Option<usize> {

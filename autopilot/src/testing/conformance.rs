@@ -244,7 +244,7 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) -> bool {
     check_each(name, input, leader.as_slice(), "a leadership transfer to", |server| {
         server.is_healthy_voter() && !server.is_leader()
     });
-    let dead = removal::dead(state);
+    let dead = removal::dead(state, &crate::core::Evidence::default());
     for id in promoter.keep_failed(input, &dead).keys() {
         let is_dead = dead.values().any(|ids| ids.contains(id));
         assert!(is_dead, "promoter {name} keeps {id}, which is not a dead member, in\n{state:#?}");

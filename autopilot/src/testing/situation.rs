@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use raft_types::{Configuration, EntryId, LogIndex, Server, ServerId, Suffrage, Term, Time};
 
-use crate::core::{Inputs, KnownServers, Mode, Round};
+use crate::core::{Evidence, Inputs, KnownServers, Mode, Round};
 use crate::model::{
-    Actor, Capabilities, ClusterView, Config, History, KnownServer, NodeStatus, OverrideRequest, Overrides,
-    ServerHistory, ServerStats, State,
+    Actor, Capabilities, ClusterView, Config, History, KnownServer, MemberReport, NodeStatus,
+    OverrideRequest, Overrides, ServerHistory, ServerStats, State,
 };
 use crate::promoter::{Promoter, PromoterInput};
 
@@ -172,6 +172,23 @@ impl Situation {
         if let Some(server) = self.inputs.known.servers.get_mut(&ServerId::from(id)) {
             Arc::make_mut(&mut server.meta).insert(key.to_owned(), value.to_owned());
         }
+        self
+    }
+
+    /// The member has given this report for a minute. A link on which it has no round trip is broken.
+    #[must_use]
+    pub fn report(mut self, id: &str, report: MemberReport) -> Self {
+        let (id, now, mut evidence) =
+            (ServerId::from(id), self.inputs.now, Evidence::embedded_in(&self.inputs));
+        let is_unready = report.not_ready.is_some() || report.low_disk_space.is_some();
+        if let Some(history) = self.inputs.history_mut().servers.get_mut(&id).filter(|_| is_unready) {
+            (history.healthy, history.since) = (false, now - Duration::from_secs(60));
+        }
+        evidence.broken_links.retain(|(from, _)| *from != id);
+        let failed = report.round_trips.iter().filter(|(_, time)| time.is_none());
+        evidence.broken_links.extend(failed.map(|(to, _)| (id.clone(), to.clone())));
+        evidence.reports.insert(id, report);
+        evidence.embed_in(&mut self.inputs);
         self
     }
 

@@ -213,7 +213,7 @@ fn steps_do_not_rely_on_stopping_servers() {
     };
     let drained = leaving(three_voters().drained("n3"), "n2");
     assert_eq!(step(&drained), None, "only n1 would remain of the voters n1 and n2");
-    assert_eq!(decision(&run(&drained), "n3", Action::Demote).reason.code(), "quorum-after");
+    assert_eq!(decision(&run(&drained), "n3", Action::Demote).reason.code(), "stop-hold");
     let later = drained.with(|inputs| inputs.now = inputs.now + Duration::from_secs(30));
     assert_eq!(step(&later), Some(Step::Demote { id: id("n3") }), "the approval of n2 has expired");
     let dead = leaving(Situation::plain("n1").voter("n2").voter("n3").failed("n3"), "n2");

@@ -142,7 +142,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     if changes.leader.is_none()
         && changes.demotions.iter().any(|it| Some(&it.server) == round.state.leader.as_ref())
     {
-        actual.pop_if(|(op, _)| *op == "leadership_transfer");
+        actual.retain(|(op, _)| *op != "leadership_transfer");
     }
     // The reference ends a round after the first non-empty phase or the first failed call. This crate defers the rest.
     assert_eq!(actual, this_crate.in_order(), "{name}");

@@ -67,8 +67,11 @@ fn every_health_rule_has_its_code() {
     for (code, edit) in cases {
         assert_eq!(health_code(&reference_cluster().with(edit), "n2"), Some(code));
     }
-    let covered: Vec<_> =
-        cases.iter().map(|(code, _)| *code).chain(["recent-misses", "stalled", "unreachable"]).collect();
+    let covered: Vec<_> = cases
+        .iter()
+        .map(|(code, _)| *code)
+        .chain(["recent-misses", "stalled", "unreachable", "not-ready", "low-disk-space"])
+        .collect();
     assert_eq!(covered, HealthReason::CODES);
 }
 

@@ -137,7 +137,7 @@ pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<R
 pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
-    let rounds = autopilot.recorded_rounds().await?;
+    let rounds = autopilot.rounds().await?;
     // Relates autopilot's monotonic clock to the wall clock, for the timestamp of each line.
     let clock = ClockReading::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
@@ -145,7 +145,7 @@ pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<
     let write = move || {
         let mut text = String::new();
         for round in rounds.iter().skip(skipped) {
-            text.push_str(&clock.line(&round.record, round.settings.as_deref()));
+            text.push_str(&clock.line(&round.record, &round.evidence, round.settings.as_deref()));
             text.push('\n');
         }
         text

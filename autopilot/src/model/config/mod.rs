@@ -15,10 +15,6 @@ use super::{Latency, duration_text};
 
 pub use policies::{ChangePolicy, HealthPolicy, RemovalPolicy};
 
-/// The default thresholds, which adapt to each server's latency.
-const LAST_CONTACT_THRESHOLD: Duration = Duration::from_millis(200);
-const MAX_TRAILING_LOGS: u64 = 250;
-
 /// Autopilot configuration. The names and defaults match Consul's.
 ///
 /// Text formats use human-readable durations, for example `200ms` or `1m 30s`.
@@ -30,19 +26,19 @@ pub struct Config {
     /// A server that the leader has had no contact with for longer is unhealthy. Default: 200 ms; at least 1 ms.
     ///
     /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
-    /// stabilization time. A much higher value delays failure detection. At the default value, each server's round trip
-    /// (up to 400 ms) is added to its threshold; any other value is used exactly.
+    /// stabilization time. A much higher value delays failure detection. Each server's round trip (up to 400 ms) is added
+    /// to its threshold, except under [`HealthPolicy::reference`].
     #[serde(with = "duration_text")]
     pub last_contact_threshold: Duration,
     /// A server whose log is further behind the leader's, in entries, is unhealthy. Default: 250.
     ///
-    /// If this is below the number of entries in flight under load, healthy servers look unhealthy. If it is much
-    /// higher, a server is promoted long before it can help to commit entries. At the default value, the entries in
-    /// flight to each server are added to its limit; any other value is used exactly.
+    /// If this is very low, healthy servers look unhealthy in a burst of writes. If it is very high, a server is
+    /// promoted long before it can help to commit entries. The entries in flight to each server are added to its limit,
+    /// except under [`HealthPolicy::reference`].
     pub max_trailing_logs: u64,
-    /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case removals must leave
-    /// the largest number of voters that the cluster has had while every voter was stable; see
-    /// [`RemovalPolicy::floor_from_size`].
+    /// No step reduces the number of voters below this, unless a caller names the server, as in `leave` and
+    /// `remove_server`. Default: 0 (unset), in which case removals must leave the largest number of voters that the
+    /// cluster has had while every voter was stable; see [`RemovalPolicy::floor_from_size`].
     ///
     /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
@@ -65,8 +61,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cleanup_dead_servers: true,
-            last_contact_threshold: LAST_CONTACT_THRESHOLD,
-            max_trailing_logs: MAX_TRAILING_LOGS,
+            last_contact_threshold: Duration::from_millis(200),
+            max_trailing_logs: 250,
             min_quorum: 0,
             server_stabilization_time: Duration::from_secs(10),
             health: HealthPolicy::default(),
@@ -80,7 +76,7 @@ impl Config {
     /// The shortest `last_contact_threshold`.
     pub const LAST_CONTACT_THRESHOLD_MIN: Duration = Duration::from_millis(1);
 
-    /// The longest round trip by which the default `last_contact_threshold` grows.
+    /// The longest round trip by which `last_contact_threshold` grows.
     pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
@@ -105,9 +101,8 @@ impl Config {
 
     /// Returns the time that a server's network round trip adds to `last_contact_threshold`.
     pub(crate) fn contact_allowance(&self, latency: Latency) -> Duration {
-        let adapts =
-            || self.last_contact_threshold == LAST_CONTACT_THRESHOLD && !self.uses_hashicorp_health_rules();
-        let round_trip = latency.round_trip.or(latency.sync_time).filter(|_| adapts());
+        let round_trip =
+            latency.round_trip.or(latency.sync_time).filter(|_| !self.uses_hashicorp_health_rules());
         round_trip.unwrap_or_default().min(Self::ROUND_TRIP_MAX)
     }
 
@@ -118,11 +113,7 @@ impl Config {
 
     /// Returns what the entries in flight to a server add to `max_trailing_logs`.
     pub(crate) fn trailing_allowance(&self, in_flight: u64) -> u64 {
-        if self.max_trailing_logs == MAX_TRAILING_LOGS && !self.uses_hashicorp_health_rules() {
-            in_flight
-        } else {
-            0
-        }
+        if self.uses_hashicorp_health_rules() { 0 } else { in_flight }
     }
 
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, a voter is removed after being

@@ -97,10 +97,13 @@ meanings! { Reason {
     Self::SlowDisk { .. } => "slow-disk", "after the stop, every commit would wait for a server that takes more than 1 s to persist an entry";
     Self::StopHold { .. } => "stop-hold", "another voter was approved to stop and has not restarted yet";
     Self::Alarm { .. } => "alarm", "the engine reports that the cluster cannot take writes, or a joint configuration is unfinished";
-    Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled` or `unreachable`";
+    Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled`, `unreachable`, `not-ready` or has `low-disk-space`";
     Self::AwaitsPromotion { .. } => "awaits-promotion", "the promoter proposed the demotion together with a promotion that cannot be made yet";
     Self::Hung { .. } => "hung", "the voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote";
-    Self::Outlier { .. } => "outlier", "leadership is transferred because the leader has been much slower than most voters, or cannot reach a member that they reach";
+    Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach; a leader then gives way";
+    Self::Forced => "forced", "an operator or the application requested the change, and skipped the safety checks";
+    Self::BrokenLink { .. } => "broken-link", "the step would lower the failure tolerance, because two servers cannot reach each other";
+    Self::NoGain => "no-gain", "the leader is an outlier, but no other voter would commit writes noticeably faster";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {
@@ -115,7 +118,9 @@ meanings! { HealthReason {
     Self::TrailingLogs { .. } => "trailing-logs", "the server's log is more than `max_trailing_logs` entries behind the leader's";
     Self::RecentMisses { .. } => "recent-misses", "the latest health check passed, but `health.bad_samples` of the last `health.samples` failed";
     Self::Stalled { .. } => "stalled", "the server is behind and has persisted nothing for the stall timeout, as with a hung disk";
-    Self::Unreachable { .. } => "unreachable", "the server is the leader, and most followers cannot connect to it";
+    Self::Unreachable { .. } => "unreachable", "most of the other servers that tried cannot connect to the server";
+    Self::NotReady { .. } => "not-ready", "the server reports that it cannot serve requests, as with a hung or diverged state machine";
+    Self::LowDiskSpace { .. } => "low-disk-space", "the server reports too little disk space to take writes";
 } }
 
 impl Reason {

@@ -196,7 +196,10 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "hung, and failure tolerance rises from {before} to {after} without it")
         }
         // An outlier is much slower, or worse connected, than the other voters.
-        Reason::Outlier { leader, why } => write!(f, "leader {leader} is an outlier{}", nested(why)),
+        Reason::Outlier { leader, why } => write!(f, "server {leader} is an outlier{}", nested(why)),
+        Reason::BrokenLink { from, to } => write!(f, "{from} cannot reach {to}"),
+        Reason::Forced => f.write_str("forced on request, without the safety checks"),
+        Reason::NoGain => f.write_str("no other voter would commit writes noticeably faster"),
         other => f.write_str(other.code()),
     }
 }

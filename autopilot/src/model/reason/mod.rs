@@ -309,9 +309,15 @@ pub enum Reason {
         /// The failure tolerance without the votes of all hung voters.
         after: usize,
     },
-    /// Leadership is transferred because the leader has been much slower than most voters, or cannot reach a member
-    /// that they reach.
+    /// The server is much slower than is typical, or cannot reach a member that others reach. As the reason for a
+    /// step, it is about the leader, which gives way.
     Outlier { leader: ServerId, why: String },
+    /// The change was requested with the safety checks off.
+    Forced,
+    /// The step would lower the failure tolerance, because these two servers cannot reach each other.
+    BrokenLink { from: ServerId, to: ServerId },
+    /// The leader is an outlier, but no other voter would commit writes noticeably faster.
+    NoGain,
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

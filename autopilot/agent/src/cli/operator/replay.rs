@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use autopilot::core::{Record, Replay, ReplayedRound};
+use autopilot::core::{Evidence, Record, Replay, ReplayedRound};
 use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
@@ -233,6 +233,9 @@ struct RoundMetadata {
     /// The policy settings. Absent in records from earlier versions, and for the defaults.
     #[serde(default)]
     rules: PolicySettings,
+    /// Absent in records from earlier versions, whose inputs hold it.
+    #[serde(default)]
+    evidence: Option<Evidence>,
 }
 
 /// Fetches the rounds since the given time from all servers, with a warning for each server that fails.
@@ -325,7 +328,7 @@ fn replay_rounds(
             continue;
         }
         let invalid = |error: serde_json::Error| input_error(location.clone(), error.into());
-        let RoundMetadata { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
+        let RoundMetadata { unix_ms, rules, evidence } = serde_json::from_str(&line).map_err(invalid)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;
         }
@@ -335,7 +338,7 @@ fn replay_rounds(
         let record: Record = serde_json::from_str(&line).map_err(invalid)?;
         let config = record.inputs.config.as_ref().map(|config| settings.config(config)).transpose()?;
         let config = |_: &Config| config.expect("only called for a round with a recorded configuration");
-        rounds.push(replay.decide(&record, config, settings.policy(rules)?));
+        rounds.push(replay.decide_with(&record, evidence.as_ref(), config, settings.policy(rules)?));
         dates.push(unix_ms);
     }
     Ok((rounds, dates))

@@ -1,0 +1,90 @@
+//! The functions of releases up to 0.1.1, which take [`Inputs`] alone.
+//!
+//! That struct cannot gain a field. So that those functions still decide as autopilot does, the inputs that they
+//! receive and return hold the [`Evidence`] under a reserved metadata key. Rounds that 0.1.1 recorded hold each
+//! server's latency there instead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_types::{ServerId, Time};
+
+use super::evidence::Evidence;
+use super::inputs::{Inputs, Mode, Round};
+use super::policy::Policy;
+use super::reuse::RoundBuffers;
+use super::run::{Gathered, Run};
+use super::safety::Safety;
+use super::successor::Succession;
+use crate::model::{Latency, LatencyStats, Links, MemberReport, State};
+use crate::promoter::{Promoter, StablePromoter};
+
+const KEY: &str = "autopilot.latency.evidence";
+
+impl Evidence {
+    /// Returns the evidence that the inputs hold.
+    pub(crate) fn embedded_in(inputs: &Inputs) -> Self {
+        let servers = || inputs.known.servers.values().filter(|server| !server.meta.is_empty());
+        let json = servers().find_map(|server| server.meta.get(KEY));
+        let mut evidence: Self = json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+        let latencies = servers().map(|server| (&server.id, LatencyStats::read(&server.meta)));
+        let latencies = latencies.filter(|(_, stats)| *stats != LatencyStats::default());
+        evidence.latencies.extend(latencies.map(|(id, stats)| (id.clone(), stats)));
+        evidence
+    }
+
+    /// Without a known server the evidence is dropped. No step is possible then.
+    pub(crate) fn embed_in(&self, inputs: &mut Inputs) {
+        let servers = &mut inputs.known.servers;
+        for server in servers.values_mut().filter(|server| server.meta.contains_key(KEY)) {
+            Arc::make_mut(&mut server.meta).remove(KEY);
+        }
+        let leader = Some(&inputs.view.id).filter(|id| servers.contains_key(*id));
+        let holder = leader.or(servers.keys().next()).cloned().filter(|_| *self != Self::default());
+        if let Some(server) = holder.and_then(|id| servers.get_mut(&id)) {
+            let json = serde_json::to_string(self).expect("evidence has a JSON form");
+            Arc::make_mut(&mut server.meta).insert(KEY.to_owned(), json);
+        }
+    }
+}
+
+impl Round {
+    /// Like [`Round::decide`], for the inputs of [`Run::inputs`] or of a [`Record`](super::Record).
+    #[must_use]
+    pub fn run(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::run_with(inputs, promoter, &mut RoundBuffers::default())
+    }
+
+    /// Like [`Round::run`], but reuses the allocations in `buffers`.
+    #[must_use]
+    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, buffers: &mut RoundBuffers) -> Self {
+        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter, buffers)
+    }
+}
+
+impl Run {
+    /// Like [`Run::observe`], but returns inputs that hold the evidence, for [`Round::run`].
+    pub fn inputs(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
+        let (mut inputs, evidence) = self.observe(requested_at, mode, gathered);
+        evidence.embed_in(&mut inputs);
+        inputs
+    }
+
+    /// Like [`Run::reported`], for members that report only their round trips.
+    pub fn measured(&mut self, latencies: BTreeMap<ServerId, Latency>, links: Links) {
+        let reports = links.into_iter().map(|(id, row)| (id, MemberReport::with_round_trips(row)));
+        self.reported(latencies, reports.collect());
+    }
+
+    /// Does nothing. Call [`Run::import_transfers`] instead.
+    pub const fn imported(&mut self, _: &Inputs) {}
+}
+
+/// Returns the best target for a leadership transfer, without regard to a promoter.
+#[must_use]
+pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
+    let (config, evidence) = (inputs.config.clone().unwrap_or_default(), Evidence::embedded_in(inputs));
+    let (input, safety) =
+        (inputs.promoter_input(&config, state), Safety::new(inputs, &evidence, &config, state));
+    Succession::new(&input, &safety, &mut Policy::of(inputs, &StablePromoter)).best().map(|it| it.id.clone())
+}
