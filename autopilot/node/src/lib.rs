@@ -92,6 +92,7 @@ mod proposer;
 mod recovery;
 // Repairs damaged files and diverged state.
 mod repair;
+mod reports;
 // Starts and stops the parts of a server.
 mod server;
 #[cfg(test)]

@@ -1,22 +1,18 @@
-//! The background tasks that handle low disk space: they measure it, report a shortage to the leader, compact the log,
-//! and move leadership to a server with space.
+//! The background tasks that measure disk space, and compact the log while it is low.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_operator::http::params::encode;
-use axum::http::Method;
+use raft::RepairError;
 use raft::core::Role;
-use raft::{RepairError, ServerId};
 use tokio::sync::Notify;
 
 use super::DiskGuard;
 use super::usage::poll;
 
-/// How often to check the disk and report a shortage to the leader.
+/// How often to check the disk.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to snapshot to compact the log, or to transfer leadership to a server with space.
+/// How often to snapshot to compact the log.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the server stops.
@@ -24,7 +20,6 @@ pub(crate) async fn run(guard: Arc<DiskGuard>) {
     let compaction_due = Notify::new();
     tokio::join!(
         monitor_usage(&guard, &compaction_due),
-        report_to_leader(&guard),
         reclaim_space(&guard),
         compact_early(&guard, &compaction_due)
     );
@@ -88,24 +83,7 @@ fn log_transition(guard: &DiskGuard, is_low: bool) {
     }
 }
 
-/// Reports to the leader while disk space is low.
-async fn report_to_leader(guard: &DiskGuard) {
-    let id = encode(guard.raft.id().as_str(), "");
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let is_leader = guard.raft.current_metrics().role == Role::Leader;
-        if let Some(reason) = guard.local_shortage().filter(|_| !is_leader)
-            && let Err(error) = guard
-                .leader
-                .call_ok(Method::PUT, super::PATH, &format!("id={id}&why={}", encode(&reason, "")))
-                .await
-        {
-            tracing::debug!(%error, "cannot report low disk space to the leader");
-        }
-    }
-}
-
-/// While space is low, compacts the log and transfers leadership to a server with space.
+/// While space is low, compacts the log.
 async fn reclaim_space(guard: &DiskGuard) {
     loop {
         tokio::time::sleep(RECLAIM_INTERVAL).await;
@@ -116,33 +94,9 @@ async fn reclaim_space(guard: &DiskGuard) {
         if guard.raft.current_metrics().role == Role::Leader {
             // Old snapshots are deleted only when a new one is taken, and that needs a new log entry.
             let _ = guard.raft.barrier().await;
-            // `refusal` is set if the cluster already rejects writes for lack of space.
-            if low_servers.contains_key(guard.raft.id()) && guard.refusal().is_none() {
-                transfer_leadership(guard, &low_servers).await;
-            }
         }
         if low_servers.contains_key(guard.raft.id()) {
             compact(guard).await;
-        }
-    }
-}
-
-async fn transfer_leadership(guard: &DiskGuard, low_servers: &BTreeMap<ServerId, String>) {
-    let target = {
-        let metrics = guard.raft.current_metrics();
-        let voters = metrics.configuration.voters().filter(|voter| !low_servers.contains_key(&voter.id));
-        let match_id = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
-        voters.map(|voter| voter.id.clone()).max_by_key(match_id)
-    };
-    // `heir` is the log field for the new leader.
-    if let Some(target) = target {
-        match guard.raft.transfer_leadership(Some(target.clone())).await {
-            Ok(()) => {
-                tracing::info!(heir = %target, "transferred leadership to a server with enough disk space");
-            }
-            Err(error) => {
-                tracing::warn!(heir = %target, %error, "cannot transfer leadership to a server with enough disk space");
-            }
         }
     }
 }

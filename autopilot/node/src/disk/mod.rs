@@ -7,36 +7,28 @@ pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
-use axum::http::Method;
+use autopilot_operator::http::ApiError;
 use parking_lot::Mutex;
 use raft::{Raft, ServerId};
 
 use crate::config::AgentConfig;
-use crate::peer_client::LeaderClient;
-
-/// The route on which a server reports low disk space to the leader.
-const PATH: &str = "/v1/agent/short-of-room";
-/// How long a report stays valid on the leader.
-const REPORT_TTL: Duration = Duration::from_secs(5);
+use crate::reports::report::Report;
+use crate::reports::store::Reports;
 
 /// Tracks the servers that are low on disk space.
 #[derive(Debug)]
 pub(crate) struct DiskGuard {
     config: Arc<AgentConfig>,
     raft: Raft,
-    leader: LeaderClient,
+    reports: Arc<Reports>,
     /// A description of this server's lack of disk space, if it is low.
     local_shortage: Mutex<Option<String>>,
-    /// The reports that this server received as the leader.
-    reports: Mutex<BTreeMap<ServerId, (Instant, String)>>,
 }
 
 impl DiskGuard {
-    pub(crate) fn new(config: Arc<AgentConfig>, raft: Raft, leader: LeaderClient) -> Self {
-        Self { config, raft, leader, local_shortage: Mutex::default(), reports: Mutex::default() }
+    pub(crate) fn new(config: Arc<AgentConfig>, raft: Raft, reports: Arc<Reports>) -> Self {
+        Self { config, raft, reports, local_shortage: Mutex::default() }
     }
 
     /// Describes this server's shortage, if it has one.
@@ -45,10 +37,15 @@ impl DiskGuard {
     }
 
     fn low_space_servers(&self) -> BTreeMap<ServerId, String> {
-        let mut reports = self.reports.lock();
-        reports.retain(|_, (received, _)| received.elapsed() < REPORT_TTL);
-        let reports = reports.iter().map(|(id, (_, reason))| (id.clone(), reason.clone()));
-        reports.chain(self.local_shortage().map(|reason| (self.raft.id().clone(), reason))).collect()
+        let own = self.raft.id();
+        let low = |it: &Report| {
+            it.member.low_disk_space.clone().filter(|_| it.id != *own).map(|text| (it.id.clone(), text))
+        };
+        self.reports
+            .select(low)
+            .into_iter()
+            .chain(self.local_shortage().map(|text| (own.clone(), text)))
+            .collect()
     }
 
     /// Returns why the leader refuses writes that add data, or `None` if it accepts them.
@@ -70,25 +67,5 @@ impl DiskGuard {
 
     pub(crate) fn check(&self) -> Result<(), ApiError> {
         self.refusal().map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
-    }
-
-    /// Returns the route on which servers report low disk space. `Place::Leader` forwards each request (`Call`) to the
-    /// leader.
-    pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
-        Routes::new(Arc::clone(self))
-            .route(Method::PUT, PATH, Place::Leader, Permission::Server, Self::report)
-            .finish()
-    }
-
-    #[allow(clippy::unused_async, reason = "handlers must be async")]
-    async fn report(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
-        let required_param =
-            |name: &str| call.params.get(name).ok_or_else(|| ApiError::BadRequest(format!("Missing {name}")));
-        let (id, reason) = (ServerId::from(required_param("id")?), required_param("why")?);
-        // Only members count, which also bounds the map.
-        if self.raft.configuration().configuration.server(&id).is_some() {
-            self.reports.lock().insert(id, (Instant::now(), reason.to_owned()));
-        }
-        Ok(Reply::empty())
     }
 }

@@ -499,7 +499,10 @@ fn log_changes(before: &BTreeMap<&str, &MemberView>, after: &[MemberView]) {
     }
 }
 
-/// Detects a failed peer within two to three seconds and heals a partition within five.
+/// The longest supported round trip between servers.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(300);
+
+/// Detects a failed peer within two to four seconds and heals a partition within five.
 fn config() -> Config {
     let periodic = |millis, members| {
         Some(PeriodicParams {
@@ -508,11 +511,12 @@ fn config() -> Config {
         })
     };
     Config {
-        probe_period: Duration::from_millis(500),
-        probe_rtt: Duration::from_millis(200),
+        // A period has room for a direct probe, and for an indirect one, which takes two round trips.
+        probe_period: ROUND_TRIP_MAX * 3,
+        probe_rtt: ROUND_TRIP_MAX,
         num_indirect_probes: NonZeroUsize::new(3).expect("not zero"),
         max_transmissions: NonZeroU8::new(8).expect("not zero"),
-        suspect_to_down_after: Duration::from_millis(1500),
+        suspect_to_down_after: Duration::from_millis(1100),
         remove_down_after: Some(FORGET_AFTER),
         max_packet_size: NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not zero"),
         notify_down_members: true,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use autopilot::health::{Links, Witnesses};
+use autopilot::health::MemberReport;
 use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Config, KnownServer, NodeStatus, Promoter, ServerAddress,
@@ -22,15 +22,12 @@ use promoter_plugins::ReadReplicas;
 use raft::{ProposeError, Raft};
 use thiserror::Error;
 
-use super::links::LinkPoller;
+use super::ledger_age::{LedgerArrival, with_age};
 use super::own_promoter::configured;
-use super::reachability::Reachability;
-use super::witnesses::witnesses;
 use crate::control::encoding::Outcome;
 use crate::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::gossip::{Liveness, MemberView, Members};
-use crate::peer_client::PeerClient;
-use crate::repair::conditions::Quarantined;
+use crate::reports::store::Reports;
 
 /// For this long after startup, a member that gossip has never shown counts as unknown, which autopilot leaves alone,
 /// and not as gone: gossip may not have converged yet.
@@ -52,15 +49,8 @@ pub(crate) struct Integration {
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     /// How many ledgers this process has written, which orders the ledgers of one term.
     pub(crate) ledgers: AtomicU64,
-    pub(crate) peers: PeerClient,
-    /// How long other servers (witnesses) have to report whether they reach an unresponsive one.
-    pub(crate) witness_timeout: Duration,
-    /// Checks whether the other voters can connect to the leader.
-    pub(crate) reachability: Arc<Reachability>,
-    /// Polls the round-trip times that the servers measure to each other.
-    pub(crate) links: LinkPoller,
-    /// The members whose state machine has diverged from the majority's.
-    pub(crate) quarantined: Quarantined,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) ledger_arrival: Arc<LedgerArrival>,
 }
 
 /// With this many voters, a dead one stays until it is replaced. Two voters tolerate no more failures than three with
@@ -73,22 +63,6 @@ pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config 
     // Keep dead server cleanup from shrinking the voter count below what the cluster had while it was healthy.
     config.removal.floor_from_size |= voters <= VOTERS_KEPT;
     config
-}
-
-/// The assumed maximum clock skew between servers. If more is observed, a ledger's age counts as unknown.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-
-/// Converts a ledger as the replicated state holds it (`KeptLedger`, whose `made` is its version) to autopilot's type.
-fn to_stored_ledger(replicated: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
-    let future = Duration::from_millis(replicated.unix_ms.saturating_sub(now_unix_ms));
-    let past = Duration::from_millis(now_unix_ms.saturating_sub(replicated.unix_ms));
-    // A future timestamp comes from a skewed clock, so the age is unknown.
-    let age = match future > CLOCK_SKEW_MAX {
-        true => Ledger::AGE_MAX + CLOCK_SKEW_MAX,
-        false => past,
-    };
-    // A fast local clock, within the assumed skew, must not expire an override early.
-    StoredLedger { ledger: replicated.ledger.to_vec(), age, age_min: past.saturating_sub(CLOCK_SKEW_MAX) }
 }
 
 /// Why a ledger was not stored. The next one supersedes it, so a retry is safe and rarely needed.
@@ -156,13 +130,6 @@ impl ApplicationIntegration for Integration {
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
         let mut known: Vec<KnownServer> = self.members.list().iter().filter_map(known_server).collect();
-        let quarantined = self.quarantined.lock().clone();
-        for server in
-            known.iter_mut().filter(|it| it.node_status == NodeStatus::Alive && quarantined.contains(&it.id))
-        {
-            // Autopilot neither relies on such a server nor removes it.
-            server.node_status = NodeStatus::Unknown;
-        }
         let settled = self.started.elapsed() >= GOSSIP_SETTLE_TIME;
         for server in self.raft.configuration().configuration.servers() {
             if known.iter().any(|k| k.id == server.id) {
@@ -182,16 +149,8 @@ impl ApplicationIntegration for Integration {
         Ok(known)
     }
 
-    async fn witnesses(&self, unresponsive: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        witnesses(&self.peers, &self.members, unresponsive, self.witness_timeout).await
-    }
-
-    async fn leader_reachability(&self) -> Option<Witnesses> {
-        self.reachability.failure(&self.raft, &self.peers, &self.members)
-    }
-
-    async fn links(&self) -> Links {
-        self.links.latest(&self.raft, &self.peers, &self.members)
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        self.reports.for_autopilot()
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
@@ -202,7 +161,7 @@ impl ApplicationIntegration for Integration {
             let copy = copy_unreadable(&self.data_dir, &replicated);
             tracing::error!(%error, ?copy, "failed to decode the autopilot ledger");
         }
-        Ok(Some(to_stored_ledger(&replicated, unix_ms())))
+        Ok(Some(with_age(&replicated, unix_ms(), self.ledger_arrival.held_for(replicated.made))))
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
@@ -244,45 +203,10 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
 
 #[cfg(test)]
 mod tests {
-    use autopilot::core::{History, Round};
-    use autopilot::overrides::OverrideRequest;
+    use autopilot::StablePromoter;
     use autopilot::testing::Situation;
-    use autopilot::{Overrides, StablePromoter};
 
     use super::*;
-
-    fn ledger() -> Ledger {
-        // `Situation` builds the inputs of one control loop iteration (a round).
-        let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
-        let state = Round::run(&inputs, &StablePromoter).state;
-        let mut overrides = Overrides::default();
-        // A cordon blocks a server's promotion.
-        let cordon = OverrideRequest::Cordon { server: "n2".into(), why: "noisy disk".to_owned() };
-        overrides
-            .apply(cordon, &autopilot::overrides::Actor::REQUESTER, inputs.now)
-            .expect("a valid override");
-        Ledger::export(&state, &History::default(), &overrides, &Config::default(), inputs.now)
-    }
-
-    #[test]
-    fn replicated_ledger_keeps_its_age() {
-        let ledger = ledger();
-        let replicated =
-            KeptLedger { ledger: ledger.encode().into(), unix_ms: 1_000_000, made: LedgerVersion::default() };
-        let read = to_stored_ledger(&replicated, 1_003_000);
-        assert_eq!(Ledger::decode(&read.ledger), Ok(ledger));
-        assert_eq!(read.age, Duration::from_secs(3));
-        assert_eq!(read.age_min, Duration::from_secs(2), "the local clock may be ahead");
-        let small_skew = to_stored_ledger(&replicated, 999_500);
-        assert_eq!(
-            (small_skew.age, small_skew.age_min),
-            (Duration::ZERO, Duration::ZERO),
-            "a small skew is tolerated"
-        );
-        let large_skew = to_stored_ledger(&replicated, 900_000);
-        assert!(large_skew.age > Ledger::AGE_MAX, "a large skew makes the age unknown");
-        assert_eq!(large_skew.age_min, Duration::ZERO, "a large skew expires no override");
-    }
 
     #[test]
     fn dead_voter_is_removed_if_three_voters_remain() {

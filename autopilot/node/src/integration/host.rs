@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use autopilot::{Autopilot, Config, NodeStatus, Promoter, Severity, StablePromoter, State};
+use autopilot::{Autopilot, Config, NodeStatus, Promoter, StablePromoter, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
 use autopilot_operator::api::repair::Backup;
@@ -19,12 +19,11 @@ use tokio::sync::watch;
 
 use super::delegate::config_for;
 use super::own_promoter::configured;
-use super::reachability::Reachability;
 use crate::disk::DiskGuard;
 use crate::gossip::Liveness;
 use crate::log::Logger;
 use crate::membership::{Membership, earlier_version, many_voters};
-use crate::monitor::{self, SecurityMonitor};
+use crate::monitor::SecurityMonitor;
 use crate::read;
 use crate::repair::conditions::Conditions;
 use crate::repair::verify::Verifier;
@@ -35,12 +34,9 @@ pub(crate) struct NodeHost {
     /// Tracks whether the servers are low on disk space.
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) monitor: Arc<SecurityMonitor>,
-    /// Checks whether the other voters can connect to this leader.
-    pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
     /// The application's own promoter (the policy that selects voters), if it has one.
     pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
-    /// The members' backup and state divergence status.
     pub(crate) conditions: Arc<Conditions>,
     /// Compares the state hashes of the members.
     pub(crate) verifier: Arc<Verifier>,
@@ -98,35 +94,16 @@ impl Host for NodeHost {
         if self.own_promoter.is_some() { Rules::default() } else { self.membership.control.rules() }
     }
 
-    /// Reports full disks here, and not as an alarm to autopilot, because an alarm would also block the replacement of
-    /// those servers.
-    fn state(&self, autopilot: &Autopilot) -> Arc<State> {
-        let mut state = autopilot.state();
-        // `refusal` is the reason why the leader accepts no more data.
-        if self.disk.refusal().is_some() {
-            let state = Arc::make_mut(&mut state);
-            (state.healthy, state.severity) = (false, Severity::QuorumAtRisk);
-        }
-        state
-    }
-
     /// Returns the warnings for the health report, each with a stable code.
     fn notes(&self, state: &State) -> Vec<Reason> {
         let mut warnings = Vec::new();
         let mut warn =
             |code: &str, text: Option<String>| warnings.extend(text.map(|text| Reason::new(code, &text)));
         warn("out-of-space", self.disk.refusal());
-        for (code, text) in self.verifier.warnings().into_iter().chain(self.conditions.warnings()) {
+        for (code, text) in self.verifier.warnings() {
             warn(code, Some(text));
         }
-        if let Some(warning) = self.reachability.warning() {
-            warn(&warning.code, Some(warning.text.clone()));
-        }
-        self.monitor
-            .weak_security_warnings
-            .lock()
-            .iter()
-            .for_each(|text| warn("less-secured", Some(text.clone())));
+        warn("backup-overdue", self.conditions.overdue_backup());
         warn(
             "distant-voter",
             distant_voter(state, self.membership.raft.reloadable_config().election_timeout),
@@ -150,12 +127,7 @@ impl Host for NodeHost {
                 ),
             );
         }
-        for (code, text) in application_warnings(&self.membership) {
-            warn(code, Some(text));
-        }
-        monitor::certificates::warnings(&self.monitor)
-            .into_iter()
-            .for_each(|text| warn("certificate-ends", Some(text)));
+        warn("format-pending", self.membership.statuses.pending_format_warning.lock().clone());
         warnings
     }
 
@@ -241,33 +213,6 @@ impl Host for NodeHost {
         );
         metrics::counter!("autopilot_log_lines_dropped").absolute(dropped as u64);
     }
-}
-
-/// Returns the problems of the application on this server and on the members that have reported.
-fn application_warnings(membership: &Membership) -> Vec<(&'static str, String)> {
-    let own = (
-        membership.diagnostics.stall_reason.lock().map(str::to_owned),
-        membership.raft.current_metrics().snapshot_failure.clone(),
-    );
-    let mut problems = vec![(membership.config.node_name.clone(), own)];
-    for (id, (_, status)) in membership.statuses.members.lock().iter() {
-        let name = membership.name(id);
-        problems.extend(status.clone().map(|status| (name, (status.stall, status.snapshot_failure))));
-    }
-    let mut warnings = Vec::new();
-    for (name, (stall, failure)) in problems {
-        warnings.extend(
-            stall.map(|stall| ("application-stalled", format!("{name} cannot serve proposals: {stall}"))),
-        );
-        warnings.extend(failure.map(|error| {
-            ("snapshots-fail", format!("{name} cannot take a snapshot, so its log grows: {error}"))
-        }));
-    }
-    // An upgrade is waiting for members that do not support the new version (format) of the commands.
-    warnings.extend(
-        membership.statuses.pending_format_warning.lock().clone().map(|text| ("format-pending", text)),
-    );
-    warnings
 }
 
 /// Warns if the round trip to a voter leaves too little of the election timeout.

@@ -14,7 +14,7 @@ use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::live_raft_address;
-use super::{Membership, earlier_version, format, status_poller};
+use super::{Membership, builds, earlier_version, format};
 use crate::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
@@ -202,7 +202,7 @@ async fn admit(
         added => added,
     };
     // The members may have changed, so recompute whether they all run the same executable.
-    status_poller::update_all_same_build(membership);
+    builds::update_all_same_build(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");
     }

@@ -6,7 +6,7 @@
 //! its executable) is too old to read that entry.
 //!
 //! `has_serde_state` tells whether the state machine is a `Replicated` one. In `Membership`, `members` is the gossip
-//! member list, `statuses` holds the members' last status reports, `progress` is the status of the local state machine,
+//! member list, `reports` holds the members' last reports, `progress` is the status of the local state machine,
 //! and `control` reads and changes autopilot's part of the replicated state.
 
 use std::sync::atomic::Ordering;
@@ -17,17 +17,18 @@ use futures_util::future::join_all;
 use raft::{ProposeError, ServerId};
 use tokio::time::Instant;
 
-use super::statuses::Status;
-use super::{Membership, status_poller};
+use super::Membership;
 use crate::control::ControlCommand;
 use crate::machine::typed::INITIAL_STATE;
+use crate::reports::fetch::fetch;
+use autopilot::health::MemberReport;
 
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The other members by name, each with its status report if it responds.
-type Reports = Vec<(String, Option<Status>)>;
+/// The other members by name, each with its report if it responds.
+type Reports = Vec<(String, Option<MemberReport>)>;
 
 /// Returns the name and id of every other member.
 fn others(membership: &Membership) -> Vec<(String, ServerId)> {
@@ -37,10 +38,11 @@ fn others(membership: &Membership) -> Vec<(String, ServerId)> {
 }
 
 async fn fetch_reports(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {
-    let fetch = |(name, id): (String, ServerId)| async move {
-        (name, status_poller::fetch_status(membership, &id).await)
-    };
-    join_all(members.into_iter().map(fetch)).await
+    join_all(members.into_iter().map(async |(name, id)| (name, fetch_report(membership, &id).await))).await
+}
+
+async fn fetch_report(membership: &Membership, id: &ServerId) -> Option<MemberReport> {
+    fetch(membership, id).await.map(|report| report.member)
 }
 
 async fn fetch_all_reports(membership: &Membership) -> Reports {
@@ -48,15 +50,12 @@ async fn fetch_all_reports(membership: &Membership) -> Reports {
 }
 
 fn last_reports(membership: &Membership) -> Reports {
-    let (others, known) = (others(membership), membership.statuses.members.lock());
-    others
-        .into_iter()
-        .map(|(name, id)| (name, known.get(&id).and_then(|(_, status)| status.clone())))
-        .collect()
+    let report = |id| membership.reports.get(&id).map(|report| report.member.clone());
+    others(membership).into_iter().map(|(name, id)| (name, report(id))).collect()
 }
 
 /// Tells the operator what to do about each member whose report is missing or does not satisfy `suffices`.
-fn upgrade_hint(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option<String> {
+fn upgrade_hint(reports: &Reports, suffices: impl Fn(&MemberReport) -> bool) -> Option<String> {
     let hints = reports.iter().filter_map(|(name, status)| match status {
         Some(status) if suffices(status) => None,
         Some(_) => Some(format!("upgrade {name}")),
@@ -94,7 +93,7 @@ pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32
         return Some(format!("upgrade every server to a version with format {format}"));
     }
     upgrade_hint(&fetch_all_reports(membership).await, |status| {
-        status.build_id.is_some() && status.format >= format
+        status.build.is_some() && status.format >= format
     })
 }
 
@@ -106,8 +105,8 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
     if format == 0 && !has_format_entry {
         return None;
     }
-    match status_poller::fetch_status(membership, id).await {
-        Some(status) if status.format >= format && (status.build_id.is_some() || !has_format_entry) => None,
+    match fetch_report(membership, id).await {
+        Some(status) if status.format >= format && (status.build.is_some() || !has_format_entry) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
     }
@@ -125,8 +124,7 @@ pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
         compacted_for.insert(id.clone(), member.generation()) != Some(member.generation())
     };
     if is_first_attempt
-        && status_poller::fetch_status(membership, id).await.and_then(|it| it.build_id)
-            != Some(application.build_id)
+        && fetch_report(membership, id).await.and_then(|it| it.build) != Some(application.build_id)
     {
         snapshot_and_compact(membership).await;
     }
@@ -141,7 +139,7 @@ async fn snapshot_and_compact(membership: &Membership) {
 /// The highest format that all members support; `None` if one of them is too old to read the entry that sets it.
 fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
     reports.iter().try_fold(membership.application.format, |format, (_, status)| match status {
-        Some(status) => status.build_id.map(|_| format.min(status.format)),
+        Some(status) => status.build.map(|_| format.min(status.format)),
         None => Some(0),
     })
 }
@@ -169,7 +167,7 @@ pub(super) async fn advance(membership: &Membership) {
         tracing::info!("format {format} is in force");
     }
     let (own, in_force) = (application.format, progress.format());
-    let hint = upgrade_hint(&known, |status| status.build_id.is_some() && status.format >= own)
+    let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
         .filter(|_| own > in_force);
     *statuses.pending_format_warning.lock() = hint.map(|hint| {
         format!("format {in_force} stays in force until every server supports format {own}: {hint}")

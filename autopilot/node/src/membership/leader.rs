@@ -17,28 +17,22 @@ use super::addresses::live_raft_address;
 use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
-use super::{Membership, earlier_version, format, missing_voters, status_poller};
+use super::{Membership, earlier_version, format, missing_voters};
 
 /// How often members are compared with the configuration when gossip reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops; active only on the leader.
 ///
-/// The supervisor publishes the running autopilot, or `None` while this server does not lead. Unless the application is
-/// the built-in key-value store, `status_poller` asks each member for its status, such as which executable it runs.
+/// The supervisor publishes the running autopilot, or `None` while this server does not lead.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
         let current = changes.borrow_and_update().clone();
-        status_poller::clear(&membership);
+        membership.statuses.clear();
         let work = async {
             match &current {
-                Some(autopilot) if membership.application.is_builtin_kv_store() => {
-                    lead(&membership, autopilot).await;
-                }
-                Some(autopilot) => {
-                    tokio::join!(status_poller::run(&membership), lead(&membership, autopilot));
-                }
+                Some(autopilot) => lead(&membership, autopilot).await,
                 None => {
                     membership.diagnostics.rejected_servers.lock().clear();
                     *membership.diagnostics.missing_voters.lock() = None;
@@ -99,10 +93,15 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
                 let result = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
                 result.map(drop).map_err(|error| error.to_string())
             }
-            // Members that have taken each other's addresses must all change in one step.
+            // Members that have taken each other's addresses must all change in one step, which autopilot does not offer.
+            // No vote moves, each old address is known to be another member's, and Raft needs a quorum to commit it.
             cycle => {
                 let changes = cycle.iter().map(Move::change).collect();
                 let result = membership.raft.change_membership(changes, Some(state.index)).await;
+                for Move { id, from, to, .. } in cycle.iter().filter(|_| result.is_ok()) {
+                    let text = format!("from {from} to {to}, in an exchange of addresses between members");
+                    let _ = autopilot.add_server_note("address-changed", id.clone(), "requested", text);
+                }
                 result.map(drop).map_err(|error| error.to_string())
             }
         };

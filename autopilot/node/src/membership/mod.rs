@@ -4,6 +4,7 @@
 pub(crate) mod addresses;
 // Forms a new cluster once the expected number of servers see each other.
 pub(crate) mod bootstrap;
+pub(crate) mod builds;
 // Tracks how far this server has got in leaving; `leave` performs the steps.
 pub(crate) mod departure;
 // Detects another running server with this server's id.
@@ -27,11 +28,9 @@ pub(crate) mod readiness;
 pub(crate) mod removed;
 // Delays a shutdown until the cluster can do without this server.
 pub(crate) mod shutdown;
-// On the leader, polls the members to find out which versions they run.
-pub(crate) mod status_poller;
 // Voluntary leadership transfer.
 pub(crate) mod transfer;
-// Detects that this server is stalled, and then gives up leadership.
+// Detects that this server is stalled.
 pub(crate) mod watchdog;
 
 // Orders the address updates for members that have moved.
@@ -50,7 +49,6 @@ mod no_leader;
 mod requests;
 // `Membership`, the state and handles that the tasks of one server share.
 mod state;
-// The results of `status_poller`.
 mod statuses;
 
 pub(crate) use state::Membership;

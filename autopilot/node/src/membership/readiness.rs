@@ -25,9 +25,6 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let metrics = raft.current_metrics();
     let limit = STALENESS_MAX.max(raft.reloadable_config().election_timeout);
     let problems = [
-        (membership.progress.failure.get().is_some(), "the state machine has failed"),
-        (metrics.storage_failed, "storage has failed"),
-        (metrics.quarantined, QUARANTINED),
         (
             membership.stopping.is_cancelled() || membership.departure.stage() != Stage::Staying,
             "shutting down",
@@ -36,10 +33,20 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
         (metrics.leader.is_none() || (metrics.role == Role::Leader && !metrics.ready), "no leader"),
         (staleness(raft) > limit, "not caught up with the leader"),
     ];
-    problems
-        .into_iter()
-        .find_map(|(applies, problem)| applies.then_some(problem))
-        .or(*membership.diagnostics.stall_reason.lock())
+    fault(membership)
+        .or_else(|| problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)))
+}
+
+/// Returns why this server cannot serve requests, if the cause lies with itself and not with the cluster.
+pub(crate) fn fault(membership: &Membership) -> Option<&'static str> {
+    let metrics = membership.raft.current_metrics();
+    let faults = [
+        (membership.progress.failure.get().is_some(), "the state machine has failed"),
+        (metrics.storage_failed, "storage has failed"),
+        (metrics.quarantined, QUARANTINED),
+    ];
+    let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));
+    fault.or(*membership.diagnostics.stall_reason.lock())
 }
 
 pub(super) async fn livez(_: Arc<Membership>, _: Arc<Call>) -> Result<Reply, ApiError> {

@@ -1,7 +1,6 @@
 //! The state and handles that the tasks of one server share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use autopilot::{Autopilot, Supervisor};
 use autopilot_operator::api::autopilot::LockedOut;
@@ -23,6 +22,7 @@ use crate::control::Control;
 use crate::gossip::{Liveness, Members};
 use crate::machine::progress::Progress;
 use crate::peer_client::{LeaderClient, Peer, PeerClient};
+use crate::reports::store::Reports;
 
 /// One server's components, which its membership tasks and HTTP handlers share.
 pub(crate) struct Membership {
@@ -31,7 +31,7 @@ pub(crate) struct Membership {
     pub(crate) progress: Arc<Progress>,
     /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
-    /// What the other members have reported about the software that they run.
+    pub(crate) reports: Arc<Reports>,
     pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
     /// The rules for choosing voters, in a cluster that this server bootstraps.
@@ -72,8 +72,6 @@ pub(crate) struct Diagnostics {
     pub(crate) missing_voters: Mutex<Option<String>>,
     /// Why this server cannot serve proposals.
     pub(crate) stall_reason: Mutex<Option<&'static str>>,
-    /// The term whose leader this server cannot reach over HTTP, or 0.
-    pub(crate) unreachable_term: AtomicU64,
 }
 
 impl Membership {
@@ -94,6 +92,7 @@ impl Membership {
             application,
             progress: Arc::default(),
             initial_state: None,
+            reports: Arc::default(),
             statuses: Statuses::default(),
             halted: stopping.child_token(),
             config,
@@ -130,10 +129,15 @@ impl Membership {
         self.members.name(id.as_str()).unwrap_or_else(|| id.to_string())
     }
 
-    /// Returns the HTTP endpoint of a server that gossip lists as alive.
+    /// Returns the HTTP endpoint of a server, whatever gossip says about its liveness.
+    pub(crate) fn peer(&self, id: &ServerId) -> Option<Peer> {
+        self.leader.http_of(&self.members.member(id.as_str())?)
+    }
+
+    /// Returns the HTTP endpoint of a server that gossip lists as alive, or that reports to this leader.
     pub(crate) fn live_peer(&self, id: &ServerId) -> Option<Peer> {
-        self.leader
-            .http_of(&self.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive)?)
+        let is_alive = self.members.member(id.as_str())?.liveness == Liveness::Alive;
+        self.peer(id).filter(|_| is_alive || self.reports.get(id).is_some())
     }
 
     /// Returns the running autopilot, which attributes its changes to the sender of this request.

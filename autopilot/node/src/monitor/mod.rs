@@ -1,18 +1,12 @@
-//! Watches the expiry of certificates and the security settings of the other servers.
+//! Watches this server's certificates and security settings.
 
 pub(crate) mod certificates;
-// Compares the servers' security settings.
-pub(crate) mod posture;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
 
-use parking_lot::Mutex;
 use raft::Raft;
 
 use crate::gossip::Members;
-use crate::peer_client::{LeaderClient, PeerClient};
 use crate::security::Security;
 use crate::security::posture::Posture;
 
@@ -22,12 +16,6 @@ pub(crate) struct SecurityMonitor {
     pub(crate) raft: Raft,
     pub(crate) members: Members,
     pub(crate) security: Arc<Security>,
-    pub(crate) peers: PeerClient,
-    pub(crate) leader: LeaderClient,
-    /// On the leader, the certificates that expire soon: by server id, the expiry and the time of the report.
-    pub(crate) expiring: Mutex<BTreeMap<String, (u64, Instant)>>,
-    /// On the leader, a warning for each server with weaker security settings than the others.
-    pub(crate) weak_security_warnings: Mutex<Vec<String>>,
 }
 
 impl SecurityMonitor {

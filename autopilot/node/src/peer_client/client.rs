@@ -27,6 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
+const PING_BYTES: usize = 1_600;
 /// The timeout and interval of the liveness probes that run during a slow request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -51,7 +52,11 @@ impl PeerClient {
         Self { client, security, runtime: Handle::current(), partition }
     }
 
-    pub(super) fn is_partitioned(&self, peer: &Peer) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.security.certificates.is_some()
+    }
+
+    pub(crate) fn is_partitioned(&self, peer: &Peer) -> bool {
         peer.id.as_ref().is_some_and(|id| self.partition.blocks(id))
     }
 
@@ -97,6 +102,16 @@ impl PeerClient {
             timeout,
         )
         .await
+    }
+
+    /// Returns whether the server responds, with any status, to a request that is larger than an Ethernet frame. Waits
+    /// without a limit.
+    pub(crate) async fn ping(&self, to: &Peer) -> bool {
+        let request = self
+            .request(Method::GET, to, "/livez")
+            .header(INTERNAL, 1)
+            .header("x-padding", "0".repeat(PING_BYTES));
+        self.exchange(request, Duration::MAX).await.is_some()
     }
 
     /// Sends a request on this server's own behalf whose response may take minutes, and waits for as long as the server

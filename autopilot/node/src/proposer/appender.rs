@@ -3,6 +3,7 @@
 //! Only members with another build id (the checksum of their executable) need to be asked. Small commands are packed:
 //! several share one log entry. A command's client session travels in the entry's extensions, its metadata bytes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,8 @@ use crate::disk::DiskGuard;
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
-use crate::membership::{Membership, status_poller};
+use crate::membership::{Membership, builds};
+use crate::reports::report;
 use crate::server::Server;
 
 /// The largest encoded command, in bytes.
@@ -176,15 +178,15 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 
 /// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals.
 ///
-/// A member that does not respond is left out until the next status poll, or its failure would stop all writes. If it
+/// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes. If it
 /// cannot decode a command later, it stops with its data intact.
 async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usize) -> Vec<Outcome> {
-    let checks = status_poller::other_builds(&membership).into_iter().map(async |(id, member)| {
+    let checks = builds::other_builds(&membership).into_iter().map(async |(id, member)| {
         let peer = membership.leader.http_of(&member)?;
         let response =
-            membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), status_poller::TIMEOUT).await;
+            membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
         if response.is_err() {
-            membership.statuses.members.lock().insert(id, (member.generation(), None));
+            membership.reports.record_failure(id, member.generation(), BTreeMap::new());
         }
         Some(batch::outcomes(Ok(response.ok()?), length))
     });

@@ -9,6 +9,7 @@ use autopilot_operator::api::Reason;
 use autopilot_operator::http::params::encode;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
+use raft::Observation;
 use tokio::sync::mpsc;
 
 use crate::membership::Membership;
@@ -36,6 +37,8 @@ pub(crate) enum Repair {
     Released,
     /// The server took part in a recovery from quorum loss.
     Recovered,
+    /// Raft gave up this server's leadership by itself.
+    SteppedDown,
 }
 
 impl Repair {
@@ -48,6 +51,7 @@ impl Repair {
             Self::Rebuilt => ("rebuilt", "state-diverged"),
             Self::Released => ("released", "state-agrees"),
             Self::Recovered => ("recovered", "quorum-lost"),
+            Self::SteppedDown => ("stepped-down", "leader-unhealthy"),
         }
     }
 }
@@ -79,6 +83,19 @@ impl Events {
             by: by.to_owned(),
             text: text.chars().take(TEXT_CHARS_MAX).collect(),
         });
+    }
+}
+
+/// Reports the moves of leadership that autopilot did not make, and so does not record. Runs until the server stops.
+pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Events) {
+    let mut observer = membership
+        .raft
+        .observe(|it| matches!(it, Observation::SteppedDown { .. } | Observation::ApplyStalled { .. }));
+    while let Some(observation) = observer.next().await {
+        match observation {
+            Observation::SteppedDown { reason, .. } => events.report(Repair::SteppedDown, reason),
+            _ => events.report(Repair::SteppedDown, "its state machine applies no commands"),
+        }
     }
 }
 

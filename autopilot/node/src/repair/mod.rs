@@ -3,8 +3,8 @@
 //! At startup, `rejoin` replaces damaged Raft data, and `identity` repairs the small files that name the owner of the
 //! data directory. `scrub` repairs files while the server runs. The leader compares the replicas in `verify`, and a
 //! server that differs replaces its state in `rebuild`. `transfer` copies a snapshot from a healthy server, `old_data`
-//! keeps the data that a repair replaces, and `events` reports each repair. `conditions` collects the members' problems
-//! on the leader, and `interval` says how often the periodic checks run.
+//! keeps the data that a repair replaces, and `events` reports each repair. `conditions` holds the related warnings
+//! and metrics, and `interval` says how often the periodic checks run.
 
 pub(crate) mod conditions;
 pub(crate) mod events;

@@ -91,7 +91,7 @@ impl Rebuilder {
     }
 
     /// Describes the quarantine, if there is one.
-    pub(super) fn quarantine(&self) -> Option<String> {
+    pub(crate) fn quarantine(&self) -> Option<String> {
         let (index, stall_reason) = (self.verdict()?.index, self.stall_reason.lock().clone());
         let next = stall_reason.unwrap_or_else(|| "it is being rebuilt".to_owned());
         Some(format!("differed from the majority at index {index} and serves no requests; {next}"))

@@ -17,11 +17,12 @@ use raft::digest::{self, Digest, Verdict};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId};
 use tokio::time::Instant;
 
-use super::conditions::Conditions;
+use super::rebuild::Rebuilder;
 use super::{interval, rebuild};
 use crate::files;
 use crate::membership::Membership;
 use crate::peer_client::cluster_of;
+use autopilot::overrides::Actor;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
@@ -33,8 +34,8 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
     membership: Arc<Membership>,
-    /// The members' quarantine status, and this server's `rebuilder`, which acts on a verdict about its own state.
-    conditions: Arc<Conditions>,
+    /// Acts on a verdict about this server's own state.
+    rebuilder: Arc<Rebuilder>,
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
     /// The warning about a difference that no rebuild resolves.
@@ -46,10 +47,10 @@ pub(crate) struct Verifier {
 type Digests = BTreeMap<ServerId, Result<Digest, String>>;
 
 impl Verifier {
-    pub(crate) fn new(membership: Arc<Membership>, conditions: Arc<Conditions>) -> Self {
+    pub(crate) fn new(membership: Arc<Membership>, rebuilder: Arc<Rebuilder>) -> Self {
         Self {
             membership,
-            conditions,
+            rebuilder,
             requested: tokio::sync::Mutex::default(),
             warning: Mutex::default(),
             failures: Mutex::default(),
@@ -87,9 +88,9 @@ impl Verifier {
             }
             // Each start of a member's process raises its generation.
             let process = |id: &ServerId| {
-                members
-                    .member(id.as_str())
-                    .map(|member| (member.generation(), self.conditions.is_quarantined(id)))
+                members.member(id.as_str()).map(|member| {
+                    (member.generation(), self.membership.reports.get(id).is_some_and(|it| it.is_quarantined))
+                })
             };
             let processes: BTreeSet<_> =
                 metrics.configuration.all_servers().map(|server| process(&server.id)).collect();
@@ -194,7 +195,7 @@ impl Verifier {
             let sources = if diverged.contains(id) { majority.clone() } else { Vec::new() };
             let verdict = rebuild::Verdict { index, digest: digest.state, sources };
             if id == own {
-                let rebuilder = Arc::clone(&self.conditions.rebuilder);
+                let rebuilder = Arc::clone(&self.rebuilder);
                 let _ = tokio::time::timeout(
                     VERDICT_TIMEOUT,
                     tokio::spawn(async move { rebuilder.accept(verdict).await }),
@@ -206,7 +207,11 @@ impl Verifier {
             }
         });
         join_all(sent).await;
-        self.conditions.refresh.notify_one();
+        // Autopilot would do this within two rounds, but until then no request is served.
+        if let Some(autopilot) = self.membership.supervisor.current().filter(|_| diverged.contains(own)) {
+            let autopilot = autopilot.acting_as(Actor::named("verification"));
+            tokio::spawn(async move { autopilot.transfer_leadership(None).await });
+        }
     }
 
     /// Builds the report for the operator. A digest's `program` is the build id of the server that computed it.

@@ -289,3 +289,12 @@ pub(crate) fn time_until(expires: u64) -> Duration {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Duration::from_secs(expires).saturating_sub(now)
 }
+
+/// Returns the warning about an expiring certificate, with the remedy.
+pub(crate) fn expiry_warning(name: &str, id: &str, expires: u64) -> String {
+    format!(
+        "the certificate of {name} expires on {}, or a CA in its chain does: replace the files, for example with \
+         those from \"autopilot tls init {id}\"",
+        chain::date(expires)
+    )
+}

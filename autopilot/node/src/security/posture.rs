@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use autopilot::health::Enforcement;
 use serde::{Deserialize, Serialize};
 
 use super::Security;
@@ -23,25 +24,16 @@ const FEATURES: [(&str, &str); 5] = [
     ("gossip_encryption", "gossip encryption"),
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Level {
-    Off,
-    /// Enabled, but not required of peers or clients.
-    Optional,
-    Required,
-}
-
 /// The level of each feature. A feature that is missing is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Posture(BTreeMap<String, Level>);
+pub(crate) struct Posture(BTreeMap<String, Enforcement>);
 
 impl Posture {
     pub(crate) fn new(tls: Option<&TlsConfig>, raft_tls: bool, tokens: &Tokens, gossip: &Keyring) -> Self {
         let level = |on: bool, optional: bool| match (on, optional) {
-            (false, _) => Level::Off,
-            (true, true) => Level::Optional,
-            (true, false) => Level::Required,
+            (false, _) => Enforcement::Off,
+            (true, true) => Enforcement::Optional,
+            (true, false) => Enforcement::Required,
         };
         let tls_level = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
         // Tokens count as optional if a caller without one may change the cluster (`operate`) and write every key.
@@ -64,7 +56,7 @@ impl Posture {
         Self::of(FEATURES.map(|(key, _)| key).into_iter().zip(levels))
     }
 
-    pub(crate) fn of<'a>(levels: impl IntoIterator<Item = (&'a str, Level)>) -> Self {
+    pub(crate) fn of<'a>(levels: impl IntoIterator<Item = (&'a str, Enforcement)>) -> Self {
         Self(levels.into_iter().map(|(key, level)| (key.to_owned(), level)).collect())
     }
 
@@ -82,22 +74,19 @@ impl Posture {
     /// Returns the levels as `/v1/agent/self` shows them.
     pub(crate) fn stats(&self) -> BTreeMap<&'static str, String> {
         let known = FEATURES.iter().filter_map(|(key, _)| Some((*key, self.0.get(*key)?)));
-        known.map(|(key, level)| (key, format!("{level:?}").to_lowercase())).collect()
+        known.map(|(key, level)| (key, level.as_str().to_owned())).collect()
     }
 
-    /// Raises each feature to its level in `other`.
-    pub(crate) fn raise_to(&mut self, other: &Self) {
-        for (key, level) in &other.0 {
-            self.0.entry(key.clone()).and_modify(|own| *own = (*own).max(*level)).or_insert(*level);
-        }
+    /// Returns the levels by the features' names in messages.
+    pub(crate) fn by_name(&self) -> BTreeMap<String, Enforcement> {
+        FEATURES.iter().filter_map(|(key, name)| Some(((*name).to_owned(), *self.0.get(*key)?))).collect()
     }
 
     /// Describes the features that are weaker than in `other`, as in "TLS is off".
     pub(crate) fn weaker_than(&self, other: &Self) -> Option<String> {
         let weaker = FEATURES.iter().filter_map(|(key, name)| {
             let own = self.0.get(*key)?;
-            (own < other.0.get(*key)?)
-                .then(|| format!("{name} is {}", if *own == Level::Off { "off" } else { "optional" }))
+            (own < other.0.get(*key)?).then(|| format!("{name} is {}", own.as_str()))
         });
         Some(weaker.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::api::AgentSelf;
@@ -14,11 +13,10 @@ use tokio::sync::Semaphore;
 use super::reload::log_refusal;
 use super::running::Server;
 use crate::backup::endpoints::Backups;
-use crate::integration::{links, witnesses};
 use crate::membership::endpoints::agent::to_api_member;
-use crate::membership::{self, Membership};
-use crate::monitor::certificates;
+use crate::membership::{self, Membership, readiness};
 use crate::peer_client::cluster_of;
+use crate::reports::compat;
 
 impl Server {
     /// Returns every route, including `/` if `with_index` is set. `Place` selects the server that handles each request
@@ -41,11 +39,7 @@ impl Server {
             own.finish(),
             self.operator.endpoints(),
             membership::endpoints::all(&self.membership, &self.operator),
-            // The routes with which the leader has other members confirm a failure and measure their latency.
-            witnesses::endpoints(&self.membership),
-            links::endpoints(&self.membership),
-            certificates::endpoints(&self.monitor),
-            self.disk.endpoints(),
+            self.reporter.endpoints(),
             backups.endpoints(),
             self.maintenance.endpoints(&self.operator),
         ]
@@ -137,11 +131,10 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
     ]);
     // The reason why disk space is low, or empty.
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
-    let unreachable =
-        Some(membership.diagnostics.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
+    let unreachable = compat::leader_unreachable_in_term(membership);
     let application = BTreeMap::from([
         ("format_in_force", membership.progress.format().to_string()),
-        ("stalled", membership.diagnostics.stall_reason.lock().unwrap_or_default().to_owned()),
+        ("stalled", readiness::fault(membership).unwrap_or_default().to_owned()),
         ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =

@@ -16,7 +16,7 @@ use crate::backup::schedule::Schedule;
 use crate::config::BackupConfig;
 use crate::membership::Membership;
 use crate::recovery;
-use crate::repair::conditions::{Conditions, Quarantined};
+use crate::repair::conditions::Conditions;
 use crate::repair::events::{self, Event, Events};
 use crate::repair::identity::IdentityCopy;
 use crate::repair::rebuild::Rebuilder;
@@ -37,7 +37,6 @@ pub(super) struct StartupParts {
 pub(super) struct Maintenance {
     /// The state that this server's components share, such as its settings and Raft handle.
     membership: Arc<Membership>,
-    /// The members' backup status, and which of them are quarantined because their state has diverged.
     pub(super) conditions: Arc<Conditions>,
     /// Compares the replicas' states, so that a diverged one is rebuilt from the majority's snapshot.
     pub(super) verifier: Arc<Verifier>,
@@ -51,13 +50,12 @@ impl Maintenance {
         membership: &Arc<Membership>,
         startup_parts: StartupParts,
         backup: Option<BackupConfig>,
-        quarantined: Quarantined,
     ) -> Self {
         let (membership, events) = (Arc::clone(membership), startup_parts.events.clone());
         let rebuilder = Arc::new(Rebuilder::new(Arc::clone(&membership), events.clone()));
         let schedule = Arc::new(Schedule::new(Arc::clone(&membership), backup));
-        let conditions = Arc::new(Conditions::new(Arc::clone(&membership), rebuilder, schedule, quarantined));
-        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), Arc::clone(&conditions)));
+        let conditions = Arc::new(Conditions { membership: Arc::clone(&membership), rebuilder, schedule });
+        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), Arc::clone(&conditions.rebuilder)));
         Self { membership, conditions, verifier, events, startup_parts: Mutex::new(Some(startup_parts)) }
     }
 
@@ -66,7 +64,6 @@ impl Maintenance {
         [
             transfer::endpoints(&self.membership),
             events::endpoints(operator),
-            self.conditions.endpoints(),
             self.conditions.schedule.endpoints(),
             self.verifier.endpoints(),
             rebuilder.endpoints(),
@@ -90,7 +87,7 @@ impl Maintenance {
             Box::pin(events::deliver(Arc::clone(membership), queue)),
             Box::pin(scrub::run(Arc::clone(membership), scrubber, identity, events)),
             Box::pin(Arc::clone(&conditions.rebuilder).run()),
-            Box::pin(Arc::clone(&conditions).run()),
+            Box::pin(events::report_step_downs(Arc::clone(membership), self.events.clone())),
             Box::pin(
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),
             ),

@@ -11,6 +11,7 @@ mod maintenance;
 // The Raft transport: plain TCP or TLS.
 mod raft_port;
 // Rejects an application's route if the node itself serves that path.
+mod report;
 mod routes;
 // The running server: its tasks, and how it stops.
 mod running;

@@ -15,14 +15,16 @@ use tokio_util::task::TaskTracker;
 
 use super::maintenance::Maintenance;
 use super::reload::Reloader;
+use super::report::Reporter;
 use super::routes;
 use super::runtime::Runtimes;
 use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
+use crate::integration::ledger_age::LedgerArrival;
 use crate::integration::{canary, ignored_settings};
 use crate::membership::{Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog};
-use crate::monitor::{SecurityMonitor, certificates, posture};
+use crate::monitor::{SecurityMonitor, certificates};
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -54,6 +56,8 @@ pub(crate) struct Server {
     /// The tasks that repair this server and take its backups.
     pub(super) maintenance: Maintenance,
     pub(super) monitor: Arc<SecurityMonitor>,
+    pub(super) reporter: Arc<Reporter>,
+    pub(super) ledger_arrival: Arc<LedgerArrival>,
     pub(super) started: Instant,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) tasks: TaskTracker,
@@ -111,7 +115,8 @@ impl Server {
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
-        self.spawn(posture::run(Arc::clone(monitor)));
+        self.spawn(Arc::clone(&self.reporter).run());
+        self.spawn(Arc::clone(&self.ledger_arrival).track(membership.control.clone()));
         self.maintenance.tasks().into_iter().for_each(|task| self.spawn(task));
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));

@@ -27,6 +27,7 @@ use super::error::{StartError, port_error};
 use super::maintenance::{Maintenance, StartupParts};
 use super::raft_port::bind_raft;
 use super::reload::Reloader;
+use super::report::Reporter;
 use super::running::Server;
 use super::runtime::{OwnedRuntime, Runtimes};
 use super::start_raft::RaftStart;
@@ -38,8 +39,7 @@ use crate::disk::DiskGuard;
 use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, peer_file};
 use crate::integration::delegate::Integration;
 use crate::integration::host::NodeHost;
-use crate::integration::links::LinkPoller;
-use crate::integration::reachability::Reachability;
+use crate::integration::ledger_age::LedgerArrival;
 use crate::log::Logger;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
@@ -47,9 +47,9 @@ use crate::membership::addresses::GossipAddresses;
 use crate::monitor::SecurityMonitor;
 use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
-use crate::repair::conditions::Quarantined;
 use crate::repair::events::{Events, Repair};
 use crate::repair::identity::IdentityCopy;
+use crate::reports::store::Reports;
 use crate::security::Security;
 
 /// The file in the data directory that holds this server's gossip generation, a number that each start raises.
@@ -146,19 +146,28 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
         startup_parts,
     } = replica;
     let (layers, config) = (setup.layers(), Arc::new(setup.config));
-    // The members whose state has diverged. The repair tasks fill the set, and autopilot reads it.
-    let quarantined = Quarantined::default();
-    let own_promoter = promoter.clone();
-    let (supervisor, reachability) =
-        start_autopilot(&config, &control, &members, &peers, promoter, Arc::clone(&quarantined));
+    let (reports, ledger_arrival, own_promoter) = (Arc::default(), Arc::default(), promoter.clone());
+    let supervisor = start_autopilot(&config, &control, &members, promoter, &reports, &ledger_arrival);
     let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
     let policy = setup.extra.policy;
-    let membership =
-        Arc::new(Membership { resolver: address_provider, policy, progress, initial_state, ..membership });
-    let Membership { config, raft, leader, .. } = &*membership;
-    let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
+    let membership = Arc::new(Membership {
+        resolver: address_provider,
+        policy,
+        progress,
+        initial_state,
+        reports,
+        ..membership
+    });
+    let Membership { config, raft, reports, .. } = &*membership;
+    let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(reports)));
     let monitor = Arc::new(monitor(&membership, security));
-    let maintenance = Maintenance::new(&membership, startup_parts, setup.extra.backup, quarantined);
+    let maintenance = Maintenance::new(&membership, startup_parts, setup.extra.backup);
+    let reporter = Arc::new(Reporter {
+        membership: Arc::clone(&membership),
+        disk: Arc::clone(&disk),
+        monitor: Arc::clone(&monitor),
+        conditions: Arc::clone(&maintenance.conditions),
+    });
     let reloader = Arc::new(Reloader {
         schedule: Arc::clone(&maintenance.conditions.schedule),
         config: Arc::clone(config),
@@ -172,14 +181,12 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
         membership: Arc::clone(&membership),
         disk: Arc::clone(&disk),
         monitor: Arc::clone(&monitor),
-        reachability,
         logger,
         own_promoter,
         conditions: Arc::clone(&maintenance.conditions),
         verifier: Arc::clone(&maintenance.verifier),
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
-    let (started, tasks) = (Instant::now(), TaskTracker::new());
     Server {
         membership,
         operator,
@@ -188,9 +195,11 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
         monitor,
         reloader,
         maintenance,
-        started,
+        reporter,
+        ledger_arrival,
+        started: Instant::now(),
         transport,
-        tasks,
+        tasks: TaskTracker::new(),
         runtimes,
     }
 }
@@ -266,10 +275,6 @@ fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor 
         raft: membership.raft.clone(),
         members: membership.members.clone(),
         security,
-        peers: membership.peers.clone(),
-        leader: membership.leader.clone(),
-        expiring: Mutex::default(),
-        weak_security_warnings: Mutex::default(),
     }
 }
 
@@ -342,18 +347,16 @@ async fn start_gossip(
     Ok(started?)
 }
 
-/// Returns the supervisor, which runs autopilot while this server leads, and the check of whether the other voters can
-/// connect to the leader. `query` is the timeout of autopilot's calls, and `links` polls the members' round-trip times.
+/// Returns the supervisor, which runs autopilot while this server leads.
 fn start_autopilot(
     config: &AgentConfig,
     control: &Control,
     members: &Members,
-    peers: &PeerClient,
     promoter: Option<Arc<dyn Promoter>>,
-    quarantined: Quarantined,
-) -> (Supervisor, Arc<Reachability>) {
-    let (raft, reachability) = (&control.raft, Arc::default());
-    let query = config.update_interval / 2;
+    reports: &Arc<Reports>,
+    ledger_arrival: &Arc<LedgerArrival>,
+) -> Supervisor {
+    let raft = &control.raft;
     let integration = Integration {
         control: control.clone(),
         members: members.clone(),
@@ -363,19 +366,15 @@ fn start_autopilot(
         promoter,
         // Counts the ledgers, the records of autopilot's state that this leader stores for the next.
         ledgers: AtomicU64::new(0),
-        peers: peers.clone(),
-        // Witnesses are the servers that are asked to confirm another's failure.
-        witness_timeout: query * 3 / 4,
-        reachability: Arc::clone(&reachability),
-        links: LinkPoller::default(),
-        quarantined,
+        reports: Arc::clone(reports),
+        ledger_arrival: Arc::clone(ledger_arrival),
     };
     let intervals = Intervals {
         update: config.update_interval,
         reconcile: config.reconcile_interval,
-        query,
+        query: config.update_interval / 2,
         ..Intervals::default()
     };
     let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals);
-    (autopilot::supervise(raft.leadership(), builder), reachability)
+    autopilot::supervise(raft.leadership(), builder)
 }

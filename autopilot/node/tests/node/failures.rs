@@ -185,6 +185,26 @@ async fn leader_with_locked_state_transfers_leadership() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn follower_with_locked_state_is_not_counted() {
+    let cluster = TestCluster::start(3, counter).await;
+    let index = cluster.leader().await;
+    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
+    let has_tolerance = async |count| leader.health().await.is_ok_and(|it| it.failure_tolerance == count);
+    wait_until("one server may fail", async || has_tolerance(1).await).await;
+    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
+    let reader = std::thread::spawn(move || follower.read_stale(|_| (hold.send(()), released.recv())));
+    held.recv().expect("the read has begun");
+    leader.propose(&Command::Add).await.expect("a quorum replicates");
+    wait_until("no server may fail", async || has_tolerance(0).await).await;
+    wait_for_note(leader, "application-stalled", "applies no commands").await;
+    drop(release);
+    let _ = reader.join();
+    wait_until("one server may fail again", async || has_tolerance(1).await).await;
+    cluster.shutdown().await;
+}
+
 #[test]
 #[ignore = "slow"]
 fn leader_with_blocked_runtime_serves_probes_and_steps_down() {

@@ -1,0 +1,30 @@
+//! What the leader knows about the programs that the other members run. A build is the checksum of an executable.
+
+use std::sync::atomic::Ordering;
+
+use raft::{Role, ServerId};
+
+use super::Membership;
+use crate::gossip::{Liveness, MemberView};
+
+/// Returns the members that run another build, or have not been polled since their start. One that did not respond to
+/// the latest poll is left out.
+pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView)> {
+    let Membership { raft, members, reports, application, .. } = membership;
+    let metrics = raft.current_metrics();
+    let others = metrics.configuration.all_servers().filter(|server| server.id != membership.id);
+    let others = others.filter_map(|it| Some((it.id.clone(), members.member(it.id.as_str())?)));
+    let differs = |(id, member): &(ServerId, MemberView)| match reports.has_polled(id, member.generation()) {
+        true => {
+            reports.get(id).and_then(|it| it.member.build).is_some_and(|build| build != application.build_id)
+        }
+        false => member.liveness == Liveness::Alive,
+    };
+    others.filter(differs).collect()
+}
+
+/// Must be called after the members or their reports have changed.
+pub(crate) fn update_all_same_build(membership: &Membership) {
+    let leads = membership.raft.current_metrics().role == Role::Leader;
+    membership.statuses.all_same_build.store(leads && other_builds(membership).is_empty(), Ordering::Release);
+}

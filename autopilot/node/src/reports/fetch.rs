@@ -1,0 +1,44 @@
+//! Asks one member for its report.
+
+use std::collections::BTreeMap;
+
+use autopilot::health::Enforcement;
+use axum::http::StatusCode;
+use raft::ServerId;
+
+use super::compat;
+use super::report::{PATH, Report, TIMEOUT};
+use crate::membership::Membership;
+use crate::peer_client::cluster_of;
+use crate::security::posture::Posture;
+
+/// Returns `None` if the server does not respond with a report. It is asked whatever gossip says about its liveness.
+pub(crate) async fn fetch(membership: &Membership, id: &ServerId) -> Option<Report> {
+    let peer = membership.peer(id)?;
+    let report: Report =
+        match membership.peers.get(cluster_of(&membership.raft), &peer, PATH, TIMEOUT).await? {
+            (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
+            // An earlier release passes an unknown path to the application's routes, so any status is possible.
+            _ => compat::fetch(membership, id, &peer).await?,
+        };
+    (report.id == *id).then_some(report)
+}
+
+/// Returns what can be inferred about the security settings of a member that gives no report.
+pub(super) async fn infer_security(membership: &Membership, id: &ServerId) -> BTreeMap<String, Enforcement> {
+    let (Some(peer), peers) = (membership.peer(id), &membership.peers) else { return BTreeMap::new() };
+    let mut inferred = Vec::new();
+    let status = match peers.get(cluster_of(&membership.raft), &peer, PATH, TIMEOUT / 4).await {
+        None if peers.uses_tls() => {
+            // A server that requires TLS responds with 400.
+            let status =
+                peers.get_without_tls(&peer, "/v1/agent/self", TIMEOUT / 4).await.map(|(status, _)| status);
+            let is_served = matches!(status, Some(StatusCode::OK | StatusCode::FORBIDDEN));
+            inferred.extend(is_served.then_some(("tls", Enforcement::Off)));
+            status
+        }
+        response => response.map(|(status, _)| status),
+    };
+    inferred.extend((status == Some(StatusCode::FORBIDDEN)).then_some(("tokens", Enforcement::Required)));
+    Posture::of(inferred).by_name()
+}

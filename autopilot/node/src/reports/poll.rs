@@ -1,0 +1,71 @@
+//! The leader's poll of the members' reports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use raft::{Role, ServerId};
+use tokio::time::MissedTickBehavior;
+
+use super::fetch::{fetch, infer_security};
+use super::report::Report;
+use crate::backup::schedule::Schedule;
+use crate::membership::{Membership, builds};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the server stops, and polls while it leads. A member that does not respond delays no other.
+pub(crate) async fn run(
+    membership: Arc<Membership>,
+    schedule: Arc<Schedule>,
+    own_report: impl Fn() -> Report,
+) {
+    let Membership { raft, reports, members, .. } = &*membership;
+    let (mut leadership, mut gossip, mut ticks) =
+        (raft.leadership(), members.watch(), tokio::time::interval(INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut running, mut pending, mut led) = (FuturesUnordered::new(), BTreeSet::new(), None);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                let metrics = raft.current_metrics();
+                let leads = (metrics.role == Role::Leader).then_some(metrics.term);
+                if std::mem::replace(&mut led, leads) != leads {
+                    running.clear();
+                    pending.clear();
+                    reports.retain(|_| false);
+                }
+                if leads.is_some() {
+                    let ids: BTreeSet<_> = metrics.configuration.all_servers().map(|server| &server.id).collect();
+                    reports.retain(|id| ids.contains(id));
+                    reports.record(0, own_report());
+                    let idle = ids.into_iter().filter(|id| **id != membership.id && pending.insert((*id).clone()));
+                    running.extend(idle.map(|id| poll(&membership, &schedule, id.clone())));
+                }
+            }
+            Some(id) = running.next() => drop(pending.remove(&id)),
+            Some(_) = leadership.next() => ticks.reset_immediately(),
+            Ok(()) = gossip.changed() => {}
+        }
+        builds::update_all_same_build(&membership);
+    }
+}
+
+async fn poll(membership: &Membership, schedule: &Schedule, id: ServerId) -> ServerId {
+    let Some(generation) = membership.members.member(id.as_str()).map(|member| member.generation()) else {
+        return id;
+    };
+    match fetch(membership, &id).await {
+        Some(report) => {
+            let last_backup = report.backup.last.clone();
+            membership.reports.record(generation, report);
+            schedule.record_backup(last_backup).await;
+        }
+        None => {
+            membership.reports.record_failure(id.clone(), generation, infer_security(membership, &id).await);
+        }
+    }
+    id
+}

@@ -1,0 +1,75 @@
+//! A server's report about itself.
+
+use std::time::Duration;
+
+use autopilot::Finding;
+use autopilot::health::MemberReport;
+use autopilot_operator::clock::unix_ms;
+use raft::ServerId;
+use serde::{Deserialize, Serialize};
+
+use crate::backup::status::BackupStatus;
+use crate::security::certificates::{EXPIRY_WARNING_PERIOD, expiry_warning, time_until};
+
+pub(crate) const PATH: &str = "/v1/agent/report";
+/// The timeout of a request to a member, which may have to connect first.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The report that autopilot gets, and the details that only the node needs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// Another server may have taken over the member's address.
+    pub(crate) id: ServerId,
+    #[serde(flatten)]
+    pub(crate) member: MemberReport,
+    #[serde(default)]
+    pub(crate) is_quarantined: bool,
+    #[serde(default)]
+    pub(crate) backup: BackupStatus,
+}
+
+/// The problems that become findings.
+#[derive(Debug, Default)]
+pub(crate) struct Problems {
+    pub(crate) quarantine: Option<String>,
+    pub(crate) snapshot_failure: Option<String>,
+    /// When the certificate expires, in Unix seconds.
+    pub(crate) certificate_expiry: Option<u64>,
+}
+
+impl Report {
+    pub(crate) fn new(
+        id: ServerId,
+        name: &str,
+        mut member: MemberReport,
+        backup: BackupStatus,
+        problems: Problems,
+    ) -> Self {
+        let Problems { quarantine, snapshot_failure, certificate_expiry } = problems;
+        let is_quarantined = quarantine.is_some();
+        let expiry = certificate_expiry.filter(|expires| time_until(*expires) < EXPIRY_WARNING_PERIOD);
+        let findings = [
+            ("state-diverged", quarantine.map(|text| format!("{name} {text}"))),
+            (
+                "application-stalled",
+                member.not_ready.as_ref().map(|why| format!("{name} cannot serve proposals: {why}")),
+            ),
+            (
+                "backup-failing",
+                backup
+                    .recent_failure(unix_ms())
+                    .map(|error| format!("the last backup on {name} failed: {error}")),
+            ),
+            (
+                "snapshots-fail",
+                snapshot_failure
+                    .map(|error| format!("{name} cannot take a snapshot, so its log grows: {error}")),
+            ),
+            ("certificate-ends", expiry.map(|expires| expiry_warning(name, id.as_str(), expires))),
+        ];
+        member.findings =
+            findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?))).collect();
+        member.last_backup_unix_ms = backup.last.as_ref().map(|last| last.time_unix_ms);
+        Self { id, member, is_quarantined, backup }
+    }
+}

@@ -1,0 +1,67 @@
+//! Assembles this server's report, and runs the tasks that exchange reports.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use autopilot::health::MemberReport;
+use autopilot_operator::http::{Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+
+use crate::disk::DiskGuard;
+use crate::membership::{Membership, readiness};
+use crate::monitor::SecurityMonitor;
+use crate::repair::conditions::Conditions;
+use crate::reports::compat::{self, Condition};
+use crate::reports::report::{PATH, Problems, Report};
+use crate::reports::{links, poll};
+
+pub(super) struct Reporter {
+    pub(super) membership: Arc<Membership>,
+    pub(super) disk: Arc<DiskGuard>,
+    pub(super) monitor: Arc<SecurityMonitor>,
+    pub(super) conditions: Arc<Conditions>,
+}
+
+impl Reporter {
+    fn report(&self) -> Report {
+        let Membership { application, config, id, raft, reports, .. } = &*self.membership;
+        let mut member = MemberReport::with_round_trips(reports.round_trips.lock().clone());
+        member.not_ready = readiness::fault(&self.membership).map(str::to_owned);
+        member.low_disk_space = self.disk.local_shortage();
+        member.security = self.monitor.posture().by_name();
+        (member.build, member.format) = (Some(application.build_id), application.format);
+        let Condition { quarantine, backup } = self.condition();
+        let snapshot_failure = raft.current_metrics().snapshot_failure.clone();
+        let problems =
+            Problems { quarantine, snapshot_failure, certificate_expiry: self.monitor.security.expires() };
+        Report::new(id.clone(), &config.node_name, member, backup, problems)
+    }
+
+    fn condition(&self) -> Condition {
+        Condition {
+            quarantine: self.conditions.rebuilder.quarantine(),
+            backup: self.conditions.schedule.status(),
+        }
+    }
+
+    /// Runs until the server stops.
+    pub(super) async fn run(self: Arc<Self>) {
+        let membership = || Arc::clone(&self.membership);
+        tokio::join!(
+            links::run(membership()),
+            poll::run(membership(), Arc::clone(&self.conditions.schedule), || self.report()),
+            compat::push(membership(), || self.disk.local_shortage(), || self.monitor.security.expires())
+        );
+    }
+
+    pub(super) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
+        let report = async |reporter: Arc<Self>, call: Arc<Call>| {
+            *reporter.membership.reports.polled_at.lock() = Some(Instant::now());
+            Ok(Reply::json(&call, &reporter.report()))
+        };
+        let own =
+            Routes::new(Arc::clone(self)).route(Method::GET, PATH, Place::Local, Permission::Server, report);
+        let reporter = Arc::clone(self);
+        [own.finish(), compat::endpoints(&self.membership, move || reporter.condition())].concat()
+    }
+}
