@@ -19,6 +19,8 @@ pub struct Network {
     pub link_delays: BTreeMap<(usize, usize), Duration>,
     /// A server that receives no requests, but does receive responses to its own.
     pub undialable: Option<usize>,
+    /// A server whose link passes only small messages, as with a wrong MTU: no entries and no snapshots.
+    pub small_mtu: Option<usize>,
     /// The message loss rate, per mille.
     pub loss: u32,
     /// The message duplication rate, per mille.
@@ -40,6 +42,7 @@ impl Network {
             permanent_cuts: BTreeSet::new(),
             link_delays: BTreeMap::new(),
             undialable: None,
+            small_mtu: None,
             loss: options.loss,
             duplicates: options.duplicates,
             late: options.late,
@@ -77,6 +80,7 @@ impl Network {
         self.cuts.clear();
         self.link_delays.clear();
         self.undialable = None;
+        self.small_mtu = None;
         self.loss = 0;
         self.duplicates = 0;
         self.late = 0;

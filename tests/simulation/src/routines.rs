@@ -53,7 +53,7 @@ pub fn run(mut world: World, length: Duration) -> Report {
 
 impl Operator {
     fn next_routine(&mut self) {
-        let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..24) {
+        let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..29) {
             0..=1 => ("routines: instance refreshes", Self::replace_all_servers),
             2..=3 => ("routines: spot reclaims", Self::reclaim_spot_instances),
             4 => ("routines: upgrades one by one", Self::upgrade),
@@ -64,6 +64,8 @@ impl Operator {
             11..=12 => ("routines: mistaken removals", Self::remove_wrong_voter),
             13 => ("routines: false departures", Self::report_false_departure),
             14 => ("routines: crash loops", Self::crash_loop),
+            15 => ("routines: broken links between followers", Self::break_link),
+            16 => ("routines: wrong failure detectors", Self::break_failure_detector),
             _ => ("routines: faults of a member", Self::break_member),
         };
         self.trace_and_count(name);

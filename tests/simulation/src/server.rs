@@ -153,6 +153,8 @@ pub struct SimServer {
     pub applying: bool,
     /// The state machine is stalled until this time.
     pub apply_stalled_until: Time,
+    /// When the state machine began its latest batch.
+    pub applying_since: Time,
     /// How many snapshots are being restored.
     pub restoring: u32,
     /// Whether a snapshot is being written.
@@ -211,6 +213,7 @@ impl SimServer {
             to_apply: VecDeque::new(),
             applying: false,
             apply_stalled_until: Time::ZERO,
+            applying_since: Time::ZERO,
             restoring: 0,
             snapshotting: false,
             pending_restore: None,

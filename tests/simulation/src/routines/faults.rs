@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use raft::Time;
 use rand::seq::IndexedRandom;
 
 use super::Operator;
@@ -29,16 +30,24 @@ pub(super) enum Fault {
     OutboundCut,
     /// The server accepts no connections. Those that it opens work in both directions.
     Undialable,
+    /// Heartbeats pass to and from the server, but entries do not.
+    SmallMtu,
+    /// The state machine applies nothing.
+    HungApply,
+    /// The server and this other one, both followers, cannot reach each other.
+    BrokenLink(usize),
 }
 
 /// The faults to choose from, each with its coverage counter. A hung disk is listed twice to double its probability.
-const FAULTS: [(Fault, &str); 6] = [
+const FAULTS: [(Fault, &str); 8] = [
     (Fault::HungDisk, "routines: hung disks"),
     (Fault::HungDisk, "routines: hung disks"),
     (Fault::SlowDisk, "routines: slow disks"),
     (Fault::InboundCut, "routines: one-way cuts"),
     (Fault::OutboundCut, "routines: one-way cuts"),
     (Fault::Undialable, "routines: servers that accept no connections"),
+    (Fault::SmallMtu, "routines: links that pass only heartbeats"),
+    (Fault::HungApply, "routines: hung state machines"),
 ];
 
 impl Operator {
@@ -86,6 +95,35 @@ impl Operator {
         self.wait_for_recovery();
     }
 
+    /// Breaks the link between two voting followers.
+    pub(super) fn break_link(&mut self) {
+        let mut followers = self.followers();
+        followers.retain(|node| self.world.is_voter(*node));
+        let [.., other, node] = followers[..] else { return };
+        self.inject(node, Fault::BrokenLink(other), RECOVERY_TIME);
+        self.wait(RECOVERY_TIME);
+        self.world.network.heal();
+        self.fault = None;
+        self.wait_for_recovery();
+    }
+
+    /// Blocks gossip on the leader, so that its failure detector reports all others as failed. Then terminates a voter.
+    pub(super) fn break_failure_detector(&mut self) {
+        let Some(leader) = established_leader(&self.world.servers) else { return };
+        self.world.fleet.application_faults.entry(leader).or_default().no_gossip_until = Time::NEVER;
+        self.wait(DETECTION_TIME * 2);
+        let lost = self.followers().into_iter().find(|node| self.world.is_voter(*node));
+        if let Some(lost) = lost {
+            self.terminate(lost);
+            self.wait_for_recovery();
+        }
+        self.world.fleet.application_faults.clear();
+        if let Some(lost) = lost {
+            self.launch(self.world.fleet.placement(lost));
+        }
+        self.wait_for_recovery();
+    }
+
     /// Picks a random server without a fault.
     fn pick_working(&mut self) -> Option<usize> {
         let mut nodes = self.machines();
@@ -99,15 +137,17 @@ impl Operator {
         let ends_at = self.world.now + duration;
         self.trace_and_count(name);
         self.inject(node, fault, duration);
-        // A leader that accepts no connections still commits, so the test write with which autopilot answers a
-        // safe-to-stop query does not reveal the fault.
-        let earliest = if fault == Fault::Undialable { DETECTION_TIME } else { Duration::ZERO };
+        // These servers still persist entries, so the probe of a safe-to-stop query does not reveal the fault.
+        let persists = matches!(fault, Fault::Undialable | Fault::HungApply);
+        let earliest = if persists { DETECTION_TIME } else { Duration::ZERO };
         let latest = if chance_per_mille(&mut self.random, 400) { earliest } else { DETECTION_TIME * 2 };
         let delay = between(&mut self.random, earliest, latest);
         self.wait(delay);
         match self.pick_working().filter(|_| chance_per_mille(&mut self.random, 700)) {
             Some(other) if self.query_safe_to_stop(other) => self.restart_approved(other),
-            _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY_TIME => {
+            _ if matches!(fault, Fault::HungDisk | Fault::HungApply)
+                && ends_at.since(self.world.now) > RECOVERY_TIME =>
+            {
                 self.wait_for_recovery();
             }
             _ => {}
@@ -132,6 +172,9 @@ impl Operator {
             Fault::InboundCut => self.world.network.cuts.extend(others.map(|other| (other, node))),
             Fault::OutboundCut => self.world.network.cuts.extend(others.map(|other| (node, other))),
             Fault::Undialable => self.world.network.undialable = Some(node),
+            Fault::SmallMtu => self.world.network.small_mtu = Some(node),
+            Fault::HungApply => self.world.servers[node].apply_stalled_until = self.world.now + duration,
+            Fault::BrokenLink(other) => self.world.network.cut(node, other),
         }
     }
 }

@@ -67,7 +67,10 @@ impl Operator {
     fn write(&mut self) {
         self.observer.outage.record(self.world.now, true);
         if let Some(leader) = established_leader(&self.world.servers) {
-            if matches!(self.fault, Some((node, Fault::HungDisk | Fault::Undialable)) if node == leader) {
+            let sends_heartbeats = |fault| {
+                matches!(fault, Fault::HungDisk | Fault::Undialable | Fault::SmallMtu | Fault::HungApply)
+            };
+            if self.fault.is_some_and(|(node, fault)| node == leader && sends_heartbeats(fault)) {
                 self.observer.detecting_until = self.world.now + self.election_time();
             }
             if self.world.network.undialable != Some(leader) {
@@ -112,7 +115,12 @@ impl Operator {
 
     /// The true failure tolerance; `None` without a leader or a working quorum.
     fn tolerance(&self) -> Option<usize> {
-        let broken = self.fault.filter(|(_, fault)| *fault != Fault::SlowDisk).map(|(node, _)| node);
+        let broken = self.fault.and_then(|(node, fault)| match fault {
+            Fault::SlowDisk => None,
+            // Of two voters that cannot reach each other, only one is sure to be of use in an election.
+            Fault::BrokenLink(other) => Some(node).filter(|_| self.world.is_voter(other)),
+            _ => Some(node),
+        });
         let servers = self.world.servers.iter().enumerate();
         let working = servers.filter(|(node, server)| server.is_up() && Some(*node) != broken);
         let working: BTreeSet<ServerId> = working.map(|(_, server)| server.id().clone()).collect();

@@ -15,8 +15,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use autopilot::core::{
-    self as library, AddPlan, Conditions as StorageAlarms, Gathered, Mode, Operation, Published, Run,
-    Sequence, Trigger, expected, plan_add,
+    self as library, AddPlan, Conditions as StorageAlarms, Gathered, Mode, Operation, Published,
+    RoundBuffers, Run, Sequence, Trigger, expected, plan_add,
 };
 use autopilot::core::{Inputs, Performed, Round};
 use autopilot::health::ServerStats;
@@ -276,15 +276,15 @@ impl World {
         // Witnesses are other servers that are asked to confirm a failure.
         let witnesses =
             config.clone().map(|config| self.collect_witnesses(node, &config)).unwrap_or_default();
-        let (latencies, links) = (self.latencies(node), self.links(node));
+        let (latencies, reports) = (self.latencies(node), self.member_reports(node));
         let task = self.fleet.tasks.get_mut(&node)?;
         task.checks.application_responded = known.is_ok();
         task.overrides.expire(at);
         task.storage_alarms.observe(at, &view, Vec::new());
         let (overrides, loads_ledger) = (task.overrides.clone(), !task.ledger_loaded);
-        let mut inputs = Mutant::with_enabled(mutant, || {
+        let (mut inputs, mut evidence) = Mutant::with_enabled(mutant, || {
             task.loop_state.record_responses(at, Some(config), known);
-            task.loop_state.measured(latencies, links);
+            task.loop_state.reported(latencies, reports);
             let capabilities = CAPABILITIES;
             // The library calls the operator overrides `hand`, and the application's server stats `fetched`.
             let gathered = Gathered {
@@ -295,13 +295,16 @@ impl World {
                 hand: overrides,
                 reconciliation_enabled: enabled,
             };
-            task.loop_state.inputs(at, mode, gathered)
+            task.loop_state.observe(at, mode, gathered)
         });
         if loads_ledger {
-            self.import_ledger(node, &mut inputs);
+            self.import_ledger(node, &mut inputs, &mut evidence);
         }
-        let round = Mutant::with_enabled(mutant, || Round::run(&inputs, &*promoter));
+        let round = Mutant::with_enabled(mutant, || {
+            Round::decide(&inputs, &evidence, &*promoter, &mut RoundBuffers::default())
+        });
         let task = self.fleet.tasks.get_mut(&node)?;
+        task.checks.observations.evidence = evidence;
         let task_id = task.id;
         if task.rounds == 0
             && local < task.first_round_deadline
@@ -368,7 +371,9 @@ impl World {
         verdict = verdict.and_then(|()| limits::check_round(checks, inputs, round));
         if task.rounds.is_multiple_of(4) || round.plan.step.is_some() {
             verdict = verdict.and_then(|()| {
-                Mutant::with_enabled(mutant, || decision::check_determinism(inputs, round, &*promoter))
+                Mutant::with_enabled(mutant, || {
+                    decision::check_determinism(inputs, &checks.observations.evidence, round, &*promoter)
+                })
             });
         }
         if task.rounds % 16 == 5 {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use autopilot::health::{Latency, Links, ServerStats};
-use autopilot::{ClusterError, ClusterView, ServerId};
+use autopilot::health::{Latency, MemberReport, ServerStats};
+use autopilot::{ClusterError, ClusterView, Config, ServerId};
 use raft::core::{Outcome, Refusal, Role};
 
 use super::World;
@@ -64,9 +64,9 @@ impl World {
             .collect()
     }
 
-    /// The round-trip times from each voter to the other members. Voters that the leader cannot reach are omitted.
-    pub(super) fn links(&self, leader: usize) -> Links {
-        let Some(core) = &self.servers[leader].core else { return Links::new() };
+    /// The reports of the members that the leader can reach.
+    pub(super) fn member_reports(&self, leader: usize) -> BTreeMap<ServerId, MemberReport> {
+        let Some(core) = &self.servers[leader].core else { return BTreeMap::new() };
         // `cuts` are the directed links that drop all messages.
         let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
         let members: Vec<usize> =
@@ -75,22 +75,23 @@ impl World {
             // An undialable server accepts no incoming connections.
             let cut = cuts.contains(&(from, to))
                 || cuts.contains(&(to, from))
-                || self.network.undialable == Some(to);
+                || self.network.undialable == Some(to)
+                || self.network.small_mtu.is_some_and(|it| it == from || it == to);
             (self.servers[to].is_up() && !cut)
                 .then(|| self.options.latency_profile.round_trip_between(from, to))
         };
-        let row = |from: usize| {
+        let report = |from: usize| {
             let others = members.iter().filter(|to| **to != from);
-            (id(from).clone(), others.map(|to| (id(*to).clone(), round_trip(from, *to))).collect())
+            let mut report =
+                MemberReport::with_round_trips(others.map(|to| (id(*to).clone(), round_trip(from, *to))));
+            let server = &self.servers[from];
+            let is_stalled =
+                server.applying && self.now.since(server.applying_since) >= Config::STALL_TIMEOUT_MIN;
+            report.not_ready = is_stalled.then(|| "the state machine applies no commands".to_owned());
+            (id(from).clone(), report)
         };
-        let reports = |node: &usize| *node == leader || round_trip(leader, *node).is_some();
-        members
-            .iter()
-            .copied()
-            .filter(|node| core.configuration().is_voter(id(*node)))
-            .filter(reports)
-            .map(row)
-            .collect()
+        let is_reached = |node: &usize| *node == leader || round_trip(leader, *node).is_some();
+        members.iter().copied().filter(is_reached).map(report).collect()
     }
 }
 

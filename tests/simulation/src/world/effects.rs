@@ -145,6 +145,13 @@ impl World {
         if self.network.undialable == Some(target) {
             return;
         }
+        let is_large = match &request {
+            Request::Append { entries, .. } => !entries.is_empty(),
+            _ => snapshot.is_some(),
+        };
+        if is_large && self.network.small_mtu.is_some_and(|it| it == node || it == target) {
+            return;
+        }
         if let Some(filter) = &mut self.request_filter
             && !filter(node, target, &request)
         {
@@ -325,7 +332,7 @@ impl World {
         if server.applying || server.restoring > 0 || server.to_apply.is_empty() {
             return;
         }
-        server.applying = true;
+        (server.applying, server.applying_since) = (true, self.now);
         let (generation, idle) = (server.generation, server.apply_stalled_until.since(self.now));
         let latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
         self.schedule(idle + latency, Event::ApplyDone { node, generation });

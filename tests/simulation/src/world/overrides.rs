@@ -268,7 +268,9 @@ impl World {
         let config = task.loop_state.config().cloned().unwrap_or_default();
         let stored = StoredLedger {
             ledger: Arc::new(Mutant::with_enabled(mutant, || {
-                Ledger::export(&task.state, &task.loop_state.memory, &task.overrides, &config, local)
+                let ledger =
+                    Ledger::export(&task.state, &task.loop_state.memory, &task.overrides, &config, local);
+                task.loop_state.export_transfers(ledger)
             })),
             at: self.now,
             task_id: task.id,
@@ -297,7 +299,12 @@ impl World {
     }
 
     /// Imports the previous leader's ledger into a new task and the inputs of its first round.
-    pub(super) fn import_ledger(&mut self, node: usize, inputs: &mut Inputs) {
+    pub(super) fn import_ledger(
+        &mut self,
+        node: usize,
+        inputs: &mut Inputs,
+        evidence: &mut autopilot::core::Evidence,
+    ) {
         let mutant = self.options.mutant;
         let stores_ledgers = self.options.autopilot.as_ref().is_some_and(|settings| settings.stores_ledgers);
         let ledger = if stores_ledgers { self.stored_ledger(node) } else { None };
@@ -310,7 +317,7 @@ impl World {
             Ok(Takeover { memory, hand: overrides, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, overrides.clone());
                 task.overrides = overrides;
-                task.loop_state.imported(inputs);
+                task.loop_state.import_transfers(&stored.ledger, inputs.now, age, evidence);
                 refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",
@@ -496,8 +503,7 @@ impl World {
         let alive = |id: &ServerId| known.iter().any(|k| k.id == *id && k.node_status == NodeStatus::Alive);
         if let Some(core) = self.servers[node].core.as_ref().filter(|_| config.health.witnesses > 0) {
             let members = core.configuration().servers().iter().map(|server| server.id.clone());
-            // As in the production driver, witnesses are not asked about the leader here. Its counts come only from the
-            // reachability check below.
+            // As in the production driver, witnesses are not asked about the leader here.
             let suspects: Vec<ServerId> = members.filter(|id| !alive(id) && *id != core.me().id).collect();
             reports.extend(suspects.into_iter().map(|id| (id.clone(), self.witness_reports(node, &id))));
         }
@@ -505,12 +511,8 @@ impl World {
             let dead = reports.iter().filter(|report| report.dead).count();
             Witnesses { dead, alive: reports.len() - dead }
         };
-        let mut witness_counts: BTreeMap<_, _> =
+        let witness_counts: BTreeMap<_, _> =
             reports.iter().map(|(id, reports)| (id.clone(), count(reports))).collect();
-        if self.network.undialable == Some(node) {
-            let dead = self.servers.iter().filter(|server| server.is_up()).count() - 1;
-            witness_counts.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
-        }
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
             task.checks.witness_reports = reports;
         }

@@ -308,6 +308,10 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("votes::e11_e12_voter_unknown_to_peers_can_be_elected", &["only-known-voters-granted"]),
     ("votes::e16_nonvoter_never_campaigns", &["nonvoter-campaigns"]),
     ("votes::e17_single_voter_elects_itself_and_commits_after_sync", &["last-index-persisted-as-commit"]),
+    ("conditions::leader_whose_entries_do_not_arrive_gives_way", &["commit-stall-ignored"]),
+    ("conditions::voter_whose_apply_hangs_is_replaced", &["readiness-ignored"]),
+    ("conditions::leader_without_gossip_replaces_a_dead_voter", &["failure-detector-outranks-progress"]),
+    ("conditions::broken_link_between_followers_lowers_the_tolerance", &["broken-links-ignored"]),
     ("durability::disk_hang_just_before_promotion_prevents_it", &["write-probe-always-succeeds"]),
     ("durability::voter_with_hung_disk_reduces_failure_tolerance", &["stalled-follower-stays-healthy"]),
     ("durability::safe_to_stop_detects_hung_disk_when_idle", &["write-probe-always-succeeds"]),
@@ -329,8 +333,8 @@ const POLICY_DEFECTS: [&str; 11] = [
 ];
 
 /// The modules whose scenarios run with autopilot.
-const AUTOPILOT_MODULES: [&str; 5] =
-    ["autopilot::", "durability::", "overrides::", "policies::", "readiness::"];
+const AUTOPILOT_MODULES: [&str; 6] =
+    ["autopilot::", "conditions::", "durability::", "overrides::", "policies::", "readiness::"];
 
 /// Whether a scenario fails with a defect, in a separate process. With `silent`, the checkers are disabled and one of
 /// the scenario's own assertions must fail: after its setup and before the convergence check.

@@ -7,6 +7,7 @@ mod bounds; // Limits that must hold across leader changes.
 mod catalogue; // Checks that every known failure mode has a test.
 mod clusters; // Two clusters whose servers, disks and addresses get mixed up.
 mod completions; // Disk write completions that arrive merged, late or repeated.
+mod conditions;
 mod defects; // Mutation tests: the scenarios must detect deliberate bugs.
 mod durability; // Autopilot with hung disks.
 mod elections; // Terms, votes and elections.

@@ -17,7 +17,7 @@ const TRANSFERS: &str = "autopilot: transfers";
 const SWAPS: &str = "autopilot: swaps for live voters";
 
 /// Three voters and some non-voters, in a steady state.
-fn idle_cluster(nonvoters: usize) -> World {
+pub(crate) fn idle_cluster(nonvoters: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones: 1 }));
@@ -51,14 +51,12 @@ fn assert_leadership_moves_once(world: &mut World, old: usize) -> usize {
 
 #[test]
 #[ignore = "slow"]
-fn leadership_leaves_slow_disk_every_time() {
+fn leadership_stays_on_slow_disk_that_delays_no_write() {
     let mut world = idle_cluster(0);
-    for _ in 0..3 {
-        let old = world.leader();
-        world.options.latency_profile = LatencyProfile::default();
-        world.options.latency_profile.syncs[old] = SLOW;
-        assert_leadership_moves_once(&mut world, old);
-    }
+    let leader = world.leader();
+    world.options.latency_profile.syncs[leader] = SLOW;
+    world.run_for(seconds(180));
+    assert_eq!(world.counter(TRANSFERS), 0);
 }
 
 #[test]
@@ -109,15 +107,16 @@ fn nothing_moves_when_all_are_slow() {
 
 #[test]
 #[ignore = "slow"]
-fn slowness_that_follows_leadership_moves_it_once() {
+fn slowness_that_follows_leadership_moves_it_at_most_twice() {
     let mut world = idle_cluster(0);
-    let first = world.leader();
-    let term = world.core(first).term();
-    for _ in 0..2_400 {
-        world.options.latency_profile.syncs = std::array::from_fn(|node| {
-            if world.servers.get(node).is_some_and(|server| server.leads()) { SLOW } else { Duration::ZERO }
-        });
-        world.run_for(Duration::from_millis(100));
+    for _ in 0..60 {
+        let leader = world.leader();
+        let mut latency_profile = LatencyProfile { round_trip: SLOW, ..LatencyProfile::default() };
+        latency_profile.regions[leader] = 1;
+        world.options.latency_profile = latency_profile;
+        world.network.link_delays.clear();
+        (0..3).filter(|other| *other != leader).for_each(|other| slow_down_link(&mut world, leader, other));
+        world.run_for(seconds(10));
     }
-    assert_eq!(world.core(first).term(), term.next());
+    assert_eq!(world.counter(TRANSFERS), 2);
 }

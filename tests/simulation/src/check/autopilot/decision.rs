@@ -12,12 +12,12 @@
 
 use std::time::Duration;
 
-use autopilot::core::{DryRunPlan, Mode};
+use autopilot::core::{DryRunPlan, Evidence, Mode, RoundBuffers};
 use autopilot::core::{Inputs, Round};
 use autopilot::membership::{Configuration, Suffrage};
 use autopilot::overrides::Actor;
 use autopilot::plan::PlannedStep;
-use autopilot::{Config, KnownServer, NodeStatus, Promoter, Reason, Server, ServerId, State, Step};
+use autopilot::{Config, NodeStatus, Promoter, Reason, Server, ServerId, State, Step};
 use raft::Time;
 
 use super::observations::is_quorum;
@@ -207,24 +207,36 @@ impl Decision<'_> {
     fn is_hung(&self, id: &ServerId) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(id).is_some_and(|stats| stats.last_index < view.last.index);
-        let is_alive =
-            self.inputs.known.servers.get(id).is_some_and(|known| known.node_status == NodeStatus::Alive);
+        let is_alive = self.checks.observations.is_healthy(id)
+            || self.inputs.known.servers.get(id).is_some_and(|known| known.node_status == NodeStatus::Alive)
+            || self.responds(id);
         matches!(self.planned.reason, Reason::Hung { .. })
             && is_alive
-            && (behind || !self.checks.observations.is_healthy(id))
+            && (behind || !self.checks.observations.is_healthy(id) || self.cannot_serve(id))
+    }
+
+    fn responds(&self, id: &ServerId) -> bool {
+        let last_contact = self.inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
+        last_contact.is_some_and(|time| time <= Duration::from_secs(1))
+    }
+
+    /// Whether the server reports that it is not ready, or another one that it cannot reach it.
+    fn cannot_serve(&self, id: &ServerId) -> bool {
+        let evidence = &self.checks.observations.evidence;
+        let mut reports = self.before().servers().iter().filter_map(|server| evidence.report(&server.id));
+        evidence.report(id).is_some_and(|report| report.not_ready.is_some())
+            || reports.any(|report| report.round_trips.get(id) == Some(&None))
     }
 
     /// Whether the reason given for a leadership transfer is true. An unhealthy leader must have a lagging disk, or be
-    /// unreachable for most of the servers that were asked (`witnesses`). An outlier must be marked as much slower than
+    /// unable to serve. An outlier must be marked as much slower than
     /// most voters.
     fn leader_is_degraded(&self) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(&view.id).is_some_and(|stats| stats.last_index < view.last.index);
-        let unreachable = self.inputs.witnesses.get(&view.id).is_some_and(|count| count.dead > count.alive);
-        let marked = |known: &KnownServer| known.meta.contains_key("autopilot.latency.outlier-for");
         match self.planned.reason {
-            Reason::LeaderUnhealthy { .. } => behind || unreachable,
-            Reason::Outlier { .. } => self.inputs.known.servers.get(&view.id).is_some_and(marked),
+            Reason::LeaderUnhealthy { .. } => behind || self.cannot_serve(&view.id),
+            Reason::Outlier { .. } => self.checks.observations.evidence.is_lasting_outlier(&view.id),
             _ => false,
         }
     }
@@ -351,8 +363,13 @@ impl Decision<'_> {
             || known.error.is_some()
             || !known.servers.contains_key(&self.inputs.view.id);
         let may_be_alive = |id| matches!(status(id), Some(NodeStatus::Unknown | NodeStatus::Alive));
+        // A server that is reported as failed is alive all the same if it replicates.
+        let is_alive = |id| match status(id) {
+            Some(NodeStatus::Failed) => self.responds(id),
+            status => status == Some(NodeStatus::Alive),
+        };
         let violated = self.removed_id().is_some_and(|id| unreliable || may_be_alive(id))
-            || self.promoted_id().is_some_and(|id| status(id) != Some(NodeStatus::Alive));
+            || self.promoted_id().is_some_and(|id| !is_alive(id));
         if violated {
             Err(format!(
                 "{} is not justified by the node status (error: {:?}): {:?}",
@@ -422,14 +439,20 @@ fn check_reported_tolerance(checks: &TaskChecks, inputs: &Inputs, round: &Round)
 ///
 /// # Errors
 /// The results differ.
-pub fn check_determinism(inputs: &Inputs, round: &Round, promoter: &dyn Promoter) -> NamedVerdict {
-    let rerun = Round::run(inputs, promoter);
+pub fn check_determinism(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    round: &Round,
+    promoter: &dyn Promoter,
+) -> NamedVerdict {
+    let run = |inputs| Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+    let rerun = run(inputs);
     let mut reordered_inputs = inputs.clone();
     let view = &mut reordered_inputs.view;
     let (servers, outgoing) = (view.configuration.servers(), view.configuration.outgoing());
     let reversed = |list: &[Server]| list.iter().rev().cloned().collect::<Vec<_>>();
     view.configuration = Configuration::joint(reversed(servers), reversed(outgoing));
-    let reordered = Round::run(&reordered_inputs, promoter);
+    let reordered = run(&reordered_inputs);
     if rerun == *round && reordered.plan.step == round.plan.step {
         return Ok(());
     }

@@ -38,7 +38,11 @@ pub fn check_step(
     step: &Step,
     repair: bool,
 ) -> NamedVerdict {
-    for guarantee in binding {
+    // An unhealthy leader gives way even while autopilot is told to leave the cluster alone.
+    let gives_way = repair && matches!(step, Step::Transfer { .. });
+    let is_cluster_wide =
+        |it: &Guarantee| matches!(it.kind, GuaranteeKind::Paused | GuaranteeKind::Maintenance(None));
+    for guarantee in binding.iter().filter(|it| !(gives_way && is_cluster_wide(it))) {
         if violates(&guarantee.kind, inputs, step) {
             let given_at = guarantee.given_at.0;
             return Err((

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use autopilot::core::Inputs;
+use autopilot::core::{Evidence, Inputs};
 use autopilot::health::ServerStats;
 use autopilot::membership::{Configuration, EntryId};
 use autopilot::{Config, NodeStatus, ServerId};
@@ -40,6 +40,8 @@ pub struct Member {
 pub struct Observations {
     /// The time of the last round.
     pub last_round_at: Option<Time>,
+    /// The evidence of the last round.
+    pub evidence: Evidence,
     /// The members.
     pub members: BTreeMap<ServerId, Member>,
     /// Since when the leader has had quorum contact in every round.
@@ -61,7 +63,7 @@ impl Observations {
         let (previous, probe_wait) =
             (std::mem::take(&mut self.members), std::mem::take(&mut self.probe_wait));
         for server in inputs.view.configuration.all_servers() {
-            let mut member = observe_member(inputs, previous.get(&server.id), &server.id);
+            let mut member = observe_member(inputs, &self.evidence, previous.get(&server.id), &server.id);
             // A member that has just become unhealthy may have been so throughout the probe.
             if member.unhealthy_since == Some(inputs.now) && !gap {
                 member.unhealthy_since = Some(saturating_sub(inputs.now, probe_wait));
@@ -116,14 +118,15 @@ impl Observations {
     }
 }
 
-fn observe_member(inputs: &Inputs, previous: Option<&Member>, id: &ServerId) -> Member {
+fn observe_member(inputs: &Inputs, evidence: &Evidence, previous: Option<&Member>, id: &ServerId) -> Member {
     let is_leader = inputs.view.is_leader && inputs.view.id == *id;
     let sample = match measurement(inputs, id) {
         _ if is_leader => Some((leader_stats(inputs), inputs.now)),
         Some(stats) => Some((stats, inputs.now)),
         None => previous.and_then(|previous| previous.sample),
     };
-    let (bad_samples, sampled_at) = push_sample(inputs, previous, is_bad_sample(inputs, id, sample));
+    let (bad_samples, sampled_at) =
+        push_sample(inputs, previous, is_bad_sample(inputs, evidence, id, sample));
     let since = |holds: bool, since: Option<Time>| holds.then(|| since.unwrap_or(inputs.now));
     let healthy = is_healthy(inputs, id, sample, bad_samples);
     let contact = inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
@@ -159,22 +162,20 @@ fn measurement(inputs: &Inputs, id: &ServerId) -> Option<ServerStats> {
     Some(ServerStats { last_contact: fetched.unwrap_or(raft_stats).last_contact, ..raft_stats })
 }
 
-/// The health thresholds for the last contact and for trailing log entries. A threshold that is at its default value is
-/// raised by the server's measured round trip, or by its entries in flight.
+/// The health thresholds for the last contact and for trailing log entries, raised by the server's measured round trip
+/// and by its entries in flight.
 #[must_use]
-pub fn health_thresholds(inputs: &Inputs, id: &ServerId) -> (Duration, u64) {
+pub fn health_thresholds(inputs: &Inputs, evidence: &Evidence, id: &ServerId) -> (Duration, u64) {
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
-    let meta =
-        inputs.known.servers.get(id).map(|known| &known.meta).filter(|_| !uses_hashicorp_settings(inputs));
-    let measured = |key: &str| meta?.get(&format!("autopilot.latency.{key}"));
-    let round_trip = measured("round-trip").and_then(|text| humantime::parse_duration(text).ok());
-    let round_trip = round_trip.filter(|_| config.last_contact_threshold == default.last_contact_threshold);
-    let in_flight = measured("in-flight").and_then(|text| text.parse().ok());
-    let in_flight = in_flight.filter(|_| config.max_trailing_logs == default.max_trailing_logs);
+    if uses_hashicorp_settings(inputs) {
+        return (config.last_contact_threshold, config.max_trailing_logs);
+    }
+    let latency = evidence.latency(id);
+    let round_trip = latency.round_trip.or(latency.sync_time).unwrap_or_default();
     (
-        config.last_contact_threshold + round_trip.unwrap_or_default().min(Duration::from_millis(400)),
-        config.max_trailing_logs + in_flight.unwrap_or(0),
+        config.last_contact_threshold + round_trip.min(Duration::from_millis(400)),
+        config.max_trailing_logs + evidence.in_flight(id),
     )
 }
 
@@ -200,8 +201,13 @@ fn push_sample(inputs: &Inputs, previous: Option<&Member>, is_bad: bool) -> ([bo
 }
 
 /// Whether a measurement violates a health rule of `docs/design/autopilot.md`.
-fn is_bad_sample(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Time)>) -> bool {
-    let (contact_limit, trailing_limit) = health_thresholds(inputs, id);
+fn is_bad_sample(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    id: &ServerId,
+    sample: Option<(ServerStats, Time)>,
+) -> bool {
+    let (contact_limit, trailing_limit) = health_thresholds(inputs, evidence, id);
     let Some((stats, _)) = sample else { return true };
     let in_contact = stats.last_contact.is_some_and(|contact| contact <= contact_limit);
     let last = inputs.view.last;
@@ -209,8 +215,8 @@ fn is_bad_sample(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Ti
     !in_contact || !caught_up || stats.last_term != last.term
 }
 
-/// Whether a member is healthy under the most lenient interpretation of the rules: the application reports it as alive,
-/// and its latest measurement is recent and good. A single bad measurement is accepted if the settings tolerate that.
+/// Whether a member is healthy under the most lenient interpretation of the rules: the application reports it as alive
+/// or it responds, and its latest measurement is recent and good. A single bad measurement is accepted if the settings tolerate that.
 fn is_healthy(
     inputs: &Inputs,
     id: &ServerId,
@@ -218,7 +224,10 @@ fn is_healthy(
     bad_samples: [bool; 2],
 ) -> bool {
     let tolerates_one_bad = inputs.config.as_ref().is_none_or(|config| config.health.bad_samples > 1);
-    let alive = inputs.known.servers.get(id).is_some_and(|known| known.node_status == NodeStatus::Alive);
+    let contact = inputs.view.stats.get(id).and_then(|stats| stats.last_contact);
+    let responds = !uses_hashicorp_settings(inputs) && contact.is_some_and(|it| it <= Duration::from_secs(1));
+    let status = inputs.known.servers.get(id).map(|known| known.node_status);
+    let alive = status == Some(NodeStatus::Alive) || (status == Some(NodeStatus::Failed) && responds);
     let fresh = sample.is_some_and(|(_, at)| inputs.now.since(at) <= inputs.stats_age_max);
     let good = !bad_samples[1] || (tolerates_one_bad && !bad_samples[0]);
     inputs.view.is_leader && alive && fresh && good
