@@ -82,16 +82,7 @@ pub fn plan_add(
 ///
 /// # Errors
 /// The member that must stay, and the reason.
-pub fn may_evict(
-    inputs: &Inputs,
-    state: &State,
-    evicted: &[ServerId],
-    is_automatic: bool,
-) -> Result<(), (ServerId, Reason)> {
-    check_evictions(inputs, &Evidence::embedded_in(inputs), state, evicted, is_automatic)
-}
-
-pub(crate) fn check_evictions(
+pub fn check_evictions(
     inputs: &Inputs,
     evidence: &Evidence,
     state: &State,

@@ -36,11 +36,7 @@ pub enum Leave {
 ///
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
-pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
-    plan_leave(inputs, &Evidence::embedded_in(inputs), state, server)
-}
-
-pub(crate) fn plan_leave(inputs: &Inputs, evidence: &Evidence, state: &State, server: &ServerId) -> Leave {
+pub fn plan_leave(inputs: &Inputs, evidence: &Evidence, state: &State, server: &ServerId) -> Leave {
     let Some(leaving) = state.server(server) else { return Leave::Gone };
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, evidence, &config, state);

@@ -56,20 +56,18 @@ mod swap; // Replaces a voter with a non-voter in one step.
 mod tolerance; // Computes failure tolerance.
 mod what_if; // Asks the promoter about a hypothetical state.
 
-pub(crate) use add::check_evictions;
-pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
+pub use add::{AddPlan, AddRefusal, check_evictions, plan_add};
 pub use conditions::Conditions;
 pub use dry_run::{DryRunPlan, Preview, ProposedStep};
 pub use evidence::Evidence;
 pub use explain::{Explanation, Fact, Topic, explain};
 pub use gate::Purpose;
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, Round, RoundEvent, UnresponsivePromoter};
-pub(crate) use leave::plan_leave;
-pub use leave::{Leave, leave};
+pub use leave::{Leave, plan_leave};
 pub use ledger::Takeover;
 pub use probe::Probe;
 pub use probing::Probing;
-pub use released::successor;
+pub use released::{leave, may_evict, successor};
 pub use replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
 pub use reuse::RoundBuffers;
 pub use run::{Gathered, Run, Trigger, all_responded, expected};

@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use raft_types::{ServerId, Time};
 
+use super::add::check_evictions;
 use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode, Round};
+use super::leave::{Leave, plan_leave};
 use super::policy::Policy;
 use super::reuse::RoundBuffers;
 use super::run::{Gathered, Run};
 use super::safety::Safety;
 use super::successor::Succession;
-use crate::model::{Latency, LatencyStats, Links, MemberReport, State};
+use crate::model::{Latency, LatencyStats, Links, MemberReport, Reason, State};
 use crate::promoter::{Promoter, StablePromoter};
 
 const KEY: &str = "autopilot.latency.evidence";
@@ -87,4 +89,23 @@ pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
     let (input, safety) =
         (inputs.promoter_input(&config, state), Safety::new(inputs, &evidence, &config, state));
     Succession::new(&input, &safety, &mut Policy::of(inputs, &StablePromoter)).best().map(|it| it.id.clone())
+}
+
+/// Like [`plan_leave`], for inputs that hold the evidence.
+#[must_use]
+pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
+    plan_leave(inputs, &Evidence::embedded_in(inputs), state, server)
+}
+
+/// Like [`check_evictions`], for inputs that hold the evidence.
+///
+/// # Errors
+/// The member that must stay, and the reason.
+pub fn may_evict(
+    inputs: &Inputs,
+    state: &State,
+    evicted: &[ServerId],
+    is_automatic: bool,
+) -> Result<(), (ServerId, Reason)> {
+    check_evictions(inputs, &Evidence::embedded_in(inputs), state, evicted, is_automatic)
 }

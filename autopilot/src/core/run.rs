@@ -172,6 +172,7 @@ impl Run {
         &self.memory
     }
 
+    #[cfg(feature = "tokio")]
     pub(crate) const fn history_mut(&mut self) -> &mut History {
         &mut self.memory
     }

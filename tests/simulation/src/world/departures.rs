@@ -9,7 +9,7 @@
 //! a request.
 
 use autopilot::core::{Inputs, Performed};
-use autopilot::core::{Leave, Probe, Purpose, leave};
+use autopilot::core::{Leave, Probe, Purpose, plan_leave};
 use autopilot::overrides::Actor;
 use autopilot::{Overrides, Reason, ServerId};
 use raft::ConfigurationChange;
@@ -26,7 +26,8 @@ impl World {
             return false;
         }
         let id = self.servers[node].id().clone();
-        match leave(&inputs, &round.state, &id) {
+        let evidence = &self.fleet.tasks[&leader].checks.observations.evidence;
+        match plan_leave(&inputs, evidence, &round.state, &id) {
             // The server is no longer a member.
             Leave::Gone => return true,
             // The server is the last voter, or the quorum needs it, so it has to wait.
