@@ -25,9 +25,6 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
         if member.is_leader() {
             reasons.push(Reason::IsLeader);
         }
-        if !state.configuration_committed {
-            reasons.push(Reason::ChangeInProgress { index: state.configuration_index });
-        }
         if member.is_voter() && overrides.drained.contains_key(server) {
             reasons.push(Reason::Draining);
         }
@@ -36,6 +33,10 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
             reasons.extend(overrides.stop_holds(state.voters.iter().filter(|id| *id != server), now));
         }
+    }
+    // A server that an unfinished change removes is no member of the state, but the cluster may still depend on it.
+    if !state.is_empty() && !state.configuration_committed {
+        reasons.push(Reason::ChangeInProgress { index: state.configuration_index });
     }
     let others = overrides.leaving.keys().filter(|id| *id != server && leaving(id)).count();
     if others >= Overrides::OVERRIDES_MAX {

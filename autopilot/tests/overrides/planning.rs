@@ -160,12 +160,13 @@ fn safe_to_stop_depends_on_remaining_servers() {
     assert_eq!(check(&three_voters(), "n2"), (vec![], 0));
     assert_eq!(check(&three_voters(), "n1"), (vec!["is-leader"], 0));
     assert_eq!(check(&three_voters().nonvoter("n4"), "n4"), (vec![], 1));
-    assert_eq!(check(&three_voters(), "unknown"), (vec![], 1), "a non-member may always stop");
+    assert_eq!(check(&three_voters(), "unknown"), (vec![], 1), "a non-member may stop");
     assert_eq!(check(&three_voters().failed("n3"), "n2"), (vec!["quorum-after"], 0));
     assert_eq!(check(&three_voters().failed("n3"), "n3"), (vec![], 0), "n3 is already down");
     assert_eq!(check(&three_voters().drained("n2"), "n2").0, ["draining"]);
     let busy = three_voters().with(|inputs| inputs.view.configuration_committed = false);
     assert_eq!(check(&busy, "n2").0, ["change-in-progress"]);
+    assert_eq!(check(&busy, "n9").0, ["change-in-progress"], "the change may be removing it");
     let leaving = three_voters().with(|inputs| {
         inputs.hand.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
     });
