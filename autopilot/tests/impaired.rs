@@ -196,6 +196,28 @@ fn flapping_standby_is_promoted_only_if_needed() {
 }
 
 #[test]
+fn flapping_standby_does_not_cause_the_promotion_of_another() {
+    /// Wants more voters once it has two candidates, as a policy that sizes the cluster by them does.
+    struct FirstOfTwo;
+
+    impl Promoter for FirstOfTwo {
+        fn name(&self) -> &str {
+            "first-of-two"
+        }
+
+        fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+            let mut changes = Changes::default();
+            if input.candidates().count() == 2 {
+                changes.promote(&"n5".into(), "there are two candidates");
+            }
+            changes
+        }
+    }
+    let even = flapping(three_atomic().voter("n4").nonvoter("n5").nonvoter("n6"), "n6");
+    assert_eq!(step_text(&even, &FirstOfTwo), "");
+}
+
+#[test]
 fn lasting_outlier_gives_up_leadership() {
     assert_eq!(
         step_text(&outlier(three_atomic(), "n1", "30s"), &StablePromoter),

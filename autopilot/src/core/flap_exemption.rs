@@ -22,12 +22,12 @@ pub(super) fn exempt_needed_standbys(
     if flapping().next().is_none() {
         return;
     }
-    let needed: Vec<ServerId> = if needs_another_voter(state) && !has_promotion(inputs, config, state, policy)
-    {
-        flapping().map(|server| server.id.clone()).collect()
-    } else {
-        needed_to_balance_domains(state, policy)
-    };
+    let needed: Vec<ServerId> =
+        if needs_another_voter(state) && promotions(inputs, config, state, policy).is_empty() {
+            flapping().map(|server| server.id.clone()).collect()
+        } else {
+            needed_to_balance_domains(state, policy)
+        };
     let mut exempted = Vec::new();
     for id in needed {
         if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
@@ -37,8 +37,12 @@ pub(super) fn exempt_needed_standbys(
             exempted.extend((stable_at <= inputs.now).then_some((id, before)));
         }
     }
-    // Undo the exemption unless it leads to a promotion. Otherwise it could make the promoter's choices oscillate.
-    if !exempted.is_empty() && !has_promotion(inputs, config, state, policy) {
+    if exempted.is_empty() {
+        return;
+    }
+    // Undo the exemption unless an exempted server is promoted. Otherwise the promoter's choices could oscillate.
+    let promotions = promotions(inputs, config, state, policy);
+    if exempted.iter().all(|(id, _)| !promotions.contains(id)) {
         for (id, stable_at) in exempted {
             state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
         }
@@ -61,10 +65,11 @@ fn needs_another_voter(state: &State) -> bool {
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
 }
 
-fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
+/// Returns the promotable servers that the promoter proposes.
+fn promotions(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
     let changes = policy.changes(&inputs.promoter_input(config, state));
-    let mut proposed = changes.promotions.iter().filter_map(|change| state.server(&change.server));
-    proposed.any(|server| server.is_promotable(inputs.now))
+    let proposed = changes.promotions.into_iter().map(|change| change.server);
+    proposed.filter(|id| state.server(id).is_some_and(|server| server.is_promotable(inputs.now))).collect()
 }
 
 /// Returns the flapping standbys in failure domains that have no other standby and at least two voters fewer than

@@ -64,9 +64,10 @@ pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State) {
     let mut flaps = std::mem::take(&mut checks.flaps);
     for server in state.servers.values() {
         let previous = flaps.remove(&server.id).unwrap_or_default();
-        // A server that is unhealthy only because there is no leader has not flapped.
-        let leaderless = matches!(server.health.reasons.first(), Some(HealthReason::NoLeader));
-        let became_unhealthy = previous.healthy && !server.health.healthy && !leaderless;
+        // A server that is unhealthy only because there is no leader, or the application fails, has not flapped.
+        let is_external = matches!(server.health.reasons.first(), Some(HealthReason::NoLeader))
+            || server.health.is_unknown();
+        let became_unhealthy = previous.healthy && !server.health.healthy && !is_external;
         let updated = update_flaps(previous, config, inputs.now, became_unhealthy, server.health.healthy);
         checks.flaps.insert(server.id.clone(), updated);
     }
