@@ -592,7 +592,10 @@ impl World {
             if settings.operator_interval.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // An upgrade may replace the whole cluster meanwhile.
         let upgrade_factor = if settings.policy.builtin().is_some() { 3 } else { 1 };
-        let limit = (election * 2 + change_delay * changes) * upgrade_factor + approval_time;
+        // A transfer to a preferred leader may wait for the rate limit on optional transfers.
+        let prefers_leader = settings.policy.builtin().is_some_and(|it| it.policies.leader.is_some());
+        let transfer_wait = if prefers_leader { Duration::from_secs(20 * 60) } else { Duration::ZERO };
+        let limit = (election * 2 + change_delay * changes) * upgrade_factor + approval_time + transfer_wait;
         let began = self.now;
         let mut verdict = Ok(());
         let mut checked_round = None;
