@@ -1,4 +1,5 @@
-//! The disk space guard. Writes that add data are refused while the voters with enough space are not a quorum.
+//! The disk space guard. Writes that add data are refused while the running voters with enough space are not a
+//! quorum.
 
 // The background tasks that measure free space and react to a shortage.
 pub(crate) mod guard;
@@ -57,7 +58,10 @@ impl DiskGuard {
         let members = self.raft.configuration().configuration;
         let low_voters: Vec<&str> =
             members.voters().filter_map(|voter| low_servers.get(&voter.id)).map(String::as_str).collect();
-        (members.voters_count() - low_voters.len() < members.quorum()).then(|| {
+        let with_space = members
+            .voters()
+            .filter(|it| !low_servers.contains_key(&it.id) && !self.reports.is_silent(&it.id));
+        (!low_voters.is_empty() && with_space.count() < members.quorum()).then(|| {
             format!(
                 "not enough disk space: {}; delete keys or free disk space, and writes resume automatically",
                 low_voters.join("; ")

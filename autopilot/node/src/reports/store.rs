@@ -72,6 +72,11 @@ impl Reports {
         self.members.lock().get(id)?.report.clone()
     }
 
+    /// Returns whether the latest poll of the member failed.
+    pub(crate) fn is_silent(&self, id: &ServerId) -> bool {
+        self.members.lock().get(id).is_some_and(|polled| polled.report.is_none())
+    }
+
     /// Returns whether this process of the member has been polled.
     pub(crate) fn has_polled(&self, id: &ServerId, generation: u64) -> bool {
         self.members.lock().get(id).is_some_and(|polled| polled.generation == generation)

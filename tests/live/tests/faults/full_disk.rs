@@ -50,3 +50,22 @@ fn full_disk_refuses_writes_but_keeps_serving() {
     wait_for("a write after freeing space", || store(&cluster, "after", 128 << 10));
     cluster.wait_until_stable();
 }
+
+#[test]
+#[ignore = "needs root and loop devices"]
+fn dead_voter_does_not_count_as_having_space() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disks = ["n1", "n2", "n3"].map(|name| Disk::mount(&dir.path().join(name), 64 << 20).unwrap());
+    let mut cluster =
+        Cluster::start_with(3, |number, agent| agent.data = disks[number - 1].path().join("data"));
+    let dead = cluster.follower();
+    cluster.agents[dead].kill();
+    let low = (dead + 1) % 3;
+    disks[low].fill(512 << 10).unwrap();
+    let url = cluster.agents[low].url("/v1/kv/key");
+    wait_for("the refusal of writes", || match put(&url, b"value")?.status {
+        507 => Ok(()),
+        status => Err(format!("status {status}")),
+    });
+    wait_for("a deletion", || request("DELETE", &url, b"")?.ok());
+}
