@@ -27,7 +27,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
-const PING_BYTES: usize = 1_600;
 /// The timeout and interval of the liveness probes that run during a slow request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -104,13 +103,12 @@ impl PeerClient {
         .await
     }
 
-    /// Returns whether the server responds, with any status, to a request that is larger than an Ethernet frame. Waits
-    /// without a limit.
-    pub(crate) async fn ping(&self, to: &Peer) -> bool {
+    /// Returns whether the server responds, with any status, to a request of at least this size. Waits without a limit.
+    pub(crate) async fn ping(&self, to: &Peer, bytes: usize) -> bool {
         let request = self
             .request(Method::GET, to, "/livez")
             .header(INTERNAL, 1)
-            .header("x-padding", "0".repeat(PING_BYTES));
+            .header("x-padding", "0".repeat(bytes));
         self.exchange(request, Duration::MAX).await.is_some()
     }
 

@@ -172,7 +172,8 @@ async fn hears(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, Ap
     if membership.members.member(&id).is_none() {
         return Err(ApiError::NotFound(format!("no gossip member has the id {id:?}")));
     }
-    Ok(Reply::json(&call, &links::measure(&membership, &id.as_str().into(), timeout).await.is_some()))
+    let round_trip = links::measure(&membership, &id.as_str().into(), links::FRAME_BYTES, timeout).await;
+    Ok(Reply::json(&call, &round_trip.is_some()))
 }
 
 async fn record_low_disk_space(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {

@@ -20,6 +20,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How many members are measured, voters first. As many again are added that gossip does not list as alive, because
 /// their removal may need witnesses.
 const MEMBERS_MAX: usize = 12;
+/// A request of this size fills an Ethernet frame, and so reveals a wrong MTU.
+pub(super) const FRAME_BYTES: usize = 1_600;
+/// The same for jumbo frames. To save traffic, a working link is tried with this size only every tenth time.
+const JUMBO_FRAME_BYTES: usize = 9_300;
+const JUMBO_PERIOD: u64 = 10;
 
 /// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
@@ -27,13 +32,19 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         (FuturesUnordered::new(), BTreeSet::new(), tokio::time::interval(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (membership, round_trips) = (&*membership, &membership.reports.round_trips);
+    let mut tick = 0;
     loop {
         tokio::select! {
             _ = ticks.tick() => {
+                tick += 1;
                 let targets = targets(membership);
                 round_trips.lock().retain(|id, _| targets.contains(id));
                 let idle = targets.into_iter().filter(|id| pending.insert(id.clone()));
-                running.extend(idle.map(|id| async move { (measure(membership, &id, TIMEOUT).await, id) }));
+                running.extend(idle.map(|id| {
+                    let has_failed = round_trips.lock().get(&id) == Some(&None);
+                    let bytes = if has_failed || tick % JUMBO_PERIOD == 1 { JUMBO_FRAME_BYTES } else { FRAME_BYTES };
+                    async move { (measure(membership, &id, bytes, TIMEOUT).await, id) }
+                }));
             }
             Some((round_trip, id)) = running.next() => {
                 pending.remove(&id);
@@ -55,15 +66,20 @@ fn targets(membership: &Membership) -> BTreeSet<ServerId> {
     first.into_iter().chain(missing).filter(is_known).cloned().collect()
 }
 
-/// Returns the round trip to the member's Raft port, if its HTTP port takes a request of more than one packet too.
-pub(super) async fn measure(membership: &Membership, id: &ServerId, limit: Duration) -> Option<Duration> {
+/// Returns the round trip to the member's Raft port, if its HTTP port takes a request of this size too.
+pub(super) async fn measure(
+    membership: &Membership,
+    id: &ServerId,
+    bytes: usize,
+    limit: Duration,
+) -> Option<Duration> {
     let (peer, raft) = (membership.peer(id)?, membership.members.member(id.as_str())?.profile.raft?);
     if membership.peers.is_partitioned(&peer) {
         return None;
     }
     let http = async {
         // A server that rejects the request, because its security settings differ, has still been reached.
-        membership.peers.ping(&peer).await || connect(peer.http).await.is_some()
+        membership.peers.ping(&peer, bytes).await || connect(peer.http).await.is_some()
     };
     let (round_trip, is_reached) = timeout(limit, async { tokio::join!(connect(raft), http) }).await.ok()?;
     round_trip.filter(|_| is_reached)
