@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use autopilot::core::{Evidence, Gathered, Inputs, Mode, Round, RoundBuffers, Run};
+use autopilot::core::{Evidence, Gathered, Inputs, Mode, Purpose, Round, RoundBuffers, Run};
 use autopilot::health::{Enforcement, Latency, MemberReport};
 use autopilot::testing::Situation;
 use autopilot::{Config, Ledger, NodeStatus, Promoter, ServerId, StablePromoter, Step};
@@ -161,6 +161,14 @@ fn leader_that_cannot_serve_gives_way_unless_all_share_the_problem() {
         "transfer leadership to server n3"
     );
     assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2").hung("n3")), "");
+}
+
+#[test]
+fn gate_refuses_a_transfer_to_a_server_that_cannot_serve() {
+    let Outcome { inputs, round, .. } = Leader::of(three_voters()).hung("n2").after(6, &StablePromoter);
+    let check =
+        |to| Purpose::Step(Step::Transfer { id: id(to) }).check(&round.state, &inputs.hand, None, inputs.now);
+    assert_eq!((check("n2").map_err(|reason| reason.code()), check("n3")), (Err("not-ready"), Ok(())));
 }
 
 #[test]

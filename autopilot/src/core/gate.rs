@@ -2,9 +2,10 @@
 //!
 //! The application's liveness reports may be wrong, so the gate relies on a [`Probe`], which appends a no-op entry and
 //! observes which servers persist it. It checks that a quorum of the resulting configuration persists the entry, that a
-//! server that still replicates is not removed as dead, and that a member that still responds keeps its address.
+//! server that still replicates is not removed as dead, and that a member that still responds keeps its address. The
+//! next leader must also be able to serve.
 //!
-//! If the Raft implementation cannot write a no-op, the last two checks trust the application's reports instead.
+//! If the Raft implementation cannot write a no-op, the checks for a live server trust the application's reports instead.
 
 use raft_types::{ServerId, Time};
 
@@ -60,6 +61,12 @@ impl Purpose {
             if probe.replicates(id) || responds {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
+        }
+        if let Self::Step(Step::Transfer { id }) = self
+            && let Some(server) = state.server(id)
+            && let Some(reason) = server.health.reasons.iter().find(|reason| reason.is_unready())
+        {
+            return Err(Reason::Health(reason.clone()));
         }
         match self {
             Self::Step(step) => probe.map_or(Ok(()), |probe| probe.confirm_step(state, overrides, step)),
