@@ -334,7 +334,9 @@ impl<'a> Warnings<'a> {
         } else if upgrades {
             String::from("the upgrade controls leadership until all servers run one version")
         } else {
-            String::from("the transfer is pending; check for a pause or a cordon")
+            String::from(
+                "the transfer is pending; check for a pause, a cordon or the rate limit on transfers",
+            )
         };
         self.add(
             "leader-ignored",

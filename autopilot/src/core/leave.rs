@@ -110,7 +110,7 @@ mod tests {
 
     /// Decides on a request of `server` to leave the cluster that the fixture describes.
     fn check(situation: &Situation, server: &str) -> Leave {
-        leave(&situation.inputs, &situation.state(&StablePromoter), &server.into())
+        crate::core::leave(&situation.inputs, &situation.state(&StablePromoter), &server.into())
     }
 
     fn needed(healthy: usize, quorum: usize, soon: bool) -> Leave {

@@ -80,7 +80,7 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::Paused { .. } => "resume autopilot",
         Reason::Maintenance { .. } => "end the maintenance window",
         Reason::Cordoned { .. } | Reason::Leaving { .. } => "uncordon it",
-        Reason::Drained { .. } => "undrain it",
+        Reason::Drained { .. } => "end the drain (on the command line: uncordon it)",
         Reason::ReconciliationDisabled => "allow autopilot to make changes",
         Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
         // The removal would leave fewer voters than the cluster had while all were healthy and stable.

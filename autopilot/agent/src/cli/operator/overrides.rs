@@ -276,9 +276,11 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
             // A leadership transfer is in progress.
             Err(error) => format!("   {error}"),
         };
-        if waiting != last_reported {
+        // A countdown is no news.
+        let without_numbers = waiting.replace(|it: char| it.is_ascii_digit(), "");
+        if without_numbers != last_reported {
             report(&waiting);
-            last_reported.clone_from(&waiting);
+            last_reported = without_numbers;
         }
         if Instant::now() >= deadline {
             let waiting = waiting.trim().replace('\n', ",");

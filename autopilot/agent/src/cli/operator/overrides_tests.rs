@@ -122,6 +122,18 @@ fn drain_reports_each_blocker_once_until_safe() {
 }
 
 #[test]
+fn drain_does_not_repeat_a_countdown() {
+    let calls = AtomicUsize::new(0);
+    let fake = FakeServer::start(move |_| match calls.fetch_add(1, Ordering::Relaxed) {
+        call @ 1..=3 => (409, UNSAFE.replace("it is the leader", &format!("{call}s left"))),
+        _ => (200, SAFE.into()),
+    });
+    let mut progress = Vec::new();
+    drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
+    assert_eq!(String::from_utf8(progress).expect("valid UTF-8"), "Draining: n1\n   1s left [is-leader]\n");
+}
+
+#[test]
 fn drain_timeout_names_the_blocker() {
     let fake = server_refusing_stop(usize::MAX);
     let args = args(&["n1", "--timeout", "0s"]);

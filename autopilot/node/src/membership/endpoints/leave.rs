@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use autopilot::overrides::{Actor, LeaveResponse};
 use autopilot::plan::{Action, Decision, Topic};
-use autopilot::{Autopilot, ClusterError, Reason, RequestError, Server, ServerId};
+use autopilot::{Autopilot, ClusterError, NodeStatus, Reason, RequestError, Server, ServerId};
 use autopilot_operator::api::{self, autopilot::Stop};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
@@ -159,7 +159,11 @@ fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());
     let explanations = others.take(EXPLAINED_SERVERS_MAX).filter_map(|other| {
         let name = if other.name.is_empty() { other.id.as_str() } else { &other.name };
-        let topic = if other.is_voter() { Topic::Removal } else { Topic::Vote };
+        let topic = match other.is_voter() {
+            true if other.node_status == NodeStatus::Alive => Topic::Health,
+            true => Topic::Removal,
+            false => Topic::Vote,
+        };
         let fact = autopilot.explain(&other.id)?.facts.into_iter().find(|fact| fact.topic == topic)?;
         Some(api::Reason::new(fact.reason.code(), &format!("{name}: {}", fact.text)))
     });
