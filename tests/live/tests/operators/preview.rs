@@ -27,7 +27,13 @@ fn dry_run_predicts_changes_without_applying_them() {
         let path = "/v1/operator/autopilot/configuration";
         wait_for("the configuration", || cluster.agents[0].request("GET", path, b"")?.ok())
     };
-    let (before, preferred) = (configuration(&cluster), cluster.agents[cluster.follower()].name.clone());
+    let before = configuration(&cluster);
+    // Which followers keep their votes depends on when each became healthy, and only a voter can lead.
+    let reduced: Value =
+        serde_json::from_str(&set_config(&cluster, "--target-voters 3 --dry-run --format json"))
+            .expect("JSON");
+    let mut voters = reduced["Voters"].as_array().expect("the voters").iter();
+    let preferred = voters.find(|it| **it != reduced["Leader"]).and_then(Value::as_str).expect("a follower");
     // `--leader-settle` is how long a leader must have led before leadership moves to the preferred server.
     let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
 
