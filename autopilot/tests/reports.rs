@@ -153,7 +153,7 @@ fn hung_followers_are_replaced_even_if_they_are_the_majority() {
 }
 
 #[test]
-fn leader_that_cannot_serve_gives_way_unless_all_share_the_problem() {
+fn leader_that_cannot_serve_is_replaced_unless_all_share_the_problem() {
     let step = |leader: Leader| { leader }.after(6, &StablePromoter).step();
     assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2")), "transfer leadership to server n3");
     assert_eq!(

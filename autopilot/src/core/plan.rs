@@ -63,7 +63,7 @@ pub(super) fn plan(
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
     let disabled = (!inputs.reconciliation_enabled).then_some(Reason::ReconciliationDisabled);
-    // A faulty leader gives way despite a pause, as a crashed one would.
+    // A faulty leader is replaced despite a pause, as a crashed one would be.
     let faulty_leader = blocking_reason(inputs, None).or_else(|| disabled.clone());
     let blocking_reason = blocking_reason(inputs, inputs.overrides_load_error());
     let automatic = blocking_reason.clone().or(disabled).or_else(|| pause_reason(inputs));

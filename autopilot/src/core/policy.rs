@@ -73,7 +73,7 @@ impl<'a> Policy<'a> {
     }
 
     /// Returns whether the promoter bars the server from voting. A promoter that fails bars nobody, so that a faulty
-    /// leader can still give way.
+    /// leader can still be replaced.
     pub(super) fn bars(&mut self, server: &ServerState) -> bool {
         self.call(|promoter| promoter.may_vote(server)) == Some(false)
     }

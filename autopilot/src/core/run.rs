@@ -50,7 +50,7 @@ const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
 pub enum Trigger {
     /// The update interval has passed.
     Interval,
-    /// A voter may be down, and a standby (a healthy non-voter) could replace it; or the leader must give way.
+    /// A voter may be down, and a standby (a healthy non-voter) could replace it; or the leader is faulty.
     Repair,
     /// A server that rejoined after its removal is awaiting promotion.
     Return,
@@ -211,9 +211,9 @@ impl Run {
         now: Time,
     ) -> Option<(Duration, Trigger)> {
         let mut decisions = plan.decisions.iter();
-        let gives_way = faulty_leader::cause(state).is_some()
+        let must_transfer = faulty_leader::cause(state).is_some()
             && decisions.any(|it| it.action == Action::Transfer && it.reason == Reason::NextRound);
-        let repair = (gives_way.then_some(now))
+        let repair = (must_transfer.then_some(now))
             .or_else(|| self.extra_update(state, plan, overrides))
             .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
         let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));

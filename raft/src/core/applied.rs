@@ -68,7 +68,7 @@ impl RaftCore {
     }
 
     /// How long the state machine has been behind its target index, if that exceeds the limit. A leader that has not
-    /// applied `first_index`, its own first entry, has served nobody yet, so it gives way sooner.
+    /// applied `first_index`, its own first entry, has served nobody yet, so its limit is shorter.
     fn apply_stalled(&self, first_index: LogIndex) -> Option<Duration> {
         let elapsed = self.now.since(self.apply_target.since);
         let limit = self.config.apply_stall_limit?.max(self.config.election_timeout);

@@ -100,7 +100,7 @@ meanings! { Reason {
     Self::LeaderUnhealthy { .. } => "leader-unhealthy", "leadership is transferred because the leader is `stalled`, `unreachable`, `not-ready` or has `low-disk-space`";
     Self::AwaitsPromotion { .. } => "awaits-promotion", "the promoter proposed the demotion together with a promotion that cannot be made yet";
     Self::Hung { .. } => "hung", "the voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote";
-    Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach; a leader then gives way";
+    Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach; a leader then transfers leadership";
     Self::Forced => "forced", "an operator or the application requested the change, and skipped the safety checks";
     Self::BrokenLink { .. } => "broken-link", "the step would lower the failure tolerance, because two servers cannot reach each other";
     Self::NoGain => "no-gain", "the leader is an outlier, but no other voter would commit writes noticeably faster";

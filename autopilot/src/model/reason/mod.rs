@@ -310,7 +310,7 @@ pub enum Reason {
         after: usize,
     },
     /// The server is much slower than is typical, or cannot reach a member that others reach. As the reason for a
-    /// step, it is about the leader, which gives way.
+    /// step, it is about the leader, which transfers leadership.
     Outlier { leader: ServerId, why: String },
     /// The change was requested with the safety checks off.
     Forced,

@@ -12,7 +12,7 @@ fn after_proposal(fault: impl FnOnce(&mut Cluster)) -> Cluster {
 }
 
 #[test]
-fn leader_whose_entries_do_not_arrive_gives_way() {
+fn leader_whose_entries_do_not_arrive_steps_down() {
     let mut cluster = after_proposal(|cluster| cluster.small_mtu.push("a".into()));
     cluster.advance(9_000);
     assert_eq!(cluster.leader(), "a");

@@ -19,7 +19,7 @@ fn failure_tolerance(world: &World, leader: usize) -> Option<usize> {
 }
 
 #[test]
-fn leader_whose_entries_do_not_arrive_gives_way() {
+fn leader_whose_entries_do_not_arrive_steps_down() {
     let (mut world, old) = steady(0);
     world.network.small_mtu = Some(old);
     world.propose(old);

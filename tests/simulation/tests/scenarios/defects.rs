@@ -308,7 +308,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("votes::e11_e12_voter_unknown_to_peers_can_be_elected", &["only-known-voters-granted"]),
     ("votes::e16_nonvoter_never_campaigns", &["nonvoter-campaigns"]),
     ("votes::e17_single_voter_elects_itself_and_commits_after_sync", &["last-index-persisted-as-commit"]),
-    ("conditions::leader_whose_entries_do_not_arrive_gives_way", &["commit-stall-ignored"]),
+    ("conditions::leader_whose_entries_do_not_arrive_steps_down", &["commit-stall-ignored"]),
     ("conditions::voter_whose_apply_hangs_is_replaced", &["readiness-ignored"]),
     ("conditions::leader_without_gossip_replaces_a_dead_voter", &["failure-detector-outranks-progress"]),
     ("conditions::broken_link_between_followers_lowers_the_tolerance", &["broken-links-ignored"]),

@@ -38,11 +38,11 @@ pub fn check_step(
     step: &Step,
     repair: bool,
 ) -> NamedVerdict {
-    // An unhealthy leader gives way even while autopilot is told to leave the cluster alone.
-    let gives_way = repair && matches!(step, Step::Transfer { .. });
+    // An unhealthy leader is replaced even while autopilot is told to leave the cluster alone.
+    let replaces_leader = repair && matches!(step, Step::Transfer { .. });
     let is_cluster_wide =
         |it: &Guarantee| matches!(it.kind, GuaranteeKind::Paused | GuaranteeKind::Maintenance(None));
-    for guarantee in binding.iter().filter(|it| !(gives_way && is_cluster_wide(it))) {
+    for guarantee in binding.iter().filter(|it| !(replaces_leader && is_cluster_wide(it))) {
         if violates(&guarantee.kind, inputs, step) {
             let given_at = guarantee.given_at.0;
             return Err((
