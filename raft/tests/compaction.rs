@@ -17,7 +17,7 @@ use raft::{
 };
 
 use crate::support::storage::{KEEP_DIR_ENTRIES, KEEP_UNSYNCED, LOSE_UNSYNCED};
-use crate::support::{Gate, TIMEOUT, address, steady_clock, voters};
+use crate::support::{Gate, NEVER, TIMEOUT, address, steady_clock, voters};
 
 const MIB: usize = 1 << 20;
 
@@ -77,7 +77,9 @@ struct DiskCluster {
 impl DiskCluster {
     /// `a` is the leader.
     async fn new(ids: &[&'static str], machine: impl Fn() -> Counter) -> Self {
-        let (network, clock, config) = (MemoryNetwork::new(), steady_clock(), Config::default());
+        // A large snapshot blocks the simulated disk, for seconds on a busy machine.
+        let config = Config { disk_stall_limit: NEVER, ..Config::default() };
+        let (network, clock) = (MemoryNetwork::new(), steady_clock());
         let mut cluster = Self { network, clock, config, disks: BTreeMap::new(), running: BTreeMap::new() };
         for id in ids {
             cluster.disks.insert(id, (MemoryFileSystem::new(), machine()));
@@ -123,7 +125,9 @@ impl DiskCluster {
 
     async fn write(&self, count: usize, bytes: usize) {
         let commands = std::iter::repeat_n(Bytes::from(vec![1; bytes]), count);
-        assert!(self.running["a"].propose_all(commands).await.iter().all(Result::is_ok));
+        for result in self.running["a"].propose_all(commands).await {
+            result.unwrap();
+        }
     }
 
     /// Returns a server's count after a linearizable read.

@@ -241,11 +241,11 @@ fn stopped() -> io::Error {
 
 fn overwrite(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     let start = usize::try_from(offset).expect("the offset fits in usize");
-    let end = start + bytes.len();
-    if target.len() < end {
-        target.resize(end, 0);
-    }
-    target[start..end].copy_from_slice(bytes);
+    target.resize(target.len().max(start), 0);
+    // Without optimization, `resize` fills byte by byte, which would hold the disk's lock for seconds in a large write.
+    let (existing, appended) = bytes.split_at(bytes.len().min(target.len() - start));
+    target[start..start + existing.len()].copy_from_slice(existing);
+    target.extend_from_slice(appended);
 }
 
 impl Inode {
