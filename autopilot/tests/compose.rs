@@ -138,10 +138,13 @@ fn restricted_leader_is_replaced_before_its_demotion() {
 #[test]
 fn leadership_never_moves_to_a_demoted_voter() {
     let mut cluster = three_voters().meta("n1", "spot", "true").meta("n2", "spot", "true");
-    cluster.settle(&no_spot());
-    assert_eq!((cluster.voters(), cluster.leader()), (vec!["n3"], Some("n3")));
-    let alone = Situation::new("n1").meta("n1", "spot", "true").round(&no_spot()).plan;
-    assert!(alone.decisions.iter().any(|decision| decision.reason.code() == "no-successor"), "{alone:?}");
+    let promoter = lowest_ids(1).restrict("spot", |server| !server.meta.contains_key("spot"));
+    let plan = cluster.clone().cordoned("n3").round(&promoter).plan;
+    assert!(plan.decisions.iter().any(|decision| decision.reason.code() == "no-successor"), "{plan:?}");
+    assert_eq!(
+        steps(&mut cluster, &promoter),
+        ["demote server n2", "transfer leadership to server n3", "demote server n1"]
+    );
 }
 
 #[test]

@@ -41,3 +41,4 @@ mod round;
 // An exhaustive check that no change loses the quorum.
 mod safety;
 mod support;
+mod wanted_voters;

@@ -107,7 +107,10 @@ fn collect_candidates<'a>(
 
     // Whether there are more voters than `stable_size`, the number of voters that autopilot maintains.
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
-    let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
+    let mut voters = view.state.voters.iter().filter_map(|id| view.state.server(id));
+    let has_barred_voter = voters.any(|it| is_barred_by_policy(it) && !is_read_replica(policies, it));
+    let mut candidates =
+        Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus, has_barred_voter };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
     // While a voter is down and another standby is ready, skip standbys with `doubts` (a failed latest health check).
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()

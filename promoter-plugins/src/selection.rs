@@ -80,6 +80,8 @@ pub(crate) struct Candidates<'a> {
     /// Whether there are more voters than the stable size: the most that the cluster has had while all were healthy,
     /// less any intentional reductions.
     pub(crate) surplus: bool,
+    /// Whether a wrapping promoter bars a voter. That voter stays until it is replaced, so every candidate is needed.
+    pub(crate) has_barred_voter: bool,
 }
 
 /// The minimum when the number of voters is derived from the number of servers or zones.
@@ -117,7 +119,8 @@ impl<'a> Candidates<'a> {
         };
         let target_count = desired.min(all);
         let is_redundant = target_count > voters || (target_count > 0 && replaced > 0 && self.surplus);
-        if target_count < desired && target_count.is_multiple_of(2) && is_redundant {
+        if target_count < desired && target_count.is_multiple_of(2) && is_redundant && !self.has_barred_voter
+        {
             target_count - 1
         } else {
             target_count

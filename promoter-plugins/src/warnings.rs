@@ -73,8 +73,7 @@ impl<'a> Summary<'a> {
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
-        warnings
-            .add("no-voters", "every server is a read replica, so the current voters are kept".to_owned());
+        warnings.add("no-voters", "no server is eligible to vote, so the current voters are kept".to_owned());
     }
     policies.target.into_iter().for_each(|target| warnings.target(target));
     policies.zones.iter().for_each(|zones| warnings.zones(zones));

@@ -68,7 +68,7 @@ fn node_types_match_hashicorp_autopilot() {
     assert_eq!(state.servers[&ServerId::from("n1")].node_type, NodeType::READ_REPLICA);
     assert_eq!(
         state.details["warning.no-voters"],
-        "every server is a read replica, so the current voters are kept"
+        "no server is eligible to vote, so the current voters are kept"
     );
 }
 

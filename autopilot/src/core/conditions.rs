@@ -75,8 +75,8 @@ impl Conditions {
         }
     }
 
-    /// Returns the alarms, or else the causes of a low failure tolerance, followed by the slow disks and distant
-    /// servers.
+    /// Returns the alarms, or else the causes of a low failure tolerance, followed by the slow disks, distant
+    /// servers and problems with the promoter.
     #[must_use]
     pub fn findings(&self, state: &State, plan: &Plan) -> Vec<Finding> {
         let mut findings = match self.alarms.is_empty() {
@@ -100,8 +100,25 @@ impl Conditions {
             findings.push(Finding::new("slow-disk", text).about(server.id.clone()));
         }
         findings.extend(state.servers.values().filter_map(too_distant));
+        findings.extend(too_few_eligible(state, plan));
         findings
     }
+}
+
+/// Reports the ineligible servers that keep their votes, unless a replacement is on its way.
+fn too_few_eligible(state: &State, plan: &Plan) -> Option<Finding> {
+    let kept = || plan.decisions.iter().filter(|it| matches!(it.reason, Reason::TooFewEligible { .. }));
+    let reason = &kept().next()?.reason;
+    let mut waits = state.servers.values().filter_map(|server| server.blocked_by.as_ref());
+    if waits.any(|it| matches!(it.reason, Reason::Probation { .. } | Reason::NextRound)) {
+        return None;
+    }
+    let names: Vec<_> = kept().filter_map(|it| Some(state.server(&it.server)?.label())).collect();
+    let text = format!(
+        "not demoting {}: {reason}; add eligible servers, relax the rule, or drain these voters",
+        names.join(", ")
+    );
+    Some(Finding::new(reason.code(), text))
 }
 
 /// Reports a server that responds steadily, but whose round trip is too long for `last_contact_threshold`.

@@ -54,6 +54,7 @@ mod successor; // Chooses the next leader.
 mod suspension; // Suspends removals while the leader's observations are unreliable.
 mod swap; // Replaces a voter with a non-voter in one step.
 mod tolerance; // Computes failure tolerance.
+mod wanted;
 mod what_if; // Asks the promoter about a hypothetical state.
 
 pub use add::{AddPlan, AddRefusal, check_evictions, plan_add};

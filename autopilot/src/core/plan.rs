@@ -138,6 +138,7 @@ fn consider(
     let (verdict, reason) = match result {
         // The reason has a remaining time (`left`), so the blocking condition is temporary.
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
+        Err(reason @ Reason::OneStepAtATime { .. }) => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {
             let blocking_reason =

@@ -1,8 +1,4 @@
-//! Checks the changes that the promoter (the policy that selects the voters) proposes, and orders them by priority.
-//!
-//! A `Candidate` is a proposed change with its result: either the step to take, or the reason why it is refused.
-//! `inputs` is everything that this iteration of the control loop knows, and `input` is the part that the promoter
-//! sees. `policy` wraps the promoter and catches its panics.
+//! Checks the steps towards the wanted voters and leader, and orders them by priority.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +9,7 @@ use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::{Safety, stabilization_wait};
 use super::successor::{self, Succession};
+use super::wanted::WantedVoters;
 use super::{limits, removal, returning, what_if};
 use crate::model::{Action, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
@@ -28,8 +25,8 @@ pub(super) fn candidates(
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
 ) -> Vec<Candidate> {
-    let changes = policy.changes(input);
-    let Changes { promotions, demotions, leader } = &changes;
+    let wanted = WantedVoters::new(input, safety, policy, inputs.capabilities.demotion);
+    let Changes { promotions, demotions, leader } = &wanted.changes;
     let promotions = check_changes(input.state, policy, Action::Promote, promotions, |policy, server| {
         if !policy.may_vote(server) {
             let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
@@ -42,9 +39,11 @@ pub(super) fn candidates(
     let promotions: Vec<_> =
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
     let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |_, server| {
-        match inputs.overrides().maintenance_reason(Some(&server.id), inputs.now) {
-            Some(reason) => return Err(reason),
-            None => safety.check_demotion(server)?,
+        inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
+        wanted.check_floor(input.state, server)?;
+        safety.check_demotion(server)?;
+        if input.config.removal.swap {
+            wanted.check_order(input.state, safety, server)?;
         }
         removal::check_vote_loss(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
@@ -65,7 +64,7 @@ pub(super) fn candidates(
             Ok(Step::Transfer { id: server.id.clone() })
         });
     let step_down = match leader {
-        None if inputs.capabilities.demotion => transfer_before_demotion(input, safety, policy, &changes),
+        None if inputs.capabilities.demotion => transfer_before_demotion(input, safety, policy, &wanted),
         _ => Vec::new(),
     };
     if step_down.iter().any(|transfer| transfer.result.is_ok()) {
@@ -85,9 +84,13 @@ pub(super) fn candidates(
             ordered.push(demotions.remove(at));
         }
     }
-    ordered.extend(promotions);
-    ordered.extend(demotions);
-    ordered.extend(transfer.into_iter().chain(step_down));
+    let goes_first = |candidate: &Candidate| match candidate.action {
+        Action::Transfer => input.state.leader.as_ref().is_some_and(|id| wanted.goes_first(input.state, id)),
+        _ => wanted.goes_first(input.state, &candidate.server),
+    };
+    let (first, last): (Vec<_>, Vec<_>) =
+        demotions.into_iter().chain(transfer).chain(step_down).partition(goes_first);
+    ordered.extend(first.into_iter().chain(promotions).chain(last));
     ordered
 }
 
@@ -109,10 +112,12 @@ fn transfer_before_demotion(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
-    changes: &Changes,
+    wanted: &WantedVoters,
 ) -> Vec<Candidate> {
-    let demotion_of = |id: &ServerId| changes.demotions.iter().find(|demotion| demotion.server == *id);
-    let Some(demotion) = input.state.leader.as_ref().and_then(demotion_of) else { return Vec::new() };
+    let demotion_of = |id: &ServerId| wanted.changes.demotions.iter().find(|demotion| demotion.server == *id);
+    let leader =
+        input.voters().next().filter(|it| it.is_leader() && wanted.check_floor(input.state, it).is_ok());
+    let Some(demotion) = leader.and_then(|it| demotion_of(&it.id)) else { return Vec::new() };
     let succession = Succession::new(input, safety, policy);
     // Under a promoter that demotes every leader, leadership would move for ever.
     let target =

@@ -82,6 +82,7 @@ fn unhealthy<'a>(
                 Err(
                     Reason::MinQuorum { .. }
                     | Reason::AwaitsPromotion { .. }
+                    | Reason::TooFewEligible { .. }
                     | Reason::QuorumAfter { .. }
                     | Reason::StopHold { .. }
                     | Reason::BrokenLink { .. }

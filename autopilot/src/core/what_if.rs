@@ -8,7 +8,7 @@ use raft_types::{ServerId, Suffrage, Time};
 use super::evidence::Evidence;
 use super::policy::Policy;
 use super::state::summarise;
-use crate::model::{HealthReason, RaftState, ServerState, State};
+use crate::model::{HealthReason, NodeStatus, RaftState, ServerState, State};
 use crate::promoter::{Changes, PromoterInput};
 
 /// Returns whether the promoter would leave leadership with `target`, however long it leads.
@@ -29,6 +29,22 @@ pub(super) fn changes_under(
     }
     set_role(&mut state, target, RaftState::Leader);
     state.first_state_at = Time::ZERO;
+    proposed_changes(input, policy, state)
+}
+
+/// Returns what the promoter would propose if every voter were healthy and eligible.
+pub(super) fn changes_with_usable_voters(input: &PromoterInput<'_>, policy: &mut Policy<'_>) -> Changes {
+    let mut state = input.state.clone();
+    for voter in state.servers.values_mut().filter(|it| it.is_voter()) {
+        if voter.never_votes() {
+            voter.blocked_by = None;
+        }
+        if !voter.health.healthy {
+            (voter.known, voter.node_status) = (true, NodeStatus::Alive);
+            (voter.health.healthy, voter.stable_at) = (true, input.now);
+            voter.health.reasons.clear();
+        }
+    }
     proposed_changes(input, policy, state)
 }
 

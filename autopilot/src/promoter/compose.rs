@@ -12,7 +12,7 @@ use crate::model::{ServerState, State};
 /// and the state that it stores between iterations of the control loop.
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
-    /// after any replacement is promoted.
+    /// unless too few eligible servers would remain for the number of voters that this promoter asks for.
     fn restrict(
         self,
         reason: impl Into<String>,
@@ -45,28 +45,19 @@ impl Promoter for Restricted {
         self.inner.name()
     }
 
-    /// Filters the inner promoter's changes, then demotes the voters that must not vote. The demotions wait while a
-    /// non-voter is stabilizing: healthy, not flapping and not barred from voting (`is_ruled_out`), but not yet healthy
-    /// for long enough to be promoted (`is_stable`).
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let must_not_vote = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
+        // A voter's mark is lifted when autopilot asks how many voters the inner promoter wants.
+        let is_barred = |it: &ServerState| (it.never_votes() || !it.is_voter()) && !(self.may_vote)(it);
+        let must_not_vote = |id: &ServerId| input.state.server(id).is_some_and(is_barred);
         let mut changes = self.inner.changes(input);
         // Also drop promotions that an operator override forbids: autopilot would defer the demotions to wait for them.
         let is_unpromotable =
             |id: &ServerId| must_not_vote(id) || input.overrides().is_blocked(id, input.now);
         changes.promotions.retain(|promotion| !is_unpromotable(&promotion.server));
         changes.leader.take_if(|transfer| must_not_vote(&transfer.server));
-        for demotion in changes.demotions.iter_mut().filter(|demotion| must_not_vote(&demotion.server)) {
-            demotion.reason.clone_from(&self.reason);
-        }
-        let is_stabilizing = |it: &ServerState| {
-            let is_steady = it.health.healthy && it.flapping_until.is_none();
-            !it.is_voter() && is_steady && !it.is_stable(input.now) && !it.is_ruled_out()
-        };
-        if changes.is_empty() && !input.state.servers.values().any(is_stabilizing) {
-            for voter in input.voters().filter(|voter| must_not_vote(&voter.id)) {
-                changes.demote(&voter.id, &self.reason);
-            }
+        changes.demotions.retain(|demotion| !must_not_vote(&demotion.server));
+        for voter in input.voters().filter(|voter| is_barred(voter)) {
+            changes.demote(&voter.id, &self.reason);
         }
         changes
     }

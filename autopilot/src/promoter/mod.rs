@@ -186,8 +186,8 @@ impl<'a> PromoterInput<'a> {
             .filter(|it| it.health.healthy && !it.never_votes() && !overrides.drained.contains_key(&it.id))
     }
 
-    /// Returns the changes that make these servers the voters. An unhealthy voter that is not among them is demoted
-    /// only if another server replaces it.
+    /// Returns the changes that make these servers the voters. An unhealthy or ineligible voter that is not among them
+    /// loses its vote only if another server replaces it, or if the promoter wants fewer voters anyway.
     pub fn changes_to(&self, voters: impl IntoIterator<Item = &'a ServerState>, reason: &str) -> Changes {
         let (mut changes, mut chosen) = (Changes::default(), BTreeSet::new());
         for server in voters {

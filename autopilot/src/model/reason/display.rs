@@ -199,6 +199,9 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::Outlier { leader, why } => write!(f, "server {leader} is an outlier{}", nested(why)),
         Reason::BrokenLink { from, to } => write!(f, "{from} cannot reach {to}"),
         Reason::Forced => f.write_str("forced on request, without the safety checks"),
+        Reason::TooFewEligible { voters, rule } => {
+            write!(f, "fewer than {voters} healthy servers are eligible to vote{}", nested(rule))
+        }
         Reason::NoGain => f.write_str("no other voter would commit writes noticeably faster"),
         other => f.write_str(other.code()),
     }

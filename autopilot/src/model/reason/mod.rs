@@ -318,6 +318,13 @@ pub enum Reason {
     BrokenLink { from: ServerId, to: ServerId },
     /// The leader is an outlier, but no other voter would commit writes noticeably faster.
     NoGain,
+    /// The voter is not eligible, but keeps its vote until an eligible server can take it.
+    TooFewEligible {
+        /// The number of voters that must remain.
+        voters: usize,
+        /// The promoter's reason for the demotion.
+        rule: String,
+    },
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

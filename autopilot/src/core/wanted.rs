@@ -1,0 +1,132 @@
+//! Derives the voters that the promoter wants from its proposal: the current ones, plus its promotions, minus its
+//! demotions.
+//!
+//! That set can be small for two reasons: the promoter wants few voters, or too few servers are healthy and eligible.
+//! To tell them apart, the promoter is also asked what it would propose if every voter were both. The size of that
+//! set is the number of voters that it asks for.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use raft_types::ServerId;
+
+use super::policy::Policy;
+use super::safety::Safety;
+use super::what_if;
+use crate::model::{Reason, ServerState, State};
+use crate::promoter::{Changes, PromoterInput, ProposedChange};
+
+pub(super) struct WantedVoters {
+    /// The promoter's proposal, with the demotions of the unhealthy voters that it does not need.
+    pub(super) changes: Changes,
+    /// The voters that are to be demoted only because they are not eligible.
+    ineligible: BTreeSet<ServerId>,
+    /// The number of voters that those demotions must leave.
+    floor: usize,
+    /// Whether the promoter asks for more voters than there are.
+    grows: bool,
+}
+
+impl WantedVoters {
+    pub(super) fn new(
+        input: &PromoterInput<'_>,
+        safety: &Safety<'_>,
+        policy: &mut Policy<'_>,
+        can_demote: bool,
+    ) -> Self {
+        let (state, changes) = (input.state, policy.changes(input));
+        let voters = state.voters.len();
+        let mut this = Self { changes, ineligible: BTreeSet::new(), floor: voters, grows: false };
+        if !can_demote || (this.changes.demotions.is_empty() && state.healthy_voters_count() == voters) {
+            return this;
+        }
+        let wanted = voters_after(state, &this.changes);
+        let demoted = || input.voters().filter(|voter| !wanted.contains(&voter.id));
+        let obeys_empty_set =
+            input.config.uses_hashicorp_health_rules() && input.voters().all(|it| !it.never_votes());
+        if wanted.iter().all(|id| state.servers[*id].never_votes()) && !obeys_empty_set {
+            this.ineligible = demoted().map(|voter| voter.id.clone()).collect();
+            return this;
+        }
+        if input.voters().all(|voter| voter.health.healthy && !voter.never_votes()) {
+            return this;
+        }
+        let asked = voters_after(state, &what_if::changes_with_usable_voters(input, policy));
+        let ineligible = demoted().filter(|voter| voter.never_votes() && asked.contains(&voter.id));
+        this.ineligible = ineligible.map(|voter| voter.id.clone()).collect();
+        (this.floor, this.grows) = (fewest_as_tolerant(asked.len().min(voters)), asked.len() > voters);
+        this.order_by_domains(state, safety, policy);
+
+        // An unhealthy voter keeps its vote until it is replaced, unless there are to be fewer voters anyway.
+        let size = if this.ineligible.is_empty() { asked.len() } else { this.floor };
+        if size < voters {
+            let kept = this.ineligible.iter().filter(|id| state.servers[*id].health.healthy).count();
+            let unhealthy = wanted.iter().map(|id| &state.servers[*id]).filter(|it| {
+                it.is_voter() && !it.health.healthy && !it.is_leader() && policy.keep_voter(input, it).is_ok()
+            });
+            for voter in unhealthy.take((wanted.len() + kept).saturating_sub(size)) {
+                let reason = format!("it is unhealthy, and {size} voters are enough");
+                this.changes.demotions.insert(0, ProposedChange { server: voter.id.clone(), reason });
+            }
+        }
+        this
+    }
+
+    /// The floor may stop these demotions halfway, so those come first that leave the voters best spread.
+    fn order_by_domains(&mut self, state: &State, safety: &Safety<'_>, policy: &mut Policy<'_>) {
+        self.changes.demotions.sort_by_cached_key(|demotion| {
+            let voter = state.server(&demotion.server).filter(|it| self.ineligible.contains(&it.id))?;
+            let after = safety.current.after(None, Some(voter)).domain_tolerance(policy);
+            Some(Reverse(after.map(|it| (it.worst, it.best))))
+        });
+    }
+
+    /// Checks that the demotion of an ineligible voter leaves the cluster as strong as the promoter asks for.
+    pub(super) fn check_floor(&self, state: &State, voter: &ServerState) -> Result<(), Reason> {
+        let counted = if voter.health.healthy { state.healthy_voters_count() } else { state.voters.len() };
+        let demotion = self.changes.demotions.iter().find(|it| it.server == voter.id);
+        match demotion.filter(|_| self.ineligible.contains(&voter.id) && counted <= self.floor) {
+            Some(demotion) => {
+                Err(Reason::TooFewEligible { voters: self.floor, rule: demotion.reason.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a healthy voter's demotion need not wait for that of an unhealthy one, which lowers the quorum.
+    pub(super) fn check_order(
+        &self,
+        state: &State,
+        safety: &Safety<'_>,
+        voter: &ServerState,
+    ) -> Result<(), Reason> {
+        let weakens = safety.current.after(None, Some(voter)).tolerance() < safety.current.tolerance();
+        let mut demoted = self.changes.demotions.iter().filter_map(|it| state.server(&it.server));
+        match demoted.find(|it| weakens && it.is_voter() && !it.health.healthy) {
+            Some(first) => Err(Reason::OneStepAtATime { first: first.id.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether this voter's demotion precedes further promotions. Under a promoter that takes every server,
+    /// those would raise the floor, and the ineligible voter would stay.
+    pub(super) fn goes_first(&self, state: &State, id: &ServerId) -> bool {
+        self.grows && self.ineligible.contains(id) && self.check_floor(state, &state.servers[id]).is_ok()
+    }
+}
+
+/// Changes for servers that are not members have no effect.
+fn voters_after<'a>(state: &'a State, changes: &Changes) -> BTreeSet<&'a ServerId> {
+    let promoted = changes.promotions.iter().filter_map(|it| Some(&state.server(&it.server)?.id));
+    let mut voters: BTreeSet<_> = state.voters.iter().chain(promoted).collect();
+    for demotion in &changes.demotions {
+        voters.remove(&demotion.server);
+    }
+    voters
+}
+
+/// Returns the fewest voters that tolerate as many failures as this many. Two are not reduced to one, which would
+/// commit without a second copy.
+const fn fewest_as_tolerant(voters: usize) -> usize {
+    if voters > 2 { (voters - 1) | 1 } else { voters }
+}

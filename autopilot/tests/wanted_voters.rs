@@ -1,0 +1,99 @@
+//! The way to the voters that a promoter wants, when servers fail or are not eligible.
+
+use autopilot::core::Conditions;
+use autopilot::testing::Situation;
+use autopilot::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
+
+pub(crate) struct Take(pub(crate) usize);
+
+impl Promoter for Take {
+    fn name(&self) -> &'static str {
+        "take"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        input.changes_to(input.reliable_voters().chain(input.candidates()).take(self.0), "so many vote")
+    }
+}
+
+/// The servers are n1, n2 and so on. The voters come first, and have all been stable.
+pub(crate) fn cluster(voters: usize, standbys: usize) -> Situation {
+    let add = |cluster: Situation, number| match number <= voters {
+        true => cluster.voter(&format!("n{number}")),
+        false => cluster.nonvoter(&format!("n{number}")),
+    };
+    let cluster = (2..=voters + standbys).fold(Situation::new("n1"), add);
+    cluster.with(|inputs| (inputs.memory.stable_size, inputs.memory.voters) = (Some(voters), voters))
+}
+
+pub(crate) fn findings(cluster: &Situation, promoter: &dyn Promoter) -> Vec<String> {
+    let round = cluster.round(promoter);
+    let findings = Conditions::default().findings(&round.state, &round.plan);
+    findings.iter().map(|finding| format!("{}: {}", finding.code, finding.text)).collect()
+}
+
+fn only(inner: impl Promoter, eligible: &'static [&str]) -> impl Promoter {
+    inner.restrict("not a core server", |server| eligible.contains(&server.id.as_str()))
+}
+
+#[test]
+fn dead_voters_are_dropped_when_fewer_voters_are_wanted() {
+    for mut cluster in
+        [cluster(4, 0).failed("n4"), cluster(5, 0).failed("n5"), cluster(5, 0).failed("n4").failed("n5")]
+    {
+        cluster.settle(&Take(3));
+        assert_eq!(cluster.voters(), ["n1", "n2", "n3"]);
+    }
+}
+
+#[test]
+fn dead_voters_stay_while_their_votes_are_wanted() {
+    assert_eq!(cluster(5, 0).failed("n4").failed("n5").settle(&Take(5)), []);
+}
+
+#[test]
+fn healthy_voter_is_not_demoted_before_a_dead_one() {
+    let cluster = cluster(5, 0).failed("n5").with(|inputs| inputs.memory.voter_removed_at = Some(inputs.now));
+    assert_eq!(cluster.round(&Take(3)).plan.step, None, "n5 waits for the cool-down, and n4 for n5");
+}
+
+#[test]
+fn voters_stay_if_too_few_servers_are_eligible() {
+    for eligible in [&[][..], &["n1"], &["n1", "n2", "n3", "n4"]] {
+        for promoter in [&only(StablePromoter, eligible) as &dyn Promoter, &only(Take(5), eligible)] {
+            let mut cluster = cluster(5, 0);
+            assert_eq!(cluster.settle(promoter), [], "{eligible:?}");
+            let findings = findings(&cluster, promoter).concat();
+            assert!(
+                findings.starts_with("too-few-eligible") && findings.contains("not a core server"),
+                "{findings}"
+            );
+        }
+    }
+}
+
+#[test]
+fn empty_set_of_voters_demotes_nobody() {
+    assert_eq!(cluster(4, 0).settle(&Take(0)), []);
+}
+
+#[test]
+fn ineligible_voters_are_demoted_down_to_the_wanted_number() {
+    let mut cluster = cluster(5, 0);
+    cluster.settle(&only(Take(3), &["n4", "n5"]));
+    assert_eq!(cluster.voters()[1..], ["n4", "n5"]);
+}
+
+#[test]
+fn ineligible_voters_are_replaced_one_by_one() {
+    let mut cluster = cluster(3, 4);
+    cluster.settle(&only(StablePromoter, &["n4", "n5", "n6", "n7"]));
+    assert_eq!(cluster.voters(), ["n4", "n5", "n6", "n7"]);
+}
+
+#[test]
+fn dead_voter_is_dropped_before_an_ineligible_one() {
+    let mut cluster = cluster(4, 0).failed("n4");
+    cluster.settle(&only(StablePromoter, &["n1", "n2", "n4"]));
+    assert_eq!(cluster.voters(), ["n1", "n2", "n3"]);
+}
