@@ -240,7 +240,7 @@ pub use model::{
 };
 pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 #[doc(inline)]
-pub use promoter::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
+pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
 /// The nested settings of [`Config`], and the intervals of the control loop.

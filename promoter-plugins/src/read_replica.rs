@@ -9,6 +9,7 @@ use autopilot::health::{NodeType, server_order};
 use autopilot::promoter::{Description, SettingsError};
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
 
+use crate::view::View;
 use crate::zones::tag;
 
 /// Never promotes a server that declares `read_replica`, and demotes one that votes; an inner policy,
@@ -50,7 +51,7 @@ impl<P: Promoter> ReadReplicas<P> {
         let is_eligible = |server: &&ServerState| {
             // An undoubted voter is healthy and passed its latest health check.
             let is_follower = server.is_undoubted_voter() && !server.is_leader();
-            is_follower && !is_read_replica(server) && !input.overrides().is_blocked(&server.id, input.now)
+            is_follower && !is_read_replica(server) && !View::from(input).is_blocked(server)
         };
         input.state.servers.values().filter(is_eligible).min_by(|a, b| server_order(a, b))
     }

@@ -33,9 +33,10 @@ impl View<'_> {
         self.overrides.is_some()
     }
 
-    /// Whether an operator override keeps the server from being promoted or made leader.
+    /// Whether an operator override or its eligibility keeps the server from being promoted or made leader.
     pub(crate) fn is_blocked(&self, server: &ServerState) -> bool {
         match self.overrides {
+            _ if matches!(blocked_by(server), Some(Reason::Ineligible { .. })) => true,
             Some(overrides) => overrides.is_blocked(&server.id, self.now),
             None => matches!(
                 blocked_by(server),
@@ -70,9 +71,13 @@ impl View<'_> {
     }
 }
 
-/// Whether the configured policy, including any that wraps this one, never lets the server vote.
+/// Whether the configured policy, including any that wraps this one, bars the server from voting. A non-voter that
+/// is ineligible for now still counts, for example as a member of its zone.
 pub(crate) fn is_barred_by_policy(server: &ServerState) -> bool {
-    matches!(blocked_by(server), Some(Reason::NeverVotes { .. }))
+    match blocked_by(server) {
+        Some(Reason::Ineligible { may_vote, .. }) => server.is_voter() && !may_vote,
+        reason => matches!(reason, Some(Reason::NeverVotes { .. })),
+    }
 }
 
 fn blocked_by(server: &ServerState) -> Option<&Reason> {

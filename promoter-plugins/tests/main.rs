@@ -1,6 +1,7 @@
 //! The integration tests of the policies, in one binary.
 
 mod conformance;
+mod eligibility;
 mod examples;
 mod external_crate;
 mod policies;

@@ -81,7 +81,7 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
     let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
-            || matches!(reason, Reason::IsStaging)
+            || matches!(reason, Reason::Ineligible { .. } | Reason::IsStaging)
     });
     // An operator override, such as a cordon (a ban on promotion), may bar it too.
     !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)

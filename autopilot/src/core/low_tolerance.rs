@@ -23,7 +23,9 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     };
     // The promotion policy may limit the number of voters on purpose, so the standbys that it did not select
     // (`NotWanted`) only count for filling vacancies.
-    let selected = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
+    let selected = standbys()
+        .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))
+        .count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1));
     let possible = usable.saturating_sub(1) / 2;
     // What a broken link costs has a finding of its own.

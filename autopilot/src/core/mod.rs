@@ -147,8 +147,10 @@ fn observe(
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
     if inputs.overrides_load_error().is_none() {
         let input = inputs.promoter_input(config, &state);
-        if let Some(memory) = policy.remember(&input) {
+        if let Some(memory) = policy.remember(&input).filter(|it| it.as_deref() != state.encoded_memory()) {
             state.set_encoded_memory(memory.as_deref());
+            // Eligibility may depend on the memory.
+            state::mark_blocked(inputs, config, &mut state, policy);
         }
     }
     flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, policy);

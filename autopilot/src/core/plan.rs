@@ -210,6 +210,9 @@ fn blocked_by(
         let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
         return without_time(Reason::NeverVotes { promoter, node_type });
     }
+    if let Some(BlockedBy { reason: Reason::Ineligible { .. }, .. }) = &server.blocked_by {
+        return server.blocked_by.clone();
+    }
     if let Some(reason) = server.health.reasons.first() {
         return without_time(Reason::Health(reason.clone()));
     }

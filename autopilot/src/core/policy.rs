@@ -9,7 +9,7 @@ use raft_types::ServerId;
 
 use super::inputs::{Inputs, UnresponsivePromoter};
 use crate::model::{PromoterMemory, Reason, ServerState, State};
-use crate::promoter::{Changes, DeadServers, Description, Promoter, PromoterInput};
+use crate::promoter::{Changes, DeadServers, Description, Eligibility, Promoter, PromoterInput};
 
 pub(super) struct Policy<'a> {
     /// `None` if the promoter is unresponsive.
@@ -49,8 +49,40 @@ impl<'a> Policy<'a> {
         Reason::PromoterFault { promoter: self.name.clone(), fault: fault.into() }
     }
 
+    /// Returns the proposal, adjusted to the servers' eligibility.
     pub(super) fn changes(&mut self, input: &PromoterInput<'_>) -> Changes {
-        self.call(|promoter| promoter.changes(input)).unwrap_or_default()
+        let Some(mut changes) = self.call(|promoter| promoter.changes(input)) else {
+            return Changes::default();
+        };
+        for server in input.state.servers.values() {
+            let reason = server.blocked_by.as_ref().map(|blocked| &blocked.reason);
+            let Some(Reason::Ineligible { may_vote, rule }) = reason else { continue };
+            changes.promotions.retain(|it| it.server != server.id);
+            changes.leader.take_if(|it| it.server == server.id);
+            if server.is_voter() && !may_vote {
+                changes.demotions.retain(|it| it.server != server.id);
+                changes.demote(&server.id, rule);
+            }
+        }
+        changes
+    }
+
+    /// Returns why a non-voter may not vote now, or a voter may not lead.
+    pub(super) fn ineligibility(
+        &mut self,
+        input: &PromoterInput<'_>,
+        server: &ServerState,
+    ) -> Option<Reason> {
+        match self.call(|promoter| promoter.eligibility(input, server)) {
+            Some(Eligibility::Full) => None,
+            Some(Eligibility::NoLeadership(rule)) => {
+                server.is_voter().then_some(Reason::Ineligible { may_vote: true, rule })
+            }
+            Some(Eligibility::NoVote(rule)) => Some(Reason::Ineligible { may_vote: false, rule }),
+            // A rule that fails neither gives a vote nor takes one away.
+            None if server.is_voter() => None,
+            None => Some(Reason::Ineligible { may_vote: false, rule: self.fault()?.to_string() }),
+        }
     }
 
     /// Lets the promoter update its memory, the state that it keeps between calls. Returns the new memory in encoded

@@ -64,8 +64,8 @@ pub(super) fn candidates(
             Ok(Step::Transfer { id: server.id.clone() })
         });
     let step_down = match leader {
-        None if inputs.capabilities.demotion => transfer_before_demotion(input, safety, policy, &wanted),
-        _ => Vec::new(),
+        None => step_down(inputs, input, safety, policy, &wanted),
+        Some(_) => Vec::new(),
     };
     if step_down.iter().any(|transfer| transfer.result.is_ok()) {
         demotions.retain(|demotion| !matches!(demotion.result, Err(Reason::IsLeader)));
@@ -107,22 +107,33 @@ fn is_optional_transfer(input: &PromoterInput<'_>, policy: &mut Policy<'_>, targ
     })
 }
 
-/// Turns a proposal to demote the leader into a transfer to a voter that stays. The next leader makes the demotion.
-fn transfer_before_demotion(
+/// Moves leadership to a voter that stays, if the leader is ineligible or is to be demoted. The next leader makes the
+/// demotion.
+fn step_down(
+    inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
     wanted: &WantedVoters,
 ) -> Vec<Candidate> {
     let demotion_of = |id: &ServerId| wanted.changes.demotions.iter().find(|demotion| demotion.server == *id);
-    let leader =
-        input.voters().next().filter(|it| it.is_leader() && wanted.check_floor(input.state, it).is_ok());
-    let Some(demotion) = leader.and_then(|it| demotion_of(&it.id)) else { return Vec::new() };
+    let Some(leader) = input.voters().next().filter(|it| it.is_leader()) else { return Vec::new() };
+    let is_demotable = inputs.capabilities.demotion && wanted.check_floor(input.state, leader).is_ok();
+    let text = match (demotion_of(&leader.id), leader.blocked_by.as_ref().map(|it| &it.reason)) {
+        (Some(demotion), _) if is_demotable => demotion.reason.clone(),
+        (_, Some(reason @ Reason::Ineligible { .. })) => {
+            match limits::check_transfer_rate(input, safety.evidence) {
+                Ok(()) => format!("leader {} is {reason}", leader.label()),
+                Err(limit) => return vec![Candidate::refused(&leader.id, Action::Transfer, limit)],
+            }
+        }
+        _ => return Vec::new(),
+    };
     let succession = Succession::new(input, safety, policy);
     // Under a promoter that demotes every leader, leadership would move for ever.
     let target =
         succession.eligible().find(|(it, is_accepted)| *is_accepted && demotion_of(&it.id).is_none());
-    let why = Reason::Policy { promoter: policy.name().clone(), text: demotion.reason.clone() };
+    let why = Reason::Policy { promoter: policy.name().clone(), text };
     succession.transfer(target.map(|(it, _)| it), why)
 }
 

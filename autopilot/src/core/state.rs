@@ -72,7 +72,7 @@ pub(super) fn build_state(
     state.stable_size = inputs.history().stable_size;
     // The promoter's memory is the state that it keeps between rounds.
     state.set_encoded_memory(inputs.history().encoded_memory());
-    let eligible = mark_blocked(inputs, &mut state, policy);
+    let eligible = mark_blocked(inputs, config, &mut state, policy);
     // A server that rejoined after its automatic removal may count as stable early.
     returning::mark_stable(inputs, config, policy, &mut state);
     describe(inputs, evidence, &mut state, policy, &mut descriptions);
@@ -101,9 +101,14 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
     servers.values_mut().map(reset).collect()
 }
 
-/// Marks the servers that the promoter's `may_vote` or an operator override bars from voting, so that a policy wrapped
+/// Marks the servers that the promoter or an operator override bars from voting or leading, so that a policy wrapped
 /// in another one can choose among the rest. Returns how many servers may vote.
-fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> usize {
+pub(super) fn mark_blocked(
+    inputs: &Inputs,
+    config: &Config,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+) -> usize {
     let mut eligible = 0;
     for server in state.servers.values_mut() {
         let reason = if policy.may_vote(server) {
@@ -113,6 +118,13 @@ fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> 
             Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
         };
         server.blocked_by = reason.map(|reason| BlockedBy { reason, earliest: None });
+    }
+    let input = inputs.promoter_input(config, state);
+    let unmarked = state.servers.values().filter(|server| server.blocked_by.is_none());
+    let ineligible: Vec<_> =
+        unmarked.filter_map(|it| Some((it.id.clone(), policy.ineligibility(&input, it)?))).collect();
+    for (id, reason) in ineligible {
+        state.servers.entry(id).and_modify(|it| it.blocked_by = Some(BlockedBy { reason, earliest: None }));
     }
     eligible
 }

@@ -27,7 +27,7 @@ pub(super) fn check(
         true => {
             Err(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
         }
-        false => Ok(()),
+        false => policy.ineligibility(input, server).map_or(Ok(()), Err),
     }
 }
 

@@ -172,7 +172,7 @@ pub struct ServerState {
     #[serde(default)]
     pub flaps: u32,
     /// Why it is not a voter yet; `None` for a voter. In the state that is passed to the promoter, it is set only if
-    /// `Promoter::may_vote` or an operator override bars the server from voting, and is then set for voters too.
+    /// the promoter or an operator override bars the server from voting or leading, and is then set for voters too.
     pub blocked_by: Option<BlockedBy>,
     /// Server details from the promoter, and the measurements behind [`ServerState::latency`].
     #[serde(default)]
@@ -216,19 +216,20 @@ impl ServerState {
     }
 
     /// Whether it is a healthy non-voter whose stabilization time has passed, and that neither an operator override
-    /// nor the promoter's `may_vote` rules out.
+    /// nor the promoter rules out.
     #[must_use]
     pub fn is_promotable(&self, now: Time) -> bool {
         self.raft_state == RaftState::Nonvoter && self.is_stable(now) && !self.is_ruled_out()
     }
 
-    /// Whether an operator override or `may_vote` bars it from voting. After a round, that is recorded only for
+    /// Whether an operator override or the promoter bars it from voting. After a round, that is recorded only for
     /// non-voters.
     pub(crate) fn is_ruled_out(&self) -> bool {
         matches!(
             self.blocked_by.as_ref().map(|blocked| &blocked.reason),
             Some(
                 Reason::NeverVotes { .. }
+                    | Reason::Ineligible { .. }
                     | Reason::Cordoned { .. }
                     | Reason::Drained { .. }
                     | Reason::Maintenance { .. }
@@ -237,9 +238,11 @@ impl ServerState {
         )
     }
 
-    /// Whether the promoter's `may_vote` bars it from voting. After a round, that is recorded only for non-voters.
+    /// Whether the promoter bars it from voting. After a round, that is recorded only for non-voters.
     pub(crate) fn never_votes(&self) -> bool {
-        self.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NeverVotes { .. }))
+        self.blocked_by.as_ref().is_some_and(|blocked| {
+            matches!(blocked.reason, Reason::NeverVotes { .. } | Reason::Ineligible { may_vote: false, .. })
+        })
     }
 
     /// Reads the promoter's details about this server, as [`details`](crate::promoter::details) wrote them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raft_types::ServerId;
 
-use super::{Changes, Description, Promoter, PromoterInput, SettingsError};
+use super::{Changes, Description, Eligibility, Promoter, PromoterInput, SettingsError};
 use crate::model::{ServerState, State};
 
 /// Combinators for every [`Promoter`]. The result keeps the original's name and settings, the details that it reports,
@@ -26,7 +26,15 @@ pub trait PromoterExt: Promoter + Sized {
         self,
         edit: impl Fn(&PromoterInput<'_>, &mut Changes) + Send + Sync + 'static,
     ) -> Extended {
-        Extended { inner: Arc::new(self), edit: Arc::new(edit) }
+        Extended { inner: Arc::new(self), edit: Arc::new(edit), rule: Arc::new(|_, _| Eligibility::Full) }
+    }
+
+    /// Adds a rule to [`Promoter::eligibility`]. The stricter result applies.
+    fn with_eligibility(
+        self,
+        rule: impl Fn(&PromoterInput<'_>, &ServerState) -> Eligibility + Send + Sync + 'static,
+    ) -> Extended {
+        Extended { rule: Arc::new(rule), ..self.extend_with(|_, _| {}) }
     }
 }
 
@@ -89,12 +97,14 @@ impl fmt::Debug for Restricted {
 }
 
 type Edit = dyn Fn(&PromoterInput<'_>, &mut Changes) + Send + Sync;
+type Rule = dyn Fn(&PromoterInput<'_>, &ServerState) -> Eligibility + Send + Sync;
 
-/// The result of [`PromoterExt::extend_with`].
+/// The result of [`PromoterExt::extend_with`] and [`PromoterExt::with_eligibility`].
 #[derive(Clone)]
 pub struct Extended {
     inner: Arc<dyn Promoter>,
     edit: Arc<Edit>,
+    rule: Arc<Rule>,
 }
 
 impl Promoter for Extended {
@@ -108,6 +118,10 @@ impl Promoter for Extended {
         changes
     }
 
+    fn eligibility(&self, input: &PromoterInput<'_>, server: &ServerState) -> Eligibility {
+        (self.rule)(input, server).stricter(self.inner.eligibility(input, server))
+    }
+
     fn wrapped(&self) -> Option<&dyn Promoter> {
         Some(&*self.inner)
     }
@@ -117,7 +131,7 @@ impl Promoter for Extended {
     }
 
     fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
-        Ok(Arc::new(Self { inner: self.inner.with_settings(json)?, edit: self.edit.clone() }))
+        Ok(Arc::new(Self { inner: self.inner.with_settings(json)?, ..self.clone() }))
     }
 }
 

@@ -13,6 +13,7 @@
 //! | test one | [`testing`](crate::testing) |
 
 mod compose;
+mod eligibility;
 mod forward;
 mod settings;
 mod stable;
@@ -25,6 +26,7 @@ use raft_types::{ServerId, Time};
 use serde::{Deserialize, Serialize};
 
 pub use compose::{Extended, PromoterExt, Restricted};
+pub use eligibility::Eligibility;
 pub use settings::{Configurable, SettingsError, updated_settings};
 pub use stable::StablePromoter;
 
@@ -54,6 +56,13 @@ pub trait Promoter: Send + Sync + 'static {
     /// Whether this server could ever vote. Default: every server could.
     fn may_vote(&self, server: &ServerState) -> bool {
         self.wrapped().is_none_or(|inner| inner.may_vote(server))
+    }
+
+    /// Returns which roles the server may have now. Unlike [`Promoter::may_vote`], it can depend on the time, the memory
+    /// and other servers. It is applied before [`Promoter::changes`], which then selects among the eligible servers.
+    /// Default: [`Eligibility::Full`].
+    fn eligibility(&self, input: &PromoterInput<'_>, server: &ServerState) -> Eligibility {
+        self.wrapped().map(|inner| inner.eligibility(input, server)).unwrap_or_default()
     }
 
     /// Returns the server's intended role. Default: [`NodeType::VOTER`].
@@ -164,7 +173,7 @@ pub struct PromoterInput<'a> {
 
 impl<'a> PromoterInput<'a> {
     /// Returns the servers that can be promoted now, best first: healthy and stable non-voters that neither an
-    /// operator override nor [`Promoter::may_vote`] rules out.
+    /// operator override nor the promoter rules out.
     pub fn candidates(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
         let mut servers: Vec<_> =
             self.state.servers.values().filter(|it| it.is_promotable(self.now)).collect();
@@ -178,8 +187,8 @@ impl<'a> PromoterInput<'a> {
         state.voters.iter().filter_map(|id| state.server(id))
     }
 
-    /// Returns the voters that the cluster can rely on: those that are healthy and not drained, and that
-    /// [`Promoter::may_vote`] allows. The order is that of [`PromoterInput::voters`].
+    /// Returns the voters that the cluster can rely on: those that are healthy, eligible and not drained.
+    /// The order is that of [`PromoterInput::voters`].
     pub fn reliable_voters(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
         let overrides = self.overrides();
         self.voters()

@@ -104,6 +104,7 @@ meanings! { Reason {
     Self::Forced => "forced", "an operator or the application requested the change, and skipped the safety checks";
     Self::BrokenLink { .. } => "broken-link", "the step would lower the failure tolerance, because two servers cannot reach each other";
     Self::NoGain => "no-gain", "the leader is an outlier, but no other voter would commit writes noticeably faster";
+    Self::Ineligible { .. } => "ineligible", "the promoter does not let the server vote, or lead, at present";
     Self::TooFewEligible { .. } => "too-few-eligible", "the voter is not eligible, but its demotion would leave the cluster weaker than the promoter asks for";
 } Self::Health(reason) => reason.row() }
 

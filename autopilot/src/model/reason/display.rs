@@ -202,6 +202,9 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::TooFewEligible { voters, rule } => {
             write!(f, "fewer than {voters} healthy servers are eligible to vote{}", nested(rule))
         }
+        Reason::Ineligible { may_vote, rule } => {
+            write!(f, "not eligible to {}{}", if *may_vote { "lead" } else { "vote" }, nested(rule))
+        }
         Reason::NoGain => f.write_str("no other voter would commit writes noticeably faster"),
         other => f.write_str(other.code()),
     }

@@ -318,6 +318,13 @@ pub enum Reason {
     BrokenLink { from: ServerId, to: ServerId },
     /// The leader is an outlier, but no other voter would commit writes noticeably faster.
     NoGain,
+    /// The promoter does not let the server lead at present.
+    Ineligible {
+        /// Whether it may still vote.
+        may_vote: bool,
+        /// The promoter's reason.
+        rule: String,
+    },
     /// The voter is not eligible, but keeps its vote until an eligible server can take it.
     TooFewEligible {
         /// The number of voters that must remain.
