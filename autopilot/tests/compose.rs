@@ -99,7 +99,7 @@ impl Promoter for Wrapper {
 }
 
 /// A promoter whose `remember`, the method that updates its memory in each round, is the given function.
-struct Remembering(fn(&PromoterInput<'_>, &mut PromoterMemory));
+pub(crate) struct Remembering(pub(crate) fn(&PromoterInput<'_>, &mut PromoterMemory));
 
 impl Promoter for Remembering {
     fn name(&self) -> &'static str {

@@ -28,6 +28,7 @@ mod overrides;
 // Replacing the promoter at run time.
 mod policy_change;
 mod probes;
+mod promoter_faults;
 mod raft_adapter;
 mod raft_faults;
 mod random_calls;

@@ -100,6 +100,13 @@ impl Conditions {
             findings.push(Finding::new("slow-disk", text).about(server.id.clone()));
         }
         findings.extend(state.servers.values().filter_map(too_distant));
+        findings.extend(plan.promoter_fault(state).map(|fault| {
+            let text = format!(
+                "promoter {} is faulty, so failed voters may not be replaced: {fault}",
+                state.promoter
+            );
+            Finding::new("promoter-fault", text)
+        }));
         findings.extend(too_few_eligible(state, plan));
         findings
     }

@@ -61,6 +61,8 @@ pub struct Preview {
     pub proposal: DryRunPlan,
     /// The state after the last step.
     pub state: State,
+    /// The promoter's first fault, after which the prediction is unreliable.
+    pub promoter_fault: Option<String>,
 }
 
 impl Preview {
@@ -71,8 +73,7 @@ impl Preview {
     }
 
     pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        let (proposal, state) = DryRunPlan::simulate(inputs, evidence, promoter, true);
-        Self { proposal, state }
+        DryRunPlan::simulate(inputs, evidence, promoter, true)
     }
 
     /// Brings the health in `inputs` to its steady state, for a preview of different health thresholds.
@@ -129,7 +130,7 @@ impl DryRunPlan {
     }
 
     pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
-        Self::simulate(inputs, evidence, promoter, false).0
+        Self::simulate(inputs, evidence, promoter, false).proposal
     }
 
     fn simulate(
@@ -137,10 +138,16 @@ impl DryRunPlan {
         evidence: &Evidence,
         promoter: &dyn Promoter,
         through_transfers: bool,
-    ) -> (Self, State) {
+    ) -> Preview {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.overrides_mut().paused = None;
-        let run = |inputs: &Inputs| Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+        let mut promoter_fault = None;
+        let mut run = |inputs: &Inputs| {
+            let round = Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+            promoter_fault =
+                promoter_fault.take().or(round.plan.promoter_fault(&round.state).map(String::from));
+            round
+        };
         let mut round = run(&simulated);
         let mut proposal = Self {
             at: inputs.now,
@@ -194,7 +201,7 @@ impl DryRunPlan {
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
             }
         }
-        (proposal, round.state)
+        Preview { proposal, state: round.state, promoter_fault }
     }
 
     /// The steps that need no waiting.

@@ -40,8 +40,7 @@ pub(super) struct Candidates {
 
 /// Chooses the first permitted candidate, considering removals last.
 ///
-/// `suspended` is set while the leader may itself be faulty, and defers removals and demotions. `policy` calls the
-/// promoter; its `fault` reports that the promoter panicked or is unresponsive.
+/// `suspended` is set while the leader may itself be faulty, and defers removals and demotions.
 pub(super) fn plan(
     inputs: &Inputs,
     config: &Config,
@@ -96,6 +95,21 @@ pub(super) fn plan(
         plan.step = Some(PlannedStep { step, reason });
     }
     plan
+}
+
+impl Plan {
+    /// Returns what went wrong if the promoter panicked, timed out, contradicted itself, exceeded the limit on its
+    /// memory, or would transfer leadership endlessly.
+    pub(crate) fn promoter_fault(&self, state: &State) -> Option<&str> {
+        match self.decisions.first()? {
+            Decision { server, reason: Reason::PromoterFault { fault, .. }, .. }
+                if state.leader.as_ref() == Some(server) =>
+            {
+                Some(fault)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Returns the reason if an override blocks automatic changes.
@@ -223,6 +237,7 @@ fn blocked_by(
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {
         None => (inputs.overrides().blocked_by(&server.id, inputs.now))
+            .or_else(|| policy.fault())
             .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,
         // The chosen step replaces a voter with this server.

@@ -15,7 +15,6 @@ pub(super) struct Policy<'a> {
     /// `None` if the promoter is unresponsive.
     promoter: Option<&'a dyn Promoter>,
     name: Arc<str>,
-    /// The first panic, or why the promoter is unresponsive.
     fault: Option<String>,
 }
 
@@ -39,9 +38,14 @@ impl<'a> Policy<'a> {
         &self.name
     }
 
-    /// Returns the fault if the promoter panicked or is unresponsive.
     pub(super) fn fault(&self) -> Option<Reason> {
         self.fault.as_ref().map(|fault| self.fault_reason(fault.clone()))
+    }
+
+    /// Records a fault of the promoter as a whole, and returns it. The round reports the first.
+    pub(super) fn fail(&mut self, fault: String) -> Reason {
+        self.fault.get_or_insert_with(|| fault.clone());
+        self.fault_reason(fault)
     }
 
     /// Returns a [`Reason::PromoterFault`] for this promoter.
@@ -93,7 +97,7 @@ impl<'a> Policy<'a> {
         let encoded = memory.encode();
         let (bytes, limit) = (encoded.as_ref().map_or(0, String::len), PromoterMemory::BYTES_MAX);
         if bytes > limit {
-            self.fault.get_or_insert_with(|| format!("its memory has {bytes} bytes, the limit is {limit}"));
+            self.fail(format!("its memory has {bytes} bytes, the limit is {limit}"));
             return None;
         }
         Some(encoded)
@@ -178,7 +182,7 @@ impl<'a> Policy<'a> {
                     .map(|text| (*text).to_owned())
                     .or_else(|| panic.downcast_ref::<String>().cloned());
                 let text = text.unwrap_or_else(|| String::from("no message"));
-                self.fault.get_or_insert_with(|| format!("it panicked: {text}"));
+                self.fail(format!("it panicked: {text}"));
                 None
             }
         }

@@ -28,6 +28,7 @@ pub(super) fn candidates(
     let wanted = WantedVoters::new(input, safety, policy, inputs.capabilities.demotion);
     let Changes { promotions, demotions, leader } = &wanted.changes;
     let promotions = check_changes(input.state, policy, Action::Promote, promotions, |policy, server| {
+        wanted.check_consistent(input, policy, server)?;
         if !policy.may_vote(server) {
             let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
             return Err(Reason::NeverVotes { promoter, node_type });
@@ -38,7 +39,8 @@ pub(super) fn candidates(
     });
     let promotions: Vec<_> =
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
-    let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |_, server| {
+    let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |policy, server| {
+        wanted.check_consistent(input, policy, server)?;
         inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
         wanted.check_floor(input.state, server)?;
         safety.check_demotion(server)?;
@@ -52,6 +54,9 @@ pub(super) fn candidates(
     let transfer =
         check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |policy, server| {
             successor::check(input, safety, policy, server)?;
+            if what_if::transfers_endlessly(input, policy, &server.id) {
+                return Err(policy.fail(String::from("it transfers leadership endlessly")));
+            }
             // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
             // wait until it is stable.
             if server.flapping_until.is_some_and(|until| until > inputs.now) {

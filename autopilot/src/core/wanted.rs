@@ -81,6 +81,21 @@ impl WantedVoters {
         });
     }
 
+    /// Checks that the proposal does not both promote and demote the server. hashicorp/raft-autopilot allows that.
+    pub(super) fn check_consistent(
+        &self,
+        input: &PromoterInput<'_>,
+        policy: &mut Policy<'_>,
+        server: &ServerState,
+    ) -> Result<(), Reason> {
+        let names = |changes: &[ProposedChange]| changes.iter().any(|it| it.server == server.id);
+        let is_contradiction = names(&self.changes.demotions) && names(&self.changes.promotions);
+        match is_contradiction && !input.config.uses_hashicorp_health_rules() {
+            true => Err(policy.fail(format!("it both promotes and demotes {}", server.label()))),
+            false => Ok(()),
+        }
+    }
+
     /// Checks that the demotion of an ineligible voter leaves the cluster as strong as the promoter asks for.
     pub(super) fn check_floor(&self, state: &State, voter: &ServerState) -> Result<(), Reason> {
         let counted = if voter.health.healthy { state.healthy_voters_count() } else { state.voters.len() };

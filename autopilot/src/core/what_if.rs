@@ -24,12 +24,36 @@ pub(super) fn changes_under(
     target: &ServerId,
 ) -> Changes {
     let mut state = input.state.clone();
-    if let Some(leader) = state.leader.replace(target.clone()) {
-        set_role(&mut state, &leader, RaftState::Voter);
-    }
-    set_role(&mut state, target, RaftState::Leader);
+    set_leader(&mut state, target);
     state.first_state_at = Time::ZERO;
     proposed_changes(input, policy, state)
+}
+
+/// Returns whether `target` and each of its successors would pass leadership on at once.
+pub(super) fn transfers_endlessly(
+    input: &PromoterInput<'_>,
+    policy: &mut Policy<'_>,
+    target: &ServerId,
+) -> bool {
+    let (mut state, mut target) =
+        (State { first_state_at: input.now, ..input.state.clone() }, target.clone());
+    for _ in 0..=state.voters.len() {
+        set_leader(&mut state, &target);
+        state.term = state.term.next();
+        summarise(&mut state, &Evidence::default());
+        if let Some(memory) = policy.remember(&PromoterInput { state: &state, ..*input }) {
+            state.set_encoded_memory(memory.as_deref());
+        }
+        let next = policy.changes(&PromoterInput { state: &state, ..*input }).leader;
+        match next
+            .and_then(|it| state.server(&it.server))
+            .filter(|it| it.is_healthy_voter() && !it.is_leader())
+        {
+            Some(next) => target = next.id.clone(),
+            None => return false,
+        }
+    }
+    true
 }
 
 /// Returns what the promoter would propose if every voter were healthy and eligible.
@@ -76,6 +100,13 @@ pub(super) fn replacement<'a>(
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
     set_role(&mut after, &nonvoter.id, RaftState::Voter);
     proposed_changes(input, policy, after).is_empty().then_some(nonvoter)
+}
+
+fn set_leader(state: &mut State, target: &ServerId) {
+    if let Some(leader) = state.leader.replace(target.clone()) {
+        set_role(state, &leader, RaftState::Voter);
+    }
+    set_role(state, target, RaftState::Leader);
 }
 
 fn set_role(state: &mut State, id: &ServerId, role: RaftState) {

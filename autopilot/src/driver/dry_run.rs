@@ -50,6 +50,9 @@ impl Task {
             None => self.call_promoter(compute).await,
         };
         let mut preview = preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })?;
+        if let Some(fault) = preview.promoter_fault {
+            return Err(RequestError::Promoter { fault });
+        }
         if !same_health {
             preview.proposal.failure_tolerance = self.shared.state.borrow().failure_tolerance;
         }

@@ -30,7 +30,7 @@ pub enum RequestError {
     /// may be lost on failover. A retry is safe: it is idempotent and stores the ledger.
     #[error("the request took effect but was not stored for the next leader; retry it: {why}")]
     NotStored { why: String },
-    /// The promoter (the promotion policy) panicked or timed out. Nothing was changed; a retry is safe.
+    /// The promoter panicked, timed out or gave an invalid result. Nothing was changed; a retry is safe.
     #[error("the promoter failed: {fault}")]
     Promoter {
         /// What went wrong.

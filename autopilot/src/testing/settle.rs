@@ -7,7 +7,7 @@ use raft_types::{Term, Time};
 
 use super::Situation;
 use crate::core::Round;
-use crate::model::{History, Ledger, PlannedStep, Step};
+use crate::model::{History, Ledger, PlannedStep, State, Step};
 use crate::promoter::Promoter;
 
 /// The cluster has settled once time has been advanced this many times in a row without a step.
@@ -20,7 +20,7 @@ impl Situation {
     /// autopilot's own waits, such as stabilization; use [`Situation::wait`] for those of the promotion policy.
     ///
     /// # Panics
-    /// If the promoter does not converge within three steps per server.
+    /// If the promoter has a fault, such as a panic, or does not converge within three steps per server.
     pub fn settle(&mut self, promoter: &dyn Promoter) -> Vec<PlannedStep> {
         self.settle_counting(promoter).0
     }
@@ -29,21 +29,29 @@ impl Situation {
     pub(super) fn settle_counting(&mut self, promoter: &dyn Promoter) -> (Vec<PlannedStep>, usize) {
         let start = self.inputs.view.clone();
         let steps_max = start.configuration.servers().len() * 3;
-        let (mut steps, mut rounds, mut waits) = (Vec::new(), 0, 0);
+        let (mut steps, mut rounds) = (Vec::new(), 0);
         while steps.len() <= steps_max {
-            rounds += 1;
+            let Some(planned) = self.step(promoter, &mut rounds) else { return (steps, rounds) };
+            steps.push(planned);
+        }
+        let name = promoter.name();
+        panic!("promoter {name} does not converge within {steps_max} steps: {steps:#?} from\n{start:#?}");
+    }
+
+    /// Applies the next step, if there is one, and adds the rounds that this took to `rounds`.
+    pub(super) fn step(&mut self, promoter: &dyn Promoter, rounds: &mut usize) -> Option<PlannedStep> {
+        for waits in 0..=WAITS_MAX {
+            *rounds += 1;
             let mut round = self.round(promoter);
             *self.inputs.history_mut() = round.take_history();
-            let Round { plan, next_wake, .. } = round;
+            let Round { plan, state, next_wake, .. } = round;
+            if let Some(fault) = plan.promoter_fault(&state) {
+                panic!("promoter {} is faulty: {fault}, in\n{}", state.promoter, summary(&state));
+            }
             let Some(planned) = plan.step else {
-                waits += 1;
-                match next_wake.filter(|_| waits <= WAITS_MAX) {
-                    Some(at) => self.wait(at.since(self.inputs.now)),
-                    None => return (steps, rounds),
-                }
+                self.wait(next_wake.filter(|_| waits < WAITS_MAX)?.since(self.inputs.now));
                 continue;
             };
-            waits = 0;
             let view = &mut self.inputs.view;
             if let Step::Transfer { id } = &planned.step {
                 // The new leader keeps the old one's history; only the leader's identity matters here.
@@ -52,11 +60,10 @@ impl Situation {
                 view.configuration =
                     planned.step.apply(&view.configuration).expect("safety allows only valid changes");
             }
-            steps.push(planned);
             self.wait(STEP_TIME);
+            return Some(planned);
         }
-        let name = promoter.name();
-        panic!("promoter {name} does not converge within {steps_max} steps: {steps:#?} from\n{start:#?}");
+        None
     }
 
     /// Advances time as if autopilot had observed the cluster throughout and nothing had changed.
@@ -108,4 +115,13 @@ impl Situation {
 /// Returns the same moment on the clock of another leader.
 pub(super) fn later_clock(now: Time) -> Time {
     now + Duration::from_secs(30 * 86_400)
+}
+
+/// Returns one line per server, for the message of a failed test.
+pub(super) fn summary(state: &State) -> String {
+    let lines = state.servers.values().map(|it| {
+        let health = if it.health.healthy { "healthy" } else { "unhealthy" };
+        format!("  {}: {:?}, {health}, version {:?}, {:?}", it.id, it.raft_state, it.version, it.meta)
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }

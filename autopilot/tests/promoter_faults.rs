@@ -1,0 +1,87 @@
+//! Every kind of promoter fault gives a finding, an error from `preview`, and a failure in the test fixtures.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use autopilot::core::UnresponsivePromoter;
+use autopilot::promoter::PromoterMemory;
+use autopilot::testing::Conformance;
+use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, RequestError, StablePromoter};
+
+use crate::compose::Remembering;
+use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use crate::wanted_voters::{cluster, findings};
+
+fn editing(edit: fn(&PromoterInput<'_>, &mut Changes)) -> Arc<dyn Promoter> {
+    Arc::new(StablePromoter.extend_with(edit))
+}
+
+fn contradicting() -> Arc<dyn Promoter> {
+    editing(|_, changes| changes.demotions = changes.promotions.clone())
+}
+
+/// Each faulty promoter with a part of its message.
+fn faulty() -> [(Arc<dyn Promoter>, &'static str); 4] {
+    let oversized = Remembering(|_, memory| memory.set("all", "x".repeat(PromoterMemory::BYTES_MAX)));
+    let restless = editing(|input, changes| {
+        input.voters().skip(1).take(1).for_each(|it| changes.transfer_to(&it.id, "its turn"))
+    });
+    [
+        (editing(|_, _| panic!("no cost")), "no cost"),
+        (contradicting(), "both promotes and demotes"),
+        (Arc::new(oversized), "its memory has"),
+        (restless, "transfers leadership endlessly"),
+    ]
+}
+
+pub(crate) fn failure(test: impl FnOnce()) -> String {
+    let panic = catch_unwind(AssertUnwindSafe(test)).expect_err("the test should fail");
+    panic
+        .downcast_ref::<&str>()
+        .map_or_else(|| panic.downcast_ref::<String>().unwrap().clone(), ToString::to_string)
+}
+
+#[test]
+fn fault_fails_the_fixtures_and_is_a_finding() {
+    for (promoter, expected) in faulty() {
+        let mut cluster = cluster(3, 1);
+        let message = failure(|| drop(cluster.settle(&promoter)));
+        assert!(message.contains(expected), "{message}");
+        let findings = findings(&cluster, &promoter);
+        assert!(
+            findings.iter().any(|it| it.starts_with("promoter-fault") && it.contains(expected)),
+            "{findings:?}"
+        );
+        failure(|| Conformance::new().check(&promoter));
+    }
+}
+
+#[test]
+fn timeout_is_a_finding() {
+    let silent = UnresponsivePromoter { name: "slow".into(), fault: "timed out".into() };
+    let cluster = cluster(3, 0).with(|inputs| inputs.silent_promoter = Some(silent));
+    assert!(findings(&cluster, &StablePromoter).concat().starts_with("promoter-fault"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_fails_the_preview() {
+    let (cluster, application) =
+        (fake_cluster(&["n1", "n2", "n3"], &["n4"]), fake_application(&["n1", "n2", "n3", "n4"]));
+    let autopilot = autopilot_for(cluster, application).start(TERM).await;
+    for (promoter, expected) in faulty() {
+        let result = autopilot.preview(Config::default(), Some(promoter)).await.map(drop);
+        assert!(
+            matches!(&result, Err(RequestError::Promoter { fault }) if fault.contains(expected)),
+            "{expected}: {result:?}"
+        );
+    }
+}
+
+#[test]
+fn standby_is_blocked_by_the_fault() {
+    for promoter in [editing(|_, _| panic!("no cost")), contradicting()] {
+        let round = cluster(3, 1).round(&promoter);
+        assert_eq!(round.plan.step, None);
+        assert_eq!(round.state.servers[&"n4".into()].blocked_by.as_ref().unwrap().code(), "promoter-fault");
+    }
+}
