@@ -1,7 +1,7 @@
 //! The way to the voters that a promoter wants, when servers fail or are not eligible.
 
 use autopilot::core::Conditions;
-use autopilot::testing::Situation;
+use autopilot::testing::{Conformance, Situation};
 use autopilot::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
 
 pub(crate) struct Take(pub(crate) usize);
@@ -96,4 +96,24 @@ fn dead_voter_is_dropped_before_an_ineligible_one() {
     let mut cluster = cluster(4, 0).failed("n4");
     cluster.settle(&only(StablePromoter, &["n1", "n2", "n4"]));
     assert_eq!(cluster.voters(), ["n1", "n2", "n3"]);
+}
+
+#[test]
+#[should_panic = "keeps a dead voter beside the usable standby"]
+fn conformance_rejects_a_promoter_that_counts_dead_voters() {
+    Conformance::new().check(&StablePromoter.extend_with(|input, changes| {
+        *changes = input.changes_to(input.voters().chain(input.candidates()).take(3), "three vote");
+    }));
+}
+
+#[test]
+#[should_panic = "leaves a failure tolerance of 0 instead of 1"]
+fn conformance_rejects_a_promoter_that_shrinks_after_a_failure() {
+    let mut cluster = cluster(5, 0).config(|config| config.cleanup_dead_servers = false);
+    cluster = cluster.meta("n5", "critical", "yes");
+    Conformance::new().situation(cluster).check(&Take(5).extend_with(|input, changes| {
+        if input.state.servers.values().any(|it| it.meta.contains_key("critical") && !it.health.healthy) {
+            *changes = Take(2).changes(input);
+        }
+    }));
 }

@@ -1,5 +1,6 @@
 //! The integration tests of the policies, in one binary.
 
+mod composition;
 mod conformance;
 mod eligibility;
 mod examples;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use raft_types::ServerId;
 
-use super::Situation;
 use super::settle::later_clock;
+use super::{Situation, voter_loss};
 use crate::core::removal;
 use crate::model::{NodeStatus, NodeType, ServerState};
 use crate::promoter::{Changes, Description, Promoter, PromoterInput, ProposedChange};
@@ -40,7 +40,7 @@ const CHURN_ROUNDS: usize = 1_000;
 const CHURN_SERVERS: usize = 8;
 
 /// Runs the [`Conformance`] suite with the tags `zone`, `rack` and `read_replica`. Unlike [`Conformance::check`], it
-/// only prints a warning if the promoter never proposes anything.
+/// only prints a warning if the promoter never proposes anything, and does not check the state after a voter's failure.
 ///
 /// # Panics
 /// If the promoter breaks a rule or panics. The message shows the situation.
@@ -69,6 +69,10 @@ fn untested_message(promoter: &dyn Promoter) -> String {
 /// [`Promoter::describe`] must agree with the methods that it replaces, and its memory (the state that it keeps)
 /// must not depend on the leader's clock.
 /// It must converge as its changes are applied, also after each failure and recovery.
+///
+/// Each voter of a cluster of seven, and of your situations, is also failed before each step. In the end no dead voter
+/// may remain beside a standby that the promoter would take in its place, and the failure tolerance must be that of the
+/// number of voters that it asks for, as far as the healthy servers allow.
 #[derive(Clone, Debug, Default)]
 pub struct Conformance {
     tags: Vec<(String, Vec<String>)>,
@@ -107,6 +111,19 @@ impl Conformance {
     /// If the promoter breaks a rule or panics; the message shows the situation. Also if it never proposes anything.
     pub fn check(&self, promoter: &dyn Promoter) {
         assert!(self.run(promoter), "{}", untested_message(promoter));
+        let mut rng = Lcg(3);
+        for voters in [3, 4, 5, 7].repeat(4) {
+            let add = |situation: Situation, number| {
+                let situation = match number {
+                    0 => situation,
+                    _ if number < voters => situation.voter(&format!("n{number}")),
+                    _ => situation.nonvoter(&format!("n{number}")),
+                };
+                self.tagged(with_zone_and_version(situation, number), number, &mut rng)
+            };
+            voter_loss::check(promoter, (0..7).fold(Situation::new("n0"), add));
+        }
+        self.situations.iter().for_each(|situation| voter_loss::check(promoter, situation.clone()));
     }
 
     /// Returns whether the promoter proposed anything.

@@ -19,6 +19,7 @@ mod faults;
 // Runs rounds of the control loop on a `Situation` until no change remains.
 mod settle;
 mod situation;
+mod voter_loss;
 
 #[cfg(feature = "tokio")]
 pub use clock::runtime_clock;
