@@ -8,8 +8,8 @@ use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Builder, Config, KnownServer, NodeStatus, Server,
-    Severity, Term, supervise,
+    ApplicationError, ApplicationIntegration, Autopilot, Builder, ClusterError, Config, KnownServer,
+    NodeStatus, Server, Severity, Term, supervise,
 };
 use raft::Raft;
 use raft::transport::MemoryNetwork;
@@ -182,4 +182,27 @@ async fn first_unstored_override_is_a_finding() {
         (finding_codes(&storing), finding_codes(&minimal)),
         (vec![], vec![String::from("ledger-not-stored")])
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn cleanup_on_a_follower_names_the_leader() {
+    let (cluster, application) = three_voters();
+    cluster.edit(|view| (view.is_leader, view.leader) = (false, Some("n2".into())));
+    let autopilot = autopilot_for(cluster, application).reconciliation(false).start(Term(0)).await;
+    let expected = ClusterError::NotLeader { leader: Some("n2".into()) };
+    assert_eq!(autopilot.remove_dead_servers().await, Err(expected.into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cleanup_keeps_a_server_during_its_approved_restart() {
+    let (cluster, application) = three_voters();
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(Term(1)).await;
+    assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
+    cluster.silent("n3", Duration::from_secs(10));
+    application.status("n3", NodeStatus::Failed);
+    let report = autopilot.remove_dead_servers().await.unwrap();
+    assert_eq!(report.kept.iter().map(|it| it.reason.code()).collect::<Vec<_>>(), ["leaving"]);
+
+    sleep(Duration::from_secs(61)).await;
+    assert_eq!(autopilot.remove_dead_servers().await.unwrap().removed.len(), 1);
 }

@@ -186,6 +186,11 @@ fn may_remove(
     if let Some(text) = vetoes.get(&server.id) {
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
     }
+    // A request skips the grace period, which otherwise covers a restart.
+    let hold = inputs.overrides().stop_hold_remaining(&server.id, inputs.now);
+    if let Some(left) = hold.filter(|_| inputs.mode == Mode::Prune && !left_gracefully(server)) {
+        return Err(Reason::Leaving { left });
+    }
     // Downtime is expected during maintenance.
     inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }

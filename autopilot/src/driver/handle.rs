@@ -267,11 +267,11 @@ impl Autopilot {
     }
 
     /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
-    /// disabled. All safety rules apply, and a server that still replicates is kept. Reports the removed servers, and
-    /// why the others were kept.
+    /// disabled. All safety rules apply, and a server that still replicates or is in an approved restart is kept.
+    /// Reports the removed servers, and why the others were kept.
     ///
     /// # Errors
-    /// See [`PruneError`]. Dropping the future does not undo anything.
+    /// See [`PruneError`]; a follower names the leader. Dropping the future does not undo anything.
     pub async fn remove_dead_servers(&self) -> Result<PruneReport, PruneError> {
         self.call(|reply| Command::RemoveDead { reply }).await
     }

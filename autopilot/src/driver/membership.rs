@@ -320,6 +320,7 @@ impl Task {
 
     /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
     pub(super) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
+        self.leader_view().await?;
         let report = self.remove_each_dead(by).await;
         self.notify_application().await;
         self.store_tombstones().await;
