@@ -308,3 +308,10 @@ fn oversized_memory_is_a_fault() {
     assert_eq!(round.plan.decisions[0].reason.code(), "promoter-fault");
     assert_eq!(round.state.promoter_memory().get("rounds"), Some(1));
 }
+
+#[test]
+fn details_hold_only_what_the_promoter_wrote() {
+    let state = three_voters().state(&COUNTING);
+    assert_eq!(state.details_as::<BTreeMap<String, u32>>().unwrap(), BTreeMap::new());
+    assert_eq!(serde_json::json!(state)["details"], serde_json::json!({}));
+}

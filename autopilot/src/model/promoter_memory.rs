@@ -9,10 +9,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::state::MEMORY_KEY;
 use super::{Action, History, Refusal, State};
-
-/// The key of the encoded memory in [`State::details`].
-const DETAILS_KEY: &str = "autopilot.promoter-memory";
 
 /// Typed values that a promoter keeps between rounds, by key. It changes them in
 /// [`Promoter::remember`](crate::Promoter::remember).
@@ -95,13 +93,13 @@ impl State {
     }
 
     pub(crate) fn encoded_memory(&self) -> Option<&str> {
-        self.details.get(DETAILS_KEY).map(String::as_str)
+        self.details.get(MEMORY_KEY).map(String::as_str)
     }
 
     pub(crate) fn set_encoded_memory(&mut self, encoded: Option<&str>) {
         match encoded {
-            Some(encoded) => self.details.insert(DETAILS_KEY.to_owned(), encoded.to_owned()),
-            None => self.details.remove(DETAILS_KEY),
+            Some(encoded) => self.details.insert(MEMORY_KEY.to_owned(), encoded.to_owned()),
+            None => self.details.remove(MEMORY_KEY),
         };
     }
 }

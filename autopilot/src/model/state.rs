@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Suffrage, Term, Time};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     BlockedBy, DomainTolerance, HealthReason, Latency, LatencyStats, Metadata, NodeStatus, NodeType,
@@ -58,8 +58,8 @@ pub struct State {
     pub server_stabilization_time: Duration,
     /// The name of the promoter.
     pub promoter: String,
-    /// Cluster details from the promoter.
-    #[serde(default)]
+    /// Cluster details from the promoter. Keys that begin with `autopilot.` are reserved.
+    #[serde(default, serialize_with = "without_memory")]
     pub details: BTreeMap<String, String>,
     /// Every member of the configuration.
     pub servers: BTreeMap<ServerId, ServerState>,
@@ -123,10 +123,21 @@ impl State {
     }
 }
 
-/// A detail that is not JSON counts as a string.
+/// Where [`State::details`] holds the promoter's memory. A field of its own would break programs that build a `State`.
+pub(super) const MEMORY_KEY: &str = "autopilot.promoter-memory";
+
+fn without_memory<S: Serializer>(
+    details: &BTreeMap<String, String>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    details.iter().filter(|(key, _)| *key != MEMORY_KEY).collect::<BTreeMap<_, _>>().serialize(serializer)
+}
+
+/// Leaves out what autopilot added. A detail that is not JSON counts as a string.
 fn read_details<T: DeserializeOwned>(details: &BTreeMap<String, String>) -> Result<T, serde_json::Error> {
     let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::from(text));
-    serde_json::from_value(details.iter().map(|(key, text)| (key.clone(), value(text))).collect())
+    let own = details.iter().filter(|(key, _)| *key != MEMORY_KEY && !LatencyStats::is_key(key));
+    serde_json::from_value(own.map(|(key, text)| (key.clone(), value(text))).collect())
 }
 
 /// One member of the configuration.
