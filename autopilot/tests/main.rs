@@ -41,5 +41,6 @@ mod reports;
 mod round;
 // An exhaustive check that no change loses the quorum.
 mod safety;
+mod settings;
 mod support;
 mod wanted_voters;

@@ -1,5 +1,6 @@
 //! Changes the settings of a promoter (a policy that selects the voters) at run time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -23,7 +24,8 @@ impl SettingsError {
     }
 }
 
-/// Returns `current` with the fields of a JSON object in place of its own, for [`Promoter::with_settings`].
+/// Returns `current` with the fields of a JSON object in place of its own, for [`Promoter::with_settings`]. A
+/// nested struct is updated field by field. Any other value, such as a map, a list or an enum, is replaced.
 ///
 /// # Errors
 /// If `json` is not an object, or a field is unknown or has an invalid value.
@@ -33,17 +35,86 @@ pub fn updated_settings<T: Serialize + DeserializeOwned>(
 ) -> Result<T, SettingsError> {
     let updates: Map<String, Value> =
         serde_json::from_str(json).map_err(|error| SettingsError(format!("not a JSON object: {error}")))?;
-    let Ok(Value::Object(mut fields)) = serde_json::to_value(current) else {
+    let Ok(current @ Value::Object(_)) = serde_json::to_value(current) else {
         return Err(SettingsError::new("the promoter's settings are not a struct"));
     };
-    let known_keys = fields.keys().cloned().collect::<Vec<_>>().join(", ");
-    let updated_keys = updates.keys().cloned().collect::<Vec<_>>().join(", ");
-    fields.extend(updates);
-    let mut unknown = None;
-    let updated = serde_ignored::deserialize(Value::Object(fields), |path| unknown = Some(path.to_string()));
-    match unknown {
+    let (known_keys, updated_keys) = (keys(current.as_object()), keys(Some(&updates)));
+    let mut new_keys = Vec::new();
+    let merged = Schema::of::<T>(current).merge(&[], updates, &mut new_keys)?;
+    // Unlike `serde_ignored`, this finds an unknown key beside a flattened field.
+    let result = Schema::of::<T>(merged.clone());
+    let flattened = new_keys.iter().find(|path| result.ignores(path)).map(|path| path.join("."));
+    let mut ignored = None;
+    let updated = serde_ignored::deserialize(merged, |path| ignored = Some(path.to_string()));
+    match flattened.or(ignored) {
         Some(path) => Err(SettingsError(format!("unknown setting {path}; the promoter has {known_keys}"))),
         None => updated.map_err(|error| SettingsError(format!("invalid settings ({updated_keys}): {error}"))),
+    }
+}
+
+fn keys(object: Option<&Map<String, Value>>) -> String {
+    object.into_iter().flat_map(Map::keys).cloned().collect::<Vec<_>>().join(", ")
+}
+
+/// The shape of a settings type. serde has no reflection, so it is learned from how the type reacts to edits of a valid
+/// document. That also works through `flatten` and `try_from`.
+struct Schema {
+    current: Value,
+    round_trip: fn(Value) -> serde_json::Result<Value>,
+}
+
+impl Schema {
+    fn of<T: Serialize + DeserializeOwned>(current: Value) -> Self {
+        Self { current, round_trip: |document| serde_json::to_value(T::deserialize(document)?) }
+    }
+
+    /// Returns the struct at `path` with the updates applied, and collects the paths of the keys that it did not have.
+    fn merge(
+        &self,
+        path: &[String],
+        updates: Map<String, Value>,
+        new_keys: &mut Vec<Vec<String>>,
+    ) -> Result<Value, SettingsError> {
+        let current = path.iter().fold(&self.current, |value, key| &value[key]);
+        let path_to = |key: &str| [path, &[key.to_owned()]].concat();
+        let (mut merged, mut given_as) = (current.clone(), BTreeMap::new());
+        for (key, update) in updates {
+            let is_alias_of = |(name, value): &(&String, &Value)| {
+                self.fails_with(&path_to(&key), (*value).clone(), &format!("duplicate field `{name}`"))
+            };
+            let mut others = current.as_object().filter(|it| !it.contains_key(&key)).into_iter().flatten();
+            let name = others.find(is_alias_of).map_or(&key, |(name, _)| name);
+            if let Some(other) = given_as.insert(name.clone(), key.clone()) {
+                return Err(SettingsError(format!(
+                    "{other} and {key} are the same setting; unset one of them"
+                )));
+            }
+            let path = path_to(name);
+            let is_struct =
+                current[name].is_object() && self.fails_with(&path, Value::Bool(true), "expected struct");
+            merged[name] = match update {
+                Value::Object(fields) if is_struct => self.merge(&path, fields, new_keys)?,
+                update => update,
+            };
+            new_keys.extend(current.get(name).is_none().then_some(path));
+        }
+        Ok(merged)
+    }
+
+    /// A real field would reject one of two values of different types, or give different results.
+    fn ignores(&self, path: &[String]) -> bool {
+        let results = (self.edited(path, Value::Bool(true)), self.edited(path, Value::from("?")));
+        matches!(results, (Ok(first), Ok(second)) if first == second)
+    }
+
+    fn fails_with(&self, path: &[String], value: Value, message: &str) -> bool {
+        self.edited(path, value).is_err_and(|error| error.to_string().contains(message))
+    }
+
+    fn edited(&self, path: &[String], value: Value) -> serde_json::Result<Value> {
+        let mut document = self.current.clone();
+        *path.iter().fold(&mut document, |value, key| &mut value[key]) = value;
+        (self.round_trip)(document)
     }
 }
 

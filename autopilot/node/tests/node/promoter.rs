@@ -91,3 +91,21 @@ async fn settings_memory_and_audit_survive_a_crash() {
     assert!(settings.expect("settings").contains(r#""Promoter":{"voters":3}"#));
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nested_setting_keeps_its_stored_siblings() {
+    let cluster = TestCluster::start(1, || counter().promoter(promoter_plugins::Policies::default())).await;
+    let (address, path) =
+        (cluster.node(cluster.leader().await).addresses().http, "/v1/operator/autopilot/configuration");
+    let get = async || serde_json::from_slice::<Value>(&http(address, &format!("GET {path}"), b"").await.1);
+    wait_until("the configuration is stored", async || get().await.is_ok()).await;
+    for upgrade in [json!({"tag": "build"}), json!({"canary": "1h"})] {
+        let mut body = get().await.expect("JSON");
+        body["Policy"] = json!({"Promoter": {"upgrade": upgrade}});
+        let (status, body) = http(address, &format!("PUT {path}"), body.to_string().as_bytes()).await;
+        assert_eq!(status, 200, "{}", text(&body));
+    }
+    let stored = &get().await.expect("JSON")["Policy"]["Promoter"]["upgrade"];
+    assert_eq!((&stored["tag"], &stored["canary"]), (&json!("build"), &json!("1h")));
+    cluster.shutdown().await;
+}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use autopilot::Promoter;
 
 use super::Context;
-use super::state::{changed_promoter, invalid_configuration, to_api_configuration, validated};
+use super::state::{changed_promoter, requested, to_api_configuration, validated};
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
@@ -19,7 +19,7 @@ use crate::settings::{ByRules as ConfiguredPromoter, PromoterKind, Rules};
 pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     // `false` rules out a stale read.
     let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
-    let proposed = current.updated(&request.body).map_err(invalid_configuration)?;
+    let proposed = requested(&context, &current, &request.body)?;
     let changes = current.changes_to(&proposed);
     let (settings, policy) = validated(proposed)?;
     // Whether the proposed configuration sets any voter selection rule, apart from the choice of promoter.

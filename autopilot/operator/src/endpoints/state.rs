@@ -10,6 +10,7 @@ use std::sync::Arc;
 use autopilot::{Autopilot, NodeStatus, Promoter, ServerId, Severity, State};
 use axum::http::StatusCode;
 use promoter_plugins::Policies;
+use serde_json::{Value, json};
 
 use super::Context;
 use crate::api::Reason;
@@ -51,7 +52,7 @@ pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Resu
         let stored = context.host.configuration(false).await?;
         let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
         let current = stored.map(to_api_configuration).unwrap_or_default();
-        let body = current.updated(&request.body).map_err(invalid_configuration)?;
+        let body = requested(&context, &current, &request.body)?;
         let (changes, by) = (describe_changes(&current, &body), request.actor()?);
         let (settings, policy) = validated(body)?;
         changed_promoter(&context, &current, &policy)?;
@@ -71,6 +72,29 @@ pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Resu
     Err(ApiError::Unavailable(
         "other clients keep changing the configuration; nothing was changed, retry".to_owned(),
     ))
+}
+
+/// Returns the configuration that a request asks for. If it changes some fields of a nested promoter setting, the others
+/// keep their stored values.
+pub(super) fn requested(
+    context: &Context,
+    current: &AutopilotConfiguration,
+    body: &[u8],
+) -> Result<AutopilotConfiguration, ApiError> {
+    let mut requested = current.updated(body).map_err(invalid_configuration)?;
+    for (name, value) in &mut requested.policy.promoter {
+        let merged = || {
+            let stored = current.policy.promoter.get(name).filter(|it| it.is_object() && *it != value)?;
+            let promoter =
+                context.host.own_promoter()?.with_settings(&json!({name: stored}).to_string()).ok()?;
+            let settings = promoter.with_settings(&json!({name: value}).to_string()).ok()?.settings()?;
+            serde_json::from_str::<Value>(&settings).ok()?.get(name).cloned()
+        };
+        if let Some(merged) = merged() {
+            *value = merged;
+        }
+    }
+    Ok(requested)
 }
 
 /// Lists the settings that differ, as in `MinQuorum: 0 -> 3`.
@@ -108,7 +132,7 @@ pub(super) fn changed_promoter(
     match context.host.own_promoter() {
         custom if policy.promoter.is_empty() => Ok(custom),
         Some(custom) => {
-            let settings = serde_json::Value::Object(policy.promoter.clone()).to_string();
+            let settings = Value::Object(policy.promoter.clone()).to_string();
             custom.with_settings(&settings).map(Some).map_err(|error| refused(&error))
         }
         None => Err(refused(&"this program has no promoter of its own")),
