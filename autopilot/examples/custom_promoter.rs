@@ -12,16 +12,9 @@ impl Promoter for OnePerRack {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let mut changes = Changes::default();
-        for (rack, servers) in input.state.by_metadata("rack") {
-            if servers.iter().any(|server| server.is_healthy_voter()) {
-                continue;
-            }
-            if let Some(candidate) = servers.iter().find(|server| server.is_promotable(input.now)) {
-                changes.promote(&candidate.id, format!("rack {rack} has no healthy voter"));
-            }
-        }
-        changes // a proposal: autopilot rejects unsafe changes, with a reason
+        let mut racks = std::collections::BTreeSet::new();
+        let servers = input.reliable_voters().chain(input.candidates());
+        input.changes_to(servers.filter(|server| racks.insert(server.meta.get("rack"))), "one voter per rack")
     }
 }
 

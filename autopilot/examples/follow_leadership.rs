@@ -1,63 +1,61 @@
-//! Runs autopilot while this server is the leader. Most programs need only this call.
+//! Runs autopilot on whichever server leads. The leader stops, and the next one removes it.
 
-use std::error::Error;
-use std::io::{self, Read, Write};
+use std::{error::Error, io, time::Duration};
 
-use autopilot::membership::Configuration;
-use autopilot::testing::FakeApplication;
-use autopilot::{Autopilot, Server, supervise};
+use autopilot::{Autopilot, RaftApplication, Supervisor, ledger::LedgerStateMachine, supervise};
 use bytes::Bytes;
 use raft::storage::{MemoryLog, MemorySnapshots};
-use raft::transport::MemoryNetwork;
-use raft::{Raft, SnapshotWriter, StateMachine};
+use raft::{
+    Configuration, Raft, Server, SnapshotWriter, StateMachine, core::Entry, transport::MemoryNetwork,
+};
 
-/// A replicated counter.
-#[derive(Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
-        let mut count = || {
-            self.0 += 1;
-            Bytes::from(self.0.to_string())
-        };
-        commands.iter().map(|_| count()).collect()
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let count = self.0;
-        Box::new(move |out: &mut dyn Write| out.write_all(&count.to_be_bytes()))
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = [0; 8];
-        state.read_exact(&mut bytes)?;
-        self.0 = u64::from_be_bytes(bytes);
-        Ok(())
-    }
+async fn start(id: &str, network: &MemoryNetwork) -> Result<(Raft, Supervisor), Box<dyn Error>> {
+    let (machine, ledger) = LedgerStateMachine::new(Echo);
+    let builder = Raft::builder(id, machine).transport(network.transport(id));
+    let raft = builder.log_store(MemoryLog::new()).snapshots(MemorySnapshots::default()).start().await?;
+    // A server is dead after two seconds of silence.
+    let application = RaftApplication::new(&raft, Duration::from_secs(2)).ledger(ledger);
+    let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
+    Ok((raft, supervisor))
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let raft = Raft::builder("n1", Counter::default())
-        .log_store(MemoryLog::new())
-        .snapshots(MemorySnapshots::default())
-        .transport(MemoryNetwork::new().transport("n1:8300"))
-        .start()
-        .await?;
-    // This fake reports n1 as alive. A real program implements `ApplicationIntegration`, for example on top of gossip.
-    let application = FakeApplication::knowing(&["n1"]);
-    let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
-    // Yields the running autopilot, or `None` while this server is not the leader.
-    let mut runs = supervisor.changes();
+    let (ids, network, mut servers) = (["n1", "n2", "n3", "n4"], MemoryNetwork::new(), Vec::new());
+    for id in ids {
+        servers.push(start(id, &network).await?);
+    }
+    servers[0].0.bootstrap(Configuration::new(ids.map(|id| Server::voter(id, id)).into())).await?;
+    leader(&servers).await.0.shutdown().await;
+    loop {
+        let (raft, autopilot) = leader(&servers).await;
+        println!("{}: {:?}", raft.id(), autopilot.remove_dead_servers().await);
+        if autopilot.state().voters.len() == 3 {
+            return Ok(());
+        }
+    }
+}
 
-    raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await?;
-    let run = runs.wait_for(Option::is_some).await?.clone().ok_or("autopilot is not running")?;
-    println!("leading: {run:?}, healthy: {}", run.state().healthy);
+async fn leader(servers: &[(Raft, Supervisor)]) -> (&Raft, Autopilot) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Some(leader) = servers.iter().find_map(|(raft, it)| Some((raft, it.current()?))) {
+            return leader;
+        }
+    }
+}
 
-    raft.shutdown().await; // ends leadership, which stops autopilot
-    runs.wait_for(Option::is_none).await?;
-    supervisor.stop().await;
-    println!("stopped: {run:?}, servers in the state: {}", run.state().servers.len());
-    Ok(())
+/// Stands for your state machine.
+struct Echo;
+
+impl StateMachine for Echo {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        commands.iter().map(|command| command.data.clone()).collect()
+    }
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|_| Ok(()))
+    }
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
 }

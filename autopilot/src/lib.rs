@@ -13,6 +13,7 @@
 //!   and a [`plan::Plan`].
 //! * A [`Promoter`] is the policy that selects the voters. [`StablePromoter`] is the default.
 //! * [`Cluster`] connects the engine (the Raft implementation), and [`ApplicationIntegration`] the application.
+//!   `RaftApplication` (feature `raft`) is a ready-made one.
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
 //! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core,
@@ -226,6 +227,8 @@ mod ports;
 mod adapters;
 #[cfg(feature = "tokio")]
 mod driver;
+#[cfg(feature = "raft")]
+mod raft_application;
 pub mod testing;
 
 pub use deprecated::root::*;
@@ -241,6 +244,8 @@ pub use model::{
 pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 #[doc(inline)]
 pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
+#[cfg(feature = "raft")]
+pub use raft_application::RaftApplication;
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
 /// The nested settings of [`Config`], and the intervals of the control loop.
@@ -270,6 +275,8 @@ pub mod health {
 pub mod ledger {
     pub use crate::model::{AuditEntry, Ledger, LedgerError};
     pub use crate::ports::StoredLedger;
+    #[cfg(feature = "raft")]
+    pub use crate::raft_application::{LedgerStateMachine, ReplicatedLedger};
 }
 
 /// The Raft configuration, and the results of changing it.

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
@@ -315,6 +315,21 @@ pub struct StoredLedger {
     /// A lower bound on the ledger's age, which is subtracted from the remaining time of its overrides. If the
     /// age is unknown, use zero, so that overrides expire late rather than early.
     pub age_min: Duration,
+}
+
+impl StoredLedger {
+    /// Bounds the age of a ledger that its leader stored at `stored_at`, and that this server has held for `held_for` on
+    /// its monotonic clock. A wrong wall clock then ends no override.
+    #[must_use]
+    pub fn with_age(ledger: Vec<u8>, stored_at: SystemTime, now: SystemTime, held_for: Duration) -> Self {
+        const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+        let age = match now.duration_since(stored_at) {
+            // A time in the future comes from a wrong clock, so the age is unknown.
+            Err(ahead) if ahead.duration() > CLOCK_SKEW_MAX => Ledger::AGE_MAX + CLOCK_SKEW_MAX,
+            age => age.unwrap_or_default(),
+        };
+        Self { ledger, age: age.max(held_for), age_min: held_for }
+    }
 }
 
 #[async_trait]

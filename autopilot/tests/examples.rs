@@ -15,16 +15,23 @@ fn run(example: &str) -> String {
 }
 
 #[test]
-fn follow_leadership_starts_on_gain_and_stops_on_loss() {
+fn follow_leadership_removes_the_dead_leader() {
     let output = run("follow_leadership");
-    assert!(output.contains("leading: ") && output.contains("stopped: "), "{output}");
+    assert!(output.contains("FailedVoter"), "{output}");
+    let (_, program) = include_str!("../examples/follow_leadership.rs").split_once("\n\n").expect("a header");
+    assert!(include_str!("../../README.md").contains(program), "the README shows this program");
+}
+
+#[test]
+fn consul_pattern_promotes_once_it_leads() {
+    assert_eq!(run("consul_pattern"), "voters: [n1, n2]\n");
 }
 
 /// A promoter is the policy that selects voters.
 #[test]
 fn custom_promoter_prints_decisions_with_reasons() {
     let output = run("custom_promoter");
-    assert!(output.contains("rack c has no healthy voter"), "{output}");
+    assert!(output.contains("one voter per rack"), "{output}");
 }
 
 #[test]

@@ -30,6 +30,7 @@ mod policy_change;
 mod probes;
 mod promoter_faults;
 mod raft_adapter;
+mod raft_application;
 mod raft_faults;
 mod random_calls;
 mod reference;

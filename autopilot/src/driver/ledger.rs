@@ -172,7 +172,7 @@ impl Task {
         if !is_stored && (!self.overrides.is_empty() || self.loop_state.history().encoded_memory().is_some())
         {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
-                        `store_ledger` and `load_ledger`";
+                        `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`";
             self.external.faults.set("ledger", "ledger-not-stored", text.to_owned());
             self.publish_findings();
         }

@@ -4,16 +4,14 @@
 //! clock that is hours ahead would end them. So the time in which this server did not run does not count.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::ledger::StoredLedger;
 use parking_lot::Mutex;
 
 use crate::control::{Control, KeptLedger, LedgerVersion};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The assumed maximum clock skew between servers. If more is observed, a ledger's age counts as unknown.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// The latest ledger that this server has seen, and when it first saw it.
 #[derive(Debug, Default)]
@@ -39,15 +37,14 @@ impl LedgerArrival {
 }
 
 pub(super) fn with_age(replicated: &KeptLedger, now_unix_ms: u64, held_for: Duration) -> StoredLedger {
-    let future = Duration::from_millis(replicated.unix_ms.saturating_sub(now_unix_ms));
-    let past = Duration::from_millis(now_unix_ms.saturating_sub(replicated.unix_ms));
-    // A future timestamp comes from a skewed clock, so the age is unknown.
-    let age = if future > CLOCK_SKEW_MAX { Ledger::AGE_MAX + CLOCK_SKEW_MAX } else { past };
-    StoredLedger { ledger: replicated.ledger.to_vec(), age: age.max(held_for), age_min: held_for }
+    let time = |unix_ms| UNIX_EPOCH + Duration::from_millis(unix_ms);
+    StoredLedger::with_age(replicated.ledger.to_vec(), time(replicated.unix_ms), time(now_unix_ms), held_for)
 }
 
 #[cfg(test)]
 mod tests {
+    use autopilot::ledger::Ledger;
+
     use super::*;
 
     #[test]
