@@ -77,8 +77,8 @@ pub(crate) struct ConfigChanges {
     /// Failure tolerance to keep while a voter restarts in a rolling upgrade
     #[arg(long, value_name = "COUNT")]
     upgrade_tolerance: Option<usize>,
-    /// Settings of the application's own promoter, as a JSON object or @FILE. Each field replaces the current one; null
-    /// restores the application's default
+    /// Settings of the application's own promoter, as a JSON object or @FILE. Each field replaces the current one, but
+    /// nested structs are merged; null restores the application's default
     #[arg(long, value_name = "OBJECT", value_parser = json_object)]
     promoter_settings: Option<Map<String, Value>>,
     /// Any settings, including the Health, Removal, Changes and Policy groups, as a JSON object or @FILE: '{"Removal":
