@@ -1,5 +1,8 @@
 //! Deprecated aliases for the names of earlier releases. They keep old code compiling and are hidden from rustdoc. Each
 //! deprecation note gives the current name, which documents the item.
+//!
+//! Rust ignores `#[deprecated]` on a re-export, so only aliases warn. An enum stays a re-export, because `use Old::Variant`
+//! fails for an alias. So does a moved item, because its alias would conflict with it in glob imports.
 
 #[cfg(feature = "tokio")]
 use std::sync::Arc;
@@ -66,22 +69,22 @@ pub(crate) mod root {
 
     #[doc(hidden)]
     #[deprecated = "renamed to `Overrides`"]
-    pub use crate::Overrides as Hand;
+    pub type Hand = crate::Overrides;
     #[doc(hidden)]
     #[deprecated = "renamed to `History`"]
-    pub use crate::core::History as Memory;
+    pub type Memory = crate::core::History;
     #[doc(hidden)]
     #[deprecated = "renamed to `RoundBuffers`"]
-    pub use crate::core::RoundBuffers as Spare;
+    pub type Spare = crate::core::RoundBuffers;
     #[doc(hidden)]
     #[deprecated = "renamed to `RoundEvent`"]
-    pub use crate::core::RoundEvent as News;
+    pub type News = crate::core::RoundEvent;
     #[doc(hidden)]
     #[deprecated = "renamed to `ServerHistory`"]
-    pub use crate::core::ServerHistory as ServerMemory;
+    pub type ServerMemory = crate::core::ServerHistory;
     #[doc(hidden)]
     #[deprecated = "renamed to `UnresponsivePromoter`"]
-    pub use crate::core::UnresponsivePromoter as SilentPromoter;
+    pub type SilentPromoter = crate::core::UnresponsivePromoter;
     #[cfg(feature = "tokio")]
     #[doc(hidden)]
     #[deprecated = "renamed to `OverrideError`"]
@@ -94,40 +97,38 @@ pub(crate) mod root {
     pub use crate::overrides::LeaveResponse as LeaveAnswer;
     #[doc(hidden)]
     #[deprecated = "renamed to `MaintenanceWindow`"]
-    pub use crate::overrides::MaintenanceWindow as Window;
+    pub type Window = crate::overrides::MaintenanceWindow;
     #[doc(hidden)]
     #[deprecated = "renamed to `Override`"]
-    pub use crate::overrides::Override as Order;
+    pub type Order = crate::overrides::Override;
     #[doc(hidden)]
     #[deprecated = "renamed to `OverrideRequest`"]
     pub use crate::overrides::OverrideRequest as Instruction;
     #[doc(hidden)]
     #[deprecated = "renamed to `StopResponse`"]
-    pub use crate::overrides::StopResponse as StopAnswer;
+    pub type StopAnswer = crate::overrides::StopResponse;
     #[doc(hidden)]
     #[deprecated = "renamed to `DryRunPlan`"]
-    pub use crate::plan::DryRunPlan as Proposal;
+    pub type Proposal = crate::plan::DryRunPlan;
     #[doc(hidden)]
     #[deprecated = "renamed to `ProposedChange`"]
-    pub use crate::promoter::ProposedChange as Wish;
+    pub type Wish = crate::promoter::ProposedChange;
 }
 
 pub(crate) mod core {
     #[doc(hidden)]
-    #[deprecated = "renamed to `DryRunPlan`"]
-    pub use crate::core::DryRunPlan as Proposal;
-    #[doc(hidden)]
-    #[deprecated = "renamed to `RoundBuffers`"]
-    pub use crate::core::RoundBuffers as Spare;
-    #[doc(hidden)]
-    #[deprecated = "renamed to `RoundEvent`"]
-    pub use crate::core::RoundEvent as News;
-    #[doc(hidden)]
-    #[deprecated = "renamed to `UnresponsivePromoter`"]
-    pub use crate::core::UnresponsivePromoter as SilentPromoter;
+    #[allow(
+        deprecated,
+        reason = "the same aliases, so that glob imports of both modules do not conflict"
+    )]
+    pub use super::root::{News, Proposal, SilentPromoter, Spare};
+
     #[doc(hidden)]
     #[deprecated = "renamed to `all_responded`"]
-    pub use crate::core::all_responded as everybody_answered;
+    #[must_use]
+    pub fn everybody_answered(state: &crate::State) -> bool {
+        crate::core::all_responded(state)
+    }
 }
 
 impl Step {

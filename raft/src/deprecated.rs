@@ -14,7 +14,7 @@ use crate::{EntryId, ServerId, Term};
 pub(crate) mod core {
     #[doc(hidden)]
     #[deprecated = "renamed to `ExpectedPeer`"]
-    pub use crate::core::ExpectedPeer as Regard;
+    pub type Regard = crate::core::ExpectedPeer;
 }
 
 pub(crate) mod storage {
@@ -30,24 +30,28 @@ pub(crate) mod telemetry {
     pub use crate::telemetry::METRICS as FIGURES;
     #[doc(hidden)]
     #[deprecated = "renamed to `MetricDescription`"]
-    pub use crate::telemetry::MetricDescription as Figure;
+    pub type Figure = crate::telemetry::MetricDescription;
 }
 
 #[cfg(feature = "tokio")]
 pub(crate) mod transport {
     #[doc(hidden)]
     #[deprecated = "renamed to `Handshake`"]
-    pub use crate::transport::Handshake as Opening;
+    pub type Opening = crate::transport::Handshake;
     #[doc(hidden)]
     #[deprecated = "renamed to `ResumeOffset`"]
-    pub use crate::transport::ResumeOffset as Wanted;
+    pub type Wanted = crate::transport::ResumeOffset;
 }
 
 #[cfg(feature = "tls")]
 pub(crate) mod tls {
     #[doc(hidden)]
     #[deprecated = "renamed to `read_ca_certificates`"]
-    pub use crate::transport::tls::read_ca_certificates as read_authorities;
+    pub fn read_authorities(
+        path: impl AsRef<std::path::Path>,
+    ) -> Result<tokio_rustls::rustls::RootCertStore, crate::transport::tls::TlsError> {
+        crate::transport::tls::read_ca_certificates(path)
+    }
 }
 
 #[cfg(feature = "tokio")]

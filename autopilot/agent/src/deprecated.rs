@@ -5,8 +5,8 @@ use crate::kv::KvStore;
 
 pub(crate) mod kv {
     #[doc(hidden)]
-    #[deprecated = "renamed to `LedgerVersion`"]
-    pub use autopilot_node::control::LedgerVersion as Made;
+    #[allow(deprecated, reason = "the alias gives the warning")]
+    pub use autopilot_node::control::Made;
 }
 
 impl Agent {

@@ -3,7 +3,7 @@
 pub(crate) mod control {
     #[doc(hidden)]
     #[deprecated = "renamed to `LedgerVersion`"]
-    pub use crate::control::LedgerVersion as Made;
+    pub type Made = crate::control::LedgerVersion;
     #[doc(hidden)]
     #[deprecated = "internal"]
     pub use crate::control::encoding as codec;
@@ -12,8 +12,8 @@ pub(crate) mod control {
 pub(crate) mod ca {
     #[doc(hidden)]
     #[deprecated = "renamed to `IssuedFiles`"]
-    pub use crate::security::ca::IssuedFiles as Made;
+    pub type Made = crate::security::ca::IssuedFiles;
     #[doc(hidden)]
     #[deprecated = "renamed to `Subject`"]
-    pub use crate::security::ca::Subject as Bearer;
+    pub type Bearer = crate::security::ca::Subject;
 }

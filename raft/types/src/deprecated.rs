@@ -4,7 +4,10 @@ use crate::{ClusterId, Configuration, Incarnation, Server};
 
 #[doc(hidden)]
 #[deprecated = "renamed to `is_valid_name`"]
-pub use crate::is_valid_name as is_plain_name;
+#[must_use]
+pub fn is_plain_name(text: &str) -> bool {
+    crate::is_valid_name(text)
+}
 
 impl ClusterId {
     #[doc(hidden)]
