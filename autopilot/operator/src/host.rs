@@ -87,6 +87,13 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the log index that a member has applied. A rolling restart waits for it to advance. With the default,
+    /// `None`, the member only has to persist an entry.
+    fn applied_index(&self, server: &ServerId) -> Option<u64> {
+        let _ = server;
+        None
+    }
+
     /// Returns the cluster's latest scheduled backup.
     fn last_backup(&self) -> Option<Backup> {
         None

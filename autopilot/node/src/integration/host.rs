@@ -131,6 +131,10 @@ impl Host for NodeHost {
         warnings
     }
 
+    fn applied_index(&self, server: &raft::ServerId) -> Option<u64> {
+        self.membership.reports.applied_index(server)
+    }
+
     fn last_backup(&self) -> Option<Backup> {
         self.conditions.last_backup()
     }

@@ -26,6 +26,8 @@ pub(crate) struct Report {
     pub(crate) is_quarantined: bool,
     #[serde(default)]
     pub(crate) backup: BackupStatus,
+    /// `None` from earlier releases.
+    pub(crate) applied_index: Option<u64>,
 }
 
 /// The problems that become findings.
@@ -70,6 +72,6 @@ impl Report {
         member.findings =
             findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?))).collect();
         member.last_backup_unix_ms = backup.last.as_ref().map(|last| last.time_unix_ms);
-        Self { id, member, is_quarantined, backup }
+        Self { id, member, is_quarantined, backup, applied_index: None }
     }
 }

@@ -72,6 +72,16 @@ impl Reports {
         self.members.lock().get(id)?.report.clone()
     }
 
+    /// Returns the index that the member is known to have applied. `None` if it cannot say, because it runs an earlier
+    /// release or has other security settings.
+    pub(crate) fn applied_index(&self, id: &ServerId) -> Option<u64> {
+        match self.members.lock().get(id) {
+            Some(Polled { report: Some(report), .. }) => report.applied_index,
+            Some(polled) if !polled.for_autopilot.security.is_empty() => None,
+            _ => Some(0),
+        }
+    }
+
     /// Returns whether the latest poll of the member failed.
     pub(crate) fn is_silent(&self, id: &ServerId) -> bool {
         self.members.lock().get(id).is_some_and(|polled| polled.report.is_none())

@@ -34,7 +34,8 @@ impl Reporter {
         let snapshot_failure = raft.current_metrics().snapshot_failure.clone();
         let problems =
             Problems { quarantine, snapshot_failure, certificate_expiry: self.monitor.security.expires() };
-        Report::new(id.clone(), &config.node_name, member, backup, problems)
+        let applied_index = Some(raft.current_metrics().applied_index.0);
+        Report { applied_index, ..Report::new(id.clone(), &config.node_name, member, backup, problems) }
     }
 
     fn condition(&self) -> Condition {

@@ -197,6 +197,13 @@ async fn follower_with_locked_state_is_not_counted() {
     let reader = std::thread::spawn(move || follower.read_stale(|_| (hold.send(()), released.recv())));
     held.recv().expect("the read has begun");
     leader.propose(&Command::Add).await.expect("a quorum replicates");
+    let request = format!("GET /v1/operator/autopilot/restart?server=n{}", (index + 1) % 3);
+    wait_until("a rolling restart sees that it persists but does not apply", async || {
+        let body = http(leader.addresses().http, &request, b"").await.1;
+        let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        (Some(1)..status["LastIndex"].as_u64()).contains(&status["AppliedIndex"].as_u64())
+    })
+    .await;
     wait_until("no server may fail", async || has_tolerance(0).await).await;
     wait_for_note(leader, "application-stalled", "applies no commands").await;
     drop(release);

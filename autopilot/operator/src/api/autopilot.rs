@@ -504,4 +504,7 @@ pub struct RestartStatus {
     pub leader_index: u64,
     /// Why the server is unhealthy or suspect; empty if it is neither.
     pub problems: Vec<Reason>,
+    /// The last index that the server has applied, if it reports that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_index: Option<u64>,
 }

@@ -87,6 +87,7 @@ pub(crate) async fn status(context: Arc<Context>, request: Arc<Call>) -> Result<
             let problems = server.health.reasons.iter().chain(&server.health.doubts);
             status.problems = problems.map(|reason| Reason::new(reason.code(), reason)).collect();
             status.last_index = server.stats.last_index.0;
+            status.applied_index = context.host.applied_index(&id);
         }
     }
     Ok(Reply::json(&request, &status))

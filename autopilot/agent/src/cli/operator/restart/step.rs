@@ -175,15 +175,12 @@ impl<'a> RollingRestart<'a> {
         let state = self.state()?;
         let overrides: Overrides =
             self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
-        // `reasons` says why a server is unhealthy, `doubts` are failed health checks that do not make it unhealthy
-        // yet, and `leaving` lists the servers that are approved to stop.
-        for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
-            if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
-                return Err(AttemptError::Retry(format!("voter {}: {}", name(other), problem.sentence())));
-            }
-            if overrides.leaving.iter().any(|approval| approval.server == other.id) {
-                return Err(AttemptError::Retry(format!("voter {} is approved to stop", name(other))));
-            }
+        if let Some(obstacle) = obstacle(&state, id) {
+            return Err(AttemptError::Retry(obstacle));
+        }
+        let mut held = overrides.leaving.iter().filter_map(|approval| state.servers.get(&approval.server));
+        if let Some(other) = held.find(|other| other.is_voter() && other.id != id) {
+            return Err(AttemptError::Retry(format!("voter {} is approved to stop", name(other))));
         }
         let status = self.status(id)?;
         // A server that is down has no known generation, so any generation proves its restart.
@@ -244,7 +241,7 @@ impl<'a> RollingRestart<'a> {
         }
     }
 
-    /// Succeeds once the server is healthy and has persisted an entry that was written after its restart.
+    /// Succeeds once the server is healthy and has applied an entry that was written after its restart.
     /// `restart_index` is the leader's last index when the restart was detected.
     fn check_recovered(
         &mut self,
@@ -270,14 +267,15 @@ impl<'a> RollingRestart<'a> {
         if !status.problems.is_empty() {
             return retry_because(&status.problems);
         }
-        if status.last_index > restart_index {
+        if status.last_index > restart_index && status.applied_index.is_none_or(|index| index > restart_index)
+        {
             return Ok(());
         }
         if status.leader_index <= restart_index {
             // A renewal writes an entry.
             self.claim(id)?;
         }
-        Err(AttemptError::Retry(String::new()))
+        Err(AttemptError::Retry("it has not applied a new entry yet".to_owned()))
     }
 
     /// Repeats an attempt until it succeeds, and shows what it waits for.
@@ -326,6 +324,22 @@ impl<'a> RollingRestart<'a> {
     }
 }
 
+/// Returns the problem of the other voters for which this server's restart waits. An unhealthy server waits for none,
+/// or two of them would wait for each other.
+fn obstacle(state: &AutopilotState, id: &str) -> Option<String> {
+    if state.servers.get(id).is_some_and(|server| !server.healthy) {
+        return None;
+    }
+    let mut others = state.servers.values().filter(|other| other.is_voter() && other.id != id);
+    let problem = others.find_map(|other| {
+        let problem = other.reasons.iter().chain(&other.doubts).next()?;
+        Some(format!("voter {}: {}", name(other), problem.sentence()))
+    });
+    // Without a tolerance, the leader could never be stopped, and its transfer would cut a voter off.
+    let link = state.notes.iter().find(|note| note.code == "broken-link" && state.failure_tolerance == 0);
+    problem.or(link.map(|note| note.sentence().to_owned()))
+}
+
 pub(super) fn state_request() -> Request {
     Request::new(Method::Get, "/operator/autopilot/state")
 }
@@ -336,6 +350,37 @@ pub(super) fn name(server: &ServerState) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    fn three_voters(unhealthy: &[&str]) -> AutopilotState {
+        let mut state = AutopilotState::default();
+        for id in ["n1", "n2", "n3"] {
+            let server = state.servers.entry(id.to_owned()).or_default();
+            (server.id, server.status, server.healthy) =
+                (id.into(), "voter".into(), !unhealthy.contains(&id));
+            server.reasons.extend((!server.healthy).then(|| Reason::new("not-ready", &"it hangs")));
+        }
+        state
+    }
+
+    #[test]
+    fn unhealthy_voters_do_not_wait_for_each_other() {
+        let state = three_voters(&["n1", "n2"]);
+        assert_eq!(
+            (obstacle(&state, "n1"), obstacle(&state, "n3").as_deref()),
+            (None, Some("voter n1: it hangs"))
+        );
+    }
+
+    #[test]
+    fn broken_link_is_an_obstacle_without_a_tolerance() {
+        let mut state = three_voters(&[]);
+        state.notes.push(Reason::new("broken-link", &"n2 cannot reach n3"));
+        assert_eq!(obstacle(&state, "n1").as_deref(), Some("n2 cannot reach n3"));
+        state.failure_tolerance = 1;
+        assert_eq!(obstacle(&state, "n1"), None);
+    }
+
     #[test]
     fn host_is_extracted_from_addresses_and_urls() {
         for (address, host) in [
@@ -343,7 +388,7 @@ mod tests {
             ("[fd00::2]:8300", "fd00::2"),
             ("https://a.example:2380,http://b:1", "a.example"),
         ] {
-            assert_eq!(super::host(address), host);
+            assert_eq!(host(address), host);
         }
     }
 }
