@@ -9,7 +9,7 @@ use autopilot_operator::api::Reason;
 use autopilot_operator::http::params::encode;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
-use raft::Observation;
+use raft::{Observation, Role};
 use tokio::sync::mpsc;
 
 use crate::membership::Membership;
@@ -18,6 +18,8 @@ const PATH: &str = "/v1/agent/repairs";
 /// The capacity of the queue of events for the leader. While it is full, further events are only logged.
 const QUEUED_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Longer than Raft tries to transfer leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 const TEXT_CHARS_MAX: usize = 600;
 /// The name to which the audit log attributes automatic repairs.
 const ACTOR: &str = "agent";
@@ -94,7 +96,14 @@ pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Event
     while let Some(observation) = observer.next().await {
         match observation {
             Observation::SteppedDown { reason, .. } => events.report(Repair::SteppedDown, reason),
-            _ => events.report(Repair::SteppedDown, "its state machine applies no commands"),
+            // The transfer has only begun, and this leader could no longer store an audit entry.
+            _ => {
+                let mut metrics = membership.raft.metrics();
+                let transferred = async { metrics.wait_for(|it| it.role != Role::Leader).await.is_ok() };
+                if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await == Ok(true) {
+                    events.report(Repair::SteppedDown, "its state machine applies no commands");
+                }
+            }
         }
     }
 }

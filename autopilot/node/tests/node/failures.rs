@@ -212,6 +212,33 @@ async fn follower_with_locked_state_is_not_counted() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn transfer_by_raft_reaches_the_next_leaders_audit_log() {
+    let cluster = TestCluster::start(3, counter).await;
+    let index = cluster.leader().await;
+    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
+    let hung = follower.raft().id().clone();
+    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
+    let reader = std::thread::spawn(move || follower.read_stale(|_| (hold.send(()), released.recv())));
+    held.recv().expect("the read has begun");
+    leader.propose(&Command::Add).await.expect("a quorum replicates");
+    wait_until("the hung server takes over", async || {
+        let current = cluster.node(cluster.leader().await).raft();
+        *current.id() == hung || current.transfer_leadership(Some(hung.clone())).await.is_ok()
+    })
+    .await;
+    wait_until("the next leader has the cause", async || {
+        let is_replaced = leader.raft().current_metrics().leader.as_ref().is_some_and(|it| it.id != hung);
+        let audit = http(leader.addresses().http, "GET /v1/agent/autopilot/events?audit", b"").await.1;
+        is_replaced && text(&audit).contains("stepped-down")
+    })
+    .await;
+    drop(release);
+    let _ = reader.join();
+    cluster.shutdown().await;
+}
+
 #[test]
 #[ignore = "slow"]
 fn leader_with_blocked_runtime_serves_probes_and_steps_down() {
