@@ -2,22 +2,30 @@
 //! replicated configuration, so that the upgrade stays halted after the canary restarts or is removed, and under the
 //! next leader.
 
-use std::time::Duration;
-
 use autopilot::Autopilot;
 use tokio::sync::watch;
 
 use crate::control::Control;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Checks the canary while this server leads. The next check retries a failed write.
-pub(crate) async fn run(control: Control, running_autopilot: watch::Receiver<Option<Autopilot>>) {
+/// Checks the canary as soon as autopilot publishes a state, so that a failover cannot lose a halt that has been shown
+/// for a while. The next check retries a failed write.
+pub(crate) async fn run(control: Control, mut running_autopilot: watch::Receiver<Option<Autopilot>>) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        let current = running_autopilot.borrow().clone();
-        if let Some(autopilot) = current {
+        let current = running_autopilot.borrow_and_update().clone();
+        let check = async {
+            let Some(autopilot) = current else { return };
+            let mut states = autopilot.state_changes();
             record_failure(&control, &autopilot).await;
+            while states.changed().await.is_ok() {
+                record_failure(&control, &autopilot).await;
+            }
+        };
+        let changed = tokio::select! {
+            () = check => running_autopilot.changed().await,
+            changed = running_autopilot.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
         }
     }
 }
