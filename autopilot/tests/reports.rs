@@ -6,11 +6,12 @@ use std::time::Duration;
 use autopilot::core::{Evidence, Gathered, Inputs, Mode, Purpose, Round, RoundBuffers, Run};
 use autopilot::health::{Enforcement, Latency, MemberReport};
 use autopilot::testing::Situation;
-use autopilot::{Config, Ledger, NodeStatus, Promoter, ServerId, StablePromoter, Step};
+use autopilot::{Config, Ledger, NodeStatus, Promoter, PromoterExt, ServerId, StablePromoter, Step};
 
 use crate::impaired::KeepThreeVoters;
 use crate::support::id;
 use crate::support::rounds::{INTERVAL, step_text, three_voters};
+use crate::wanted_voters::Take;
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -245,6 +246,15 @@ fn slow_majority_is_swapped_for_fast_standbys() {
     assert_eq!(outcome.step(), "replace voter n2 with standby n4");
     let cause = outcome.round.state.servers[&id("n3")].outlier_cause().unwrap();
     assert!(cause.starts_with("a sync takes 400ms"), "{cause}");
+}
+
+#[test]
+fn slow_leader_steps_down_if_only_its_own_swap_makes_writes_faster() {
+    let promoter = Balanced.extend_with(|input, changes| *changes = Take(3).changes(input));
+    let slow_leader = || Leader::of(zoned("abca", 3)).sync_time("n1", ms(400));
+    assert_eq!(slow_leader().after(40, &promoter).step(), "", "no write waits for it");
+    let outcome = slow_leader().sync_time("n2", ms(400)).after(40, &promoter);
+    assert_eq!(outcome.step(), "transfer leadership to server n3");
 }
 
 #[test]

@@ -70,10 +70,16 @@ impl ImpairedRules<'_, '_> {
         let slow: Vec<_> = slow.into_iter().filter(|voter| !vetoed(voter, self)).collect();
 
         // A better leader comes before a swap, because a bad leader distorts the measurements of its followers.
-        let transfer = leader.first().map(|leader| self.transfer(leader)).unwrap_or_default();
-        let slow = slow.iter().filter(|_| transfer.iter().all(|it| it.result.is_err()));
+        let mut transfer = leader.first().map(|leader| self.transfer(leader, None)).unwrap_or_default();
+        let stays = transfer.iter().all(|it| it.result.is_err());
         if proposed.is_empty() {
-            candidates.extend(hung.iter().chain(slow).find_map(|voter| self.swap(voter)));
+            let swap = hung.iter().chain(slow.iter().filter(|_| stays)).find_map(|voter| self.swap(voter));
+            if let Some(leader) = leader.first().filter(|_| stays && swap.is_none())
+                && let Some(gain) = self.gain_of_replacing(leader)
+            {
+                transfer = self.transfer(leader, Some(&gain));
+            }
+            candidates.extend(swap);
         }
         candidates.extend(self.demotions(&hung));
         candidates.extend(transfer);
@@ -111,8 +117,8 @@ impl ImpairedRules<'_, '_> {
         hung.iter().map(demote).collect()
     }
 
-    /// Replaces a hung voter with any standby, and an outlier with one that is faster or raises the failure tolerance.
-    fn swap(&mut self, voter: &ServerState) -> Option<Candidate> {
+    /// Returns any standby for a hung voter, and for an outlier one that is faster or raises the failure tolerance.
+    fn replacement<'s>(&mut self, input: &PromoterInput<'s>, voter: &ServerState) -> Option<&'s ServerState> {
         if !self.input.config.removal.swap || !self.inputs.capabilities.atomic {
             return None;
         }
@@ -126,7 +132,30 @@ impl ImpairedRules<'_, '_> {
                 suitable.insert(&standby.id);
             }
         }
-        let standby = what_if::replacement(self.input, self.policy, voter, |it| suitable.contains(&it.id))?;
+        what_if::replacement(input, self.policy, voter, |it| suitable.contains(&it.id))
+    }
+
+    /// Describes the gain if writes wait for this leader's disk, and the next leader would swap it for a standby.
+    fn gain_of_replacing(&mut self, leader: &ServerState) -> Option<String> {
+        self.policy.keep_voter(self.input, leader).ok()?;
+        let next = Succession::new(self.input, self.safety, self.policy).best()?;
+        let mut state = self.input.state.clone();
+        what_if::set_leader(&mut state, &next.id);
+        let standby = self.replacement(&PromoterInput { state: &state, ..*self.input }, leader)?;
+        let latencies = &self.safety.evidence.latencies;
+        let (before, after) =
+            (latencies.get(&leader.id)?.write_time?, latencies.get(&standby.id)?.commit_time?);
+        is_noticeable(before, after).then(|| {
+            format!(
+                "a write takes {}, and the faster {} can then take its vote",
+                short(before),
+                standby.label()
+            )
+        })
+    }
+
+    fn swap(&mut self, voter: &ServerState) -> Option<Candidate> {
+        let (standby, failure) = (self.replacement(self.input, voter)?, voter.health.reasons.first());
         let why = failure.map(ToString::to_string).or_else(|| voter.outlier_cause()).unwrap_or_default();
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };
@@ -139,8 +168,9 @@ impl ImpairedRules<'_, '_> {
         })
     }
 
-    /// Moves leadership to a voter that reaches more members, or under which writes are faster.
-    fn transfer(&mut self, leader: &ServerState) -> Vec<Candidate> {
+    /// Moves leadership to a voter that reaches more members, or under which writes are faster. With a `later_gain`,
+    /// any sound voter will do.
+    fn transfer(&mut self, leader: &ServerState, later_gain: Option<&String>) -> Vec<Candidate> {
         let succession = Succession::new(self.input, self.safety, self.policy);
         let unreachable = |it: &ServerState| self.safety.evidence.latencies.get(&it.id)?.unreachable;
         let why = |it: &ServerState| match unreachable(leader).filter(|count| *count > 0) {
@@ -159,8 +189,9 @@ impl ImpairedRules<'_, '_> {
             it.is_stable(self.input.now) && !it.is_outlier() && self.safety.check_links(it).is_ok()
         };
         let better = succession.eligible().filter(|(it, _)| is_sound(it));
-        let better: Vec<_> =
-            better.filter_map(|(it, is_accepted)| Some((it, is_accepted, why(it)?))).collect();
+        let better: Vec<_> = better
+            .filter_map(|(it, is_accepted)| Some((it, is_accepted, why(it).or(later_gain.cloned())?)))
+            .collect();
         let refusal = match better.iter().find(|(_, is_accepted, _)| *is_accepted) {
             Some((target, _, why)) => match limits::check_transfer_rate(self.input, self.safety.evidence) {
                 Ok(()) => {
@@ -179,8 +210,7 @@ impl ImpairedRules<'_, '_> {
         vec![Candidate::refused(&leader.id, Action::Transfer, refusal)]
     }
 
-    /// Returns a time of both servers if that of `fast` is noticeably shorter, and at most half, so that the move will
-    /// not be reversed.
+    /// Returns a time of both servers if that of `fast` is noticeably shorter.
     fn gain(
         &self,
         slow: &ServerState,
@@ -188,6 +218,11 @@ impl ImpairedRules<'_, '_> {
         time: impl Fn(&LatencyStats) -> Option<Duration>,
     ) -> Option<(Duration, Duration)> {
         let time = |server: &ServerState| time(self.safety.evidence.latencies.get(&server.id)?);
-        time(slow).zip(time(fast)).filter(|(slow, fast)| *slow > *fast + (*fast).max(NOTICEABLE))
+        time(slow).zip(time(fast)).filter(|(slow, fast)| is_noticeable(*slow, *fast))
     }
+}
+
+/// The time must at least halve, so that the move will not be reversed.
+fn is_noticeable(before: Duration, after: Duration) -> bool {
+    before > after + after.max(NOTICEABLE)
 }

@@ -102,7 +102,7 @@ pub(super) fn replacement<'a>(
     proposed_changes(input, policy, after).is_empty().then_some(nonvoter)
 }
 
-fn set_leader(state: &mut State, target: &ServerId) {
+pub(super) fn set_leader(state: &mut State, target: &ServerId) {
     if let Some(leader) = state.leader.replace(target.clone()) {
         set_role(state, &leader, RaftState::Voter);
     }
