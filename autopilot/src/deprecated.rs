@@ -72,19 +72,19 @@ pub(crate) mod root {
     pub type Hand = crate::Overrides;
     #[doc(hidden)]
     #[deprecated = "renamed to `History`"]
-    pub type Memory = crate::core::History;
+    pub type Memory = History;
     #[doc(hidden)]
     #[deprecated = "renamed to `RoundBuffers`"]
-    pub type Spare = crate::core::RoundBuffers;
+    pub type Spare = RoundBuffers;
     #[doc(hidden)]
     #[deprecated = "renamed to `RoundEvent`"]
-    pub type News = crate::core::RoundEvent;
+    pub type News = RoundEvent;
     #[doc(hidden)]
     #[deprecated = "renamed to `ServerHistory`"]
-    pub type ServerMemory = crate::core::ServerHistory;
+    pub type ServerMemory = ServerHistory;
     #[doc(hidden)]
     #[deprecated = "renamed to `UnresponsivePromoter`"]
-    pub type SilentPromoter = crate::core::UnresponsivePromoter;
+    pub type SilentPromoter = UnresponsivePromoter;
     #[cfg(feature = "tokio")]
     #[doc(hidden)]
     #[deprecated = "renamed to `OverrideError`"]
@@ -97,22 +97,22 @@ pub(crate) mod root {
     pub use crate::overrides::LeaveResponse as LeaveAnswer;
     #[doc(hidden)]
     #[deprecated = "renamed to `MaintenanceWindow`"]
-    pub type Window = crate::overrides::MaintenanceWindow;
+    pub type Window = MaintenanceWindow;
     #[doc(hidden)]
     #[deprecated = "renamed to `Override`"]
-    pub type Order = crate::overrides::Override;
+    pub type Order = Override;
     #[doc(hidden)]
     #[deprecated = "renamed to `OverrideRequest`"]
     pub use crate::overrides::OverrideRequest as Instruction;
     #[doc(hidden)]
     #[deprecated = "renamed to `StopResponse`"]
-    pub type StopAnswer = crate::overrides::StopResponse;
+    pub type StopAnswer = StopResponse;
     #[doc(hidden)]
     #[deprecated = "renamed to `DryRunPlan`"]
-    pub type Proposal = crate::plan::DryRunPlan;
+    pub type Proposal = DryRunPlan;
     #[doc(hidden)]
     #[deprecated = "renamed to `ProposedChange`"]
-    pub type Wish = crate::promoter::ProposedChange;
+    pub type Wish = ProposedChange;
 }
 
 pub(crate) mod core {

@@ -24,7 +24,7 @@ fn contradicting() -> Arc<dyn Promoter> {
 fn faulty() -> [(Arc<dyn Promoter>, &'static str); 4] {
     let oversized = Remembering(|_, memory| memory.set("all", "x".repeat(PromoterMemory::BYTES_MAX)));
     let restless = editing(|input, changes| {
-        input.voters().skip(1).take(1).for_each(|it| changes.transfer_to(&it.id, "its turn"))
+        input.voters().skip(1).take(1).for_each(|it| changes.transfer_to(&it.id, "its turn"));
     });
     [
         (editing(|_, _| panic!("no cost")), "no cost"),

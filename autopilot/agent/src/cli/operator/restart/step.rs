@@ -388,7 +388,7 @@ mod tests {
             ("[fd00::2]:8300", "fd00::2"),
             ("https://a.example:2380,http://b:1", "a.example"),
         ] {
-            assert_eq!(host(address), host);
+            assert_eq!(super::host(address), host);
         }
     }
 }
