@@ -133,11 +133,13 @@ impl Operator {
     /// Stops a server that autopilot approved as safe to stop, and checks that the cluster still commits.
     pub(super) fn stop_approved(&mut self, node: usize) {
         self.trace_and_count("routines: servers stopped after approval");
+        // No write depends on a non-voter. If the leader is broken meanwhile, `write_outage` bounds the wait.
+        let limit = if self.world.is_voter(node) { self.election_time() } else { RECOVERY_TIME };
         self.world.crash(node);
         let writing = self.observer.writing;
         self.observer =
             Observer { writing: true, overstated: self.observer.overstated, ..Observer::default() };
-        if !self.wait_until(self.election_time(), |operator| operator.observer.acknowledged > 0) {
+        if !self.wait_until(limit, |operator| operator.observer.acknowledged > 0) {
             self.check("commit_after_stop", Err(format!("s{node} was safe to stop, but no write commits")));
         }
         self.set_writing(writing);
