@@ -34,8 +34,8 @@ async fn no_changes_after_term_change_or_leadership_loss() {
             matches!(error, AddServerError::Request(RequestError::Cluster(ClusterError::NotLeader { .. }))),
             "{error}"
         );
-        let kept = autopilot.remove_dead_servers().await.unwrap().kept;
-        assert_eq!((kept[0].id.as_str(), kept[0].reason.code()), ("n3", "not-leader"));
+        let not_leader = ClusterError::NotLeader { leader: Some("n1".into()) };
+        assert_eq!(autopilot.remove_dead_servers().await, Err(not_leader.into()));
         autopilot.stop().await;
     }
 }
