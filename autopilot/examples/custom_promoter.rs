@@ -14,7 +14,9 @@ impl Promoter for OnePerRack {
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut racks = std::collections::BTreeSet::new();
         let servers = input.reliable_voters().chain(input.candidates());
-        input.changes_to(servers.filter(|server| racks.insert(server.meta.get("rack"))), "one voter per rack")
+        // A server without the tag counts as a rack of its own.
+        let voters = servers.filter(|server| server.meta.get("rack").is_none_or(|rack| racks.insert(rack)));
+        input.changes_to(voters, "one voter per rack")
     }
 }
 

@@ -2,7 +2,7 @@
 
 use autopilot::core::Conditions;
 use autopilot::testing::{Conformance, Situation};
-use autopilot::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
+use autopilot::{Changes, Promoter, PromoterExt, PromoterInput, ServerState, StablePromoter};
 
 pub(crate) struct Take(pub(crate) usize);
 
@@ -116,4 +116,50 @@ fn conformance_rejects_a_promoter_that_shrinks_after_a_failure() {
             *changes = Take(2).changes(input);
         }
     }));
+}
+
+struct Choosing(fn(Vec<&ServerState>) -> Vec<&ServerState>);
+
+impl Promoter for Choosing {
+    fn name(&self) -> &'static str {
+        "choosing"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        input.changes_to(self.0(input.reliable_voters().chain(input.candidates()).collect()), "chosen")
+    }
+}
+
+#[test]
+fn demotions_for_eligibility_do_not_lower_the_number_asked_for() {
+    let per_rack = || {
+        Choosing(|mut servers| {
+            let mut racks = std::collections::BTreeSet::new();
+            servers.retain(|it| racks.insert(&it.meta["rack"]));
+            servers
+        })
+    };
+    let racks = cluster(3, 1).meta("n1", "rack", "a").meta("n2", "rack", "b").meta("n3", "rack", "c");
+    let mut cluster = racks.clone().meta("n4", "rack", "a");
+    cluster.settle(&only(per_rack(), &["n4"]));
+    assert_eq!(cluster.voters().len(), 3);
+
+    let mut cluster = racks.meta("n4", "rack", "c");
+    cluster.settle(&only(per_rack(), &["n1", "n4"]));
+    assert_eq!(cluster.voters(), ["n1", "n2", "n4"]);
+}
+
+#[test]
+fn promoter_that_rounds_down_loses_no_tolerance() {
+    let odd = || Choosing(|servers| servers[..(servers.len() - 1) | 1].to_vec());
+    assert_eq!(cluster(3, 0).settle(&only(odd(), &["n1", "n2"])), []);
+    let mut cluster = cluster(7, 0).failed("n7");
+    cluster.settle(&odd());
+    assert_eq!(cluster.state(&odd()).failure_tolerance, 2);
+}
+
+#[test]
+fn edit_that_drops_a_promotion_drops_its_demotion() {
+    let newest = Choosing(|servers| servers.into_iter().rev().take(3).collect());
+    assert_eq!(cluster(3, 2).settle(&newest.extend_with(|_, changes| changes.promotions.clear())), []);
 }

@@ -19,8 +19,8 @@ use crate::promoter::{Changes, PromoterInput, ProposedChange};
 pub(super) struct WantedVoters {
     /// The promoter's proposal, with the demotions of the unhealthy voters that it does not need.
     pub(super) changes: Changes,
-    /// The voters that are to be demoted only because they are not eligible.
-    ineligible: BTreeSet<ServerId>,
+    /// The voters that are to be demoted, if eligibility makes the wanted set smaller than the promoter asks for.
+    limited: BTreeSet<ServerId>,
     /// The number of voters that those demotions must leave.
     floor: usize,
     /// Whether the promoter asks for more voters than there are.
@@ -36,7 +36,7 @@ impl WantedVoters {
     ) -> Self {
         let (state, changes) = (input.state, policy.changes(input));
         let voters = state.voters.len();
-        let mut this = Self { changes, ineligible: BTreeSet::new(), floor: voters, grows: false };
+        let mut this = Self { changes, limited: BTreeSet::new(), floor: voters, grows: false };
         if !can_demote || (this.changes.demotions.is_empty() && state.healthy_voters_count() == voters) {
             return this;
         }
@@ -45,22 +45,26 @@ impl WantedVoters {
         let obeys_empty_set =
             input.config.uses_hashicorp_health_rules() && input.voters().all(|it| !it.never_votes());
         if wanted.iter().all(|id| state.servers[*id].never_votes()) && !obeys_empty_set {
-            this.ineligible = demoted().map(|voter| voter.id.clone()).collect();
+            this.limited = demoted().map(|voter| voter.id.clone()).collect();
             return this;
         }
-        if input.voters().all(|voter| voter.health.healthy && !voter.never_votes()) {
+        let has_barred = input.voters().any(ServerState::never_votes);
+        if !has_barred && state.healthy_voters_count() == voters {
             return this;
         }
-        let asked = voters_after(state, &what_if::changes_with_usable_voters(input, policy));
-        let ineligible = demoted().filter(|voter| voter.never_votes() && asked.contains(&voter.id));
-        this.ineligible = ineligible.map(|voter| voter.id.clone()).collect();
+        let usable = what_if::with_usable_voters(input, has_barred);
+        let asked = voters_after(&usable, &policy.changes(&PromoterInput { state: &usable, ..*input }));
+        if has_barred && wanted.len() < asked.len() {
+            let limited = demoted().filter(|voter| voter.never_votes() || voter.health.healthy);
+            this.limited = limited.map(|voter| voter.id.clone()).collect();
+        }
         (this.floor, this.grows) = (fewest_as_tolerant(asked.len().min(voters)), asked.len() > voters);
-        this.order_by_domains(state, safety, policy);
+        this.order_demotions(state, &asked, safety, policy);
 
         // An unhealthy voter keeps its vote until it is replaced, unless there are to be fewer voters anyway.
-        let size = if this.ineligible.is_empty() { asked.len() } else { this.floor };
+        let size = if this.limited.is_empty() { asked.len() } else { this.floor };
         if size < voters {
-            let kept = this.ineligible.iter().filter(|id| state.servers[*id].health.healthy).count();
+            let kept = this.limited.iter().filter(|id| state.servers[*id].health.healthy).count();
             let unhealthy = wanted.iter().map(|id| &state.servers[*id]).filter(|it| {
                 it.is_voter() && !it.health.healthy && !it.is_leader() && policy.keep_voter(input, it).is_ok()
             });
@@ -72,12 +76,23 @@ impl WantedVoters {
         this
     }
 
-    /// The floor may stop these demotions halfway, so those come first that leave the voters best spread.
-    fn order_by_domains(&mut self, state: &State, safety: &Safety<'_>, policy: &mut Policy<'_>) {
+    /// The floor may stop these demotions halfway, so barred voters come first, and among them those that the
+    /// failure domains and the promoter need least.
+    fn order_demotions(
+        &mut self,
+        state: &State,
+        asked: &BTreeSet<&ServerId>,
+        safety: &Safety<'_>,
+        policy: &mut Policy<'_>,
+    ) {
         self.changes.demotions.sort_by_cached_key(|demotion| {
-            let voter = state.server(&demotion.server).filter(|it| self.ineligible.contains(&it.id))?;
+            let voter = state.server(&demotion.server).filter(|it| self.limited.contains(&it.id))?;
             let after = safety.current.after(None, Some(voter)).domain_tolerance(policy);
-            Some(Reverse(after.map(|it| (it.worst, it.best))))
+            Some((
+                !voter.never_votes(),
+                Reverse(after.map(|it| (it.worst, it.best))),
+                asked.contains(&voter.id),
+            ))
         });
     }
 
@@ -100,7 +115,7 @@ impl WantedVoters {
     pub(super) fn check_floor(&self, state: &State, voter: &ServerState) -> Result<(), Reason> {
         let counted = if voter.health.healthy { state.healthy_voters_count() } else { state.voters.len() };
         let demotion = self.changes.demotions.iter().find(|it| it.server == voter.id);
-        match demotion.filter(|_| self.ineligible.contains(&voter.id) && counted <= self.floor) {
+        match demotion.filter(|_| self.limited.contains(&voter.id) && counted <= self.floor) {
             Some(demotion) => {
                 Err(Reason::TooFewEligible { voters: self.floor, rule: demotion.reason.clone() })
             }
@@ -126,7 +141,7 @@ impl WantedVoters {
     /// Returns whether this voter's demotion precedes further promotions. Under a promoter that takes every server,
     /// those would raise the floor, and the ineligible voter would stay.
     pub(super) fn goes_first(&self, state: &State, id: &ServerId) -> bool {
-        self.grows && self.ineligible.contains(id) && self.check_floor(state, &state.servers[id]).is_ok()
+        self.grows && self.limited.contains(id) && self.check_floor(state, &state.servers[id]).is_ok()
     }
 }
 

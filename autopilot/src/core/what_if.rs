@@ -56,20 +56,29 @@ pub(super) fn transfers_endlessly(
     true
 }
 
-/// Returns what the promoter would propose if every voter were healthy and eligible.
-pub(super) fn changes_with_usable_voters(input: &PromoterInput<'_>, policy: &mut Policy<'_>) -> Changes {
+/// Returns the state in which every voter is healthy and eligible. With `barred_vote`, the healthy non-voters that the
+/// promoter bars are such voters too, so that their earlier demotions do not change what it asks for.
+pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -> State {
     let mut state = input.state.clone();
-    for voter in state.servers.values_mut().filter(|it| it.is_voter()) {
-        if voter.never_votes() {
-            voter.blocked_by = None;
+    for server in state.servers.values_mut() {
+        if !server.is_voter() {
+            if !(barred_vote && server.never_votes() && server.health.healthy) {
+                continue;
+            }
+            (server.raft_state, server.suffrage) = (RaftState::Voter, Suffrage::Voter);
         }
-        if !voter.health.healthy {
-            (voter.known, voter.node_status) = (true, NodeStatus::Alive);
-            (voter.health.healthy, voter.stable_at) = (true, input.now);
-            voter.health.reasons.clear();
+        if server.never_votes() {
+            // It then ranks below the servers that are really eligible.
+            (server.blocked_by, server.health.stable_since) = (None, input.now);
+        }
+        if !server.health.healthy {
+            (server.known, server.node_status) = (true, NodeStatus::Alive);
+            (server.health.healthy, server.stable_at) = (true, input.now);
+            server.health.reasons.clear();
         }
     }
-    proposed_changes(input, policy, state)
+    summarise(&mut state, &Evidence::default());
+    state
 }
 
 /// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The

@@ -21,7 +21,8 @@ pub trait PromoterExt: Promoter + Sized {
         Restricted { inner: Arc::new(self), reason: reason.into(), may_vote: Arc::new(may_vote) }
     }
 
-    /// Lets `edit` add to or remove from the proposed changes.
+    /// Lets `edit` add to or remove from the proposed changes. If it drops a promotion, the demotion that made room for
+    /// it is dropped too. To have another server chosen instead, use [`PromoterExt::with_eligibility`].
     fn extend_with(
         self,
         edit: impl Fn(&PromoterInput<'_>, &mut Changes) + Send + Sync + 'static,
@@ -114,7 +115,17 @@ impl Promoter for Extended {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = self.inner.changes(input);
+        let before = changes.clone();
         (self.edit)(input, &mut changes);
+        // The demotions beyond the inner promoter's own reduction depend on its promotions.
+        let allowed =
+            changes.promotions.len() + before.demotions.len().saturating_sub(before.promotions.len());
+        let mut inherited = 0;
+        changes.demotions.retain(|demotion| {
+            let is_inherited = before.demotions.contains(demotion);
+            inherited += usize::from(is_inherited);
+            !is_inherited || inherited <= allowed
+        });
         changes
     }
 

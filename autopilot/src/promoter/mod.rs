@@ -208,8 +208,10 @@ impl<'a> PromoterInput<'a> {
         // `stable_size` is the number of voters that autopilot maintains. Voters beyond it count as replacements.
         let surplus = self.state.voters.len().saturating_sub(self.state.stable_size.unwrap_or(usize::MAX));
         let mut replacements = changes.promotions.len() + surplus;
+        let shrinks =
+            self.reliable_voters().filter(|it| !chosen.contains(&it.id)).count() > changes.promotions.len();
         for server in others.filter_map(|id| self.state.server(id)) {
-            if server.health.healthy || replacements > 0 {
+            if server.health.healthy || shrinks || replacements > 0 {
                 replacements = replacements.saturating_sub(1);
                 changes.demote(&server.id, reason);
             }
