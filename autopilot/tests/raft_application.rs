@@ -11,6 +11,7 @@ use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Configuration, Raft, Server, SnapshotWriter, StateMachine};
 
+use crate::support::server::TestServer;
 use crate::support::{id, wait_until};
 
 /// Fails on any command but its own.
@@ -70,6 +71,20 @@ async fn next_leader_has_the_overrides_and_detects_the_failure() {
         assert_eq!(failed.meta["rack"], format!("rack of {}", first.id()));
         assert_eq!(state.server_stabilization_time, Duration::from_secs(7));
         raft.propose("ping").await.is_ok_and(|applied| applied.response == "pong")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn ledger_of_an_unused_state_machine_is_refused() {
+    let raft = TestServer::start(&MemoryNetwork::new(), "n1").await.raft;
+    raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
+    let application =
+        RaftApplication::new(&raft, Duration::from_secs(1)).ledger(LedgerStateMachine::new(Ping).1);
+    let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
+    wait_until("the error names the mistake", async || {
+        let Some(autopilot) = supervisor.current() else { return false };
+        autopilot.cordon("n2", "").await.unwrap_err().to_string().contains("was not given to")
     })
     .await;
 }

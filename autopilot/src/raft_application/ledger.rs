@@ -10,25 +10,31 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::core::Entry;
-use raft::{Checkpoint, Configuration, Digester, LogIndex, ProposeError, Raft, SnapshotWriter, StateMachine};
+use raft::{Checkpoint, Configuration, Digester, LogIndex, Raft, SnapshotWriter, StateMachine};
 
 use crate::model::Ledger;
-use crate::ports::StoredLedger;
+use crate::ports::{ApplicationError, StoredLedger};
 
 const MARKER: &[u8] = b"APLEDGR1";
 
 /// The ledger that a [`LedgerStateMachine`] holds, for [`RaftApplication::ledger`](crate::RaftApplication::ledger).
 #[derive(Clone, Debug)]
-pub struct ReplicatedLedger(Arc<Mutex<Option<(Bytes, Instant)>>>);
+pub struct ReplicatedLedger {
+    /// With the time at which this server received it.
+    record: Arc<Mutex<Option<(Bytes, Instant)>>>,
+    /// Whether a server has started with the state machine.
+    is_installed: Arc<AtomicBool>,
+}
 
 impl ReplicatedLedger {
     pub(super) fn load(&self) -> Option<StoredLedger> {
-        let (record, received_at) = self.0.lock().clone()?;
+        let (record, received_at) = self.record.lock().clone()?;
         // Autopilot reports a truncated record as an unreadable ledger.
         let (unix_ms, ledger) = record.split_first_chunk().unwrap_or((&[0; 8], &[]));
         let stored_at =
@@ -36,20 +42,24 @@ impl ReplicatedLedger {
         Some(StoredLedger::with_age(ledger.to_vec(), stored_at, SystemTime::now(), received_at.elapsed()))
     }
 
+    /// Proposals keep their order within a term, and fail in another, so an older ledger never overwrites a newer one.
+    pub(super) async fn store(&self, raft: &Raft, ledger: &Ledger) -> Result<(), ApplicationError> {
+        if !self.is_installed.load(Ordering::Relaxed) {
+            return Err("the `LedgerStateMachine` of this ledger was not given to `Raft::builder`".into());
+        }
+        let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
+        raft.propose_in_term(ledger.term(), record, Bytes::from_static(MARKER)).await?;
+        Ok(())
+    }
+
     fn record(&self) -> Option<Bytes> {
-        self.0.lock().as_ref().map(|(record, _)| record.clone())
+        self.record.lock().as_ref().map(|(record, _)| record.clone())
     }
 
     fn set(&self, record: Option<Bytes>) {
-        *self.0.lock() = record.map(|record| (record, Instant::now()));
+        *self.record.lock() = record.map(|record| (record, Instant::now()));
     }
-}
-
-/// Proposals keep their order within a term, and fail in another, so an older ledger never overwrites a newer one.
-pub(super) async fn replicate(raft: &Raft, ledger: &Ledger) -> Result<(), ProposeError> {
-    let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-    let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
-    raft.propose_in_term(ledger.term(), record, Bytes::from_static(MARKER)).await.map(drop)
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
@@ -66,7 +76,7 @@ pub struct LedgerStateMachine<S> {
 impl<S: StateMachine> LedgerStateMachine<S> {
     /// Returns the state machine for `Raft::builder`, and a handle to its ledger.
     pub fn new(inner: S) -> (Self, ReplicatedLedger) {
-        let ledger = ReplicatedLedger(Arc::default());
+        let ledger = ReplicatedLedger { record: Arc::default(), is_installed: Arc::default() };
         (Self { inner, ledger: ledger.clone(), changed_since_checkpoint: false }, ledger)
     }
 
@@ -95,6 +105,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        self.ledger.is_installed.store(true, Ordering::Relaxed);
         let mut checkpoint = self.inner.load_checkpoint()?;
         self.ledger.set(checkpoint.as_mut().and_then(|it| it.records.remove(MARKER)?));
         Ok(checkpoint)

@@ -112,12 +112,11 @@ impl ApplicationIntegration for RaftApplication {
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        if self.ledger.is_none() {
+        let Some(replicated) = &self.ledger else {
             ledger.local.discarded.store(true, Ordering::Relaxed);
             return Ok(());
-        }
-        let raft = self.raft()?;
-        Ok(ledger::replicate(&raft, ledger).await?)
+        };
+        replicated.store(&self.raft()?, ledger).await
     }
 }
 
