@@ -10,6 +10,7 @@ use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, RequestEr
 
 use crate::compose::Remembering;
 use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use crate::support::wait_until;
 use crate::wanted_voters::{cluster, findings};
 
 fn editing(edit: fn(&PromoterInput<'_>, &mut Changes)) -> Arc<dyn Promoter> {
@@ -84,4 +85,17 @@ fn standby_is_blocked_by_the_fault() {
         assert_eq!(round.plan.step, None);
         assert_eq!(round.state.servers[&"n4".into()].blocked_by.as_ref().unwrap().code(), "promoter-fault");
     }
+}
+
+#[tokio::test]
+async fn preview_of_a_hanging_promoter_leaves_the_current_one_running() {
+    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), fake_application(&["n1"])).start(TERM).await;
+    let (_release, released) = std::sync::mpsc::channel::<()>();
+    let released = parking_lot::Mutex::new(released);
+    let hanging = StablePromoter.extend_with(move |_, _| _ = released.lock().recv());
+    autopilot.preview(Config::default(), Some(Arc::new(hanging))).await.unwrap_err();
+    wait_until("the current promoter responds", async || {
+        autopilot.preview(Config::default(), None).await.is_ok()
+    })
+    .await;
 }

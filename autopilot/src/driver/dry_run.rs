@@ -46,7 +46,7 @@ impl Task {
         }
         let compute = move |promoter: &dyn Promoter| Preview::decide(&inputs, &evidence, promoter);
         let preview = match settings.promoter {
-            Some(promoter) => self.external.call_promoter(promoter, compute).await,
+            Some(promoter) => self.external.try_promoter(promoter, compute).await,
             None => self.call_promoter(compute).await,
         };
         let mut preview = preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })?;

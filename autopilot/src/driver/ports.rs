@@ -57,6 +57,7 @@ pub(super) struct CallSlots {
     events: CallSlot,
     notify_removed: CallSlot,
     promoter: CallSlot,
+    previewed_promoter: CallSlot,
 }
 
 /// What the engine reports in one iteration of the control loop.
@@ -349,6 +350,15 @@ impl ExternalCalls {
         call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
     ) -> Result<T, CallError> {
         self.slots.promoter.call(self.intervals.query, async move { call(&*promoter) }).await
+    }
+
+    /// Like [`ExternalCalls::call_promoter`], for one that is only tried. If it hangs, the one in use still runs.
+    pub(super) async fn try_promoter<T: Send + 'static>(
+        &self,
+        promoter: Arc<dyn Promoter>,
+        call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        self.slots.previewed_promoter.call(self.intervals.query, async move { call(&*promoter) }).await
     }
 }
 
