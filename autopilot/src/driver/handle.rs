@@ -267,7 +267,8 @@ impl Autopilot {
     }
 
     /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
-    /// disabled. All safety rules apply, and a server that still replicates or is in an approved restart is kept.
+    /// disabled. It waits neither for the grace period nor for a replacement, but the quorum and `min_quorum` are
+    /// kept. A server that still replicates or is in an approved restart is kept.
     /// Reports the removed servers, and why the others were kept.
     ///
     /// # Errors
