@@ -19,7 +19,7 @@ use crate::promoter::{Changes, PromoterInput, ProposedChange};
 pub(super) struct WantedVoters {
     /// The promoter's proposal, with the demotions of the unhealthy voters that it does not need.
     pub(super) changes: Changes,
-    /// The voters that are to be demoted, if eligibility makes the wanted set smaller than the promoter asks for.
+    /// The voters that are to be demoted, if eligibility leaves fewer healthy voters than the promoter asks for.
     limited: BTreeSet<ServerId>,
     /// The number of voters that those demotions must leave.
     floor: usize,
@@ -48,13 +48,14 @@ impl WantedVoters {
             this.limited = demoted().map(|voter| voter.id.clone()).collect();
             return this;
         }
-        let has_barred = input.voters().any(ServerState::never_votes);
+        let has_barred = input.voters().any(what_if::is_barred);
         if !has_barred && state.healthy_voters_count() == voters {
             return this;
         }
         let usable = what_if::with_usable_voters(input, has_barred);
         let asked = voters_after(&usable, &policy.changes(&PromoterInput { state: &usable, ..*input }));
-        if has_barred && wanted.len() < asked.len() {
+        let healthy = wanted.iter().filter(|id| state.servers[**id].health.healthy).count();
+        if has_barred && healthy < asked.len() {
             let limited = demoted().filter(|voter| voter.never_votes() || voter.health.healthy);
             this.limited = limited.map(|voter| voter.id.clone()).collect();
         }

@@ -8,7 +8,7 @@ use raft_types::{ServerId, Suffrage, Time};
 use super::evidence::Evidence;
 use super::policy::Policy;
 use super::state::summarise;
-use crate::model::{HealthReason, NodeStatus, RaftState, ServerState, State};
+use crate::model::{HealthReason, NodeStatus, NodeType, RaftState, ServerState, State};
 use crate::promoter::{Changes, PromoterInput};
 
 /// Returns whether the promoter would leave leadership with `target`, however long it leads.
@@ -56,18 +56,23 @@ pub(super) fn transfers_endlessly(
     true
 }
 
+/// Returns whether a rule bars the server from voting. A read replica is not meant to vote in the first place.
+pub(super) fn is_barred(server: &ServerState) -> bool {
+    server.never_votes() && server.node_type != NodeType::READ_REPLICA
+}
+
 /// Returns the state in which every voter is healthy and eligible. With `barred_vote`, the healthy non-voters that the
 /// promoter bars are such voters too, so that their earlier demotions do not change what it asks for.
 pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -> State {
     let mut state = input.state.clone();
     for server in state.servers.values_mut() {
         if !server.is_voter() {
-            if !(barred_vote && server.never_votes() && server.health.healthy) {
+            if !(barred_vote && is_barred(server) && server.health.healthy) {
                 continue;
             }
             (server.raft_state, server.suffrage) = (RaftState::Voter, Suffrage::Voter);
         }
-        if server.never_votes() {
+        if is_barred(server) {
             // It then ranks below the servers that are really eligible.
             (server.blocked_by, server.health.stable_since) = (None, input.now);
         }
