@@ -161,6 +161,21 @@ impl Operator {
         target.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
     }
 
+    /// Whether only flap damping keeps the cluster from growing. A flapping standby fills a vacancy, but an odd number
+    /// of healthy voters has none.
+    fn growth_is_damped(&self) -> bool {
+        let task =
+            established_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let Some(state) = task.map(|task| &task.state) else { return false };
+        let eligible =
+            self.eligible().into_iter().filter_map(|node| state.server(self.world.servers[node].id()));
+        let (flapping, steady): (Vec<_>, Vec<_>) =
+            eligible.filter(|it| !it.is_voter()).partition(|it| it.flapping_until.is_some());
+        let is_complete =
+            self.tolerance() >= Some(state.voters.len().max(state.stable_size.unwrap_or(0)) / 2);
+        is_complete && !flapping.is_empty() && steady.len() < 2
+    }
+
     /// A terminated voter that autopilot keeps to preserve the minimum voter count, because there is no non-voter to
     /// replace it.
     fn unreplaced_dead_voter(&self) -> Option<usize> {
@@ -180,7 +195,7 @@ impl Operator {
         self.wait(RECOVERY_TIME.saturating_sub(elapsed));
         // The policy may be transferring leadership just now.
         self.wait_until(self.election_time(), |this| established_leader(&this.world.servers).is_some());
-        if !recovered(self) {
+        if !recovered(self) && !self.growth_is_damped() {
             let actual = self.tolerance();
             self.check("recovery_time", Err(format!("tolerance is {actual:?}, but {best} is possible")));
         }
