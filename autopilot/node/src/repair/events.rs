@@ -1,7 +1,7 @@
 //! Reports each repair to the leader, which adds it to the audit log.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use autopilot::overrides::Actor;
 use autopilot_operator::Operator;
@@ -12,7 +12,7 @@ use axum::http::Method;
 use raft::{Observation, Role};
 use tokio::sync::mpsc;
 
-use crate::membership::Membership;
+use crate::membership::{Membership, readiness};
 
 const PATH: &str = "/v1/agent/repairs";
 /// The capacity of the queue of events for the leader. While it is full, further events are only logged.
@@ -39,7 +39,7 @@ pub(crate) enum Repair {
     Released,
     /// The server took part in a recovery from quorum loss.
     Recovered,
-    /// Raft gave up this server's leadership by itself.
+    /// The server lost leadership because of a fault.
     SteppedDown,
 }
 
@@ -88,22 +88,31 @@ impl Events {
     }
 }
 
-/// Reports the moves of leadership that autopilot did not make, and so does not record. Runs until the server stops.
+/// Tells the next leader why this server lost leadership, if Raft gave it up or the server cannot serve. Autopilot then
+/// either made no audit entry, or may have been unable to store it. Runs until the server stops.
 pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Events) {
-    let mut observer = membership
-        .raft
-        .observe(|it| matches!(it, Observation::SteppedDown { .. } | Observation::ApplyStalled { .. }));
+    let mut observer = membership.raft.observe(|it| {
+        matches!(
+            it,
+            Observation::SteppedDown { .. } | Observation::ApplyStalled { .. } | Observation::Role { .. }
+        )
+    });
+    let (mut leads, mut announced) = (membership.raft.current_metrics().role == Role::Leader, None);
     while let Some(observation) = observer.next().await {
         match observation {
-            Observation::SteppedDown { reason, .. } => events.report(Repair::SteppedDown, reason),
-            // The transfer has only begun, and this leader could no longer store an audit entry.
-            _ => {
-                let mut metrics = membership.raft.metrics();
-                let transferred = async { metrics.wait_for(|it| it.role != Role::Leader).await.is_ok() };
-                if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await == Ok(true) {
-                    events.report(Repair::SteppedDown, "its state machine applies no commands");
-                }
+            Observation::SteppedDown { reason, .. } => announced = Some((reason, Instant::now())),
+            Observation::ApplyStalled { .. } => {
+                announced = Some(("its state machine applies no commands", Instant::now()))
             }
+            Observation::Role { role, .. } => {
+                let recent = announced.take().filter(|(_, at)| at.elapsed() < TRANSFER_TIMEOUT);
+                let cause = recent.map(|(cause, _)| cause).or_else(|| readiness::fault(&membership));
+                if let Some(cause) = cause.filter(|_| leads && role != Role::Leader) {
+                    events.report(Repair::SteppedDown, cause);
+                }
+                leads = role == Role::Leader;
+            }
+            _ => {}
         }
     }
 }

@@ -214,7 +214,7 @@ async fn follower_with_locked_state_is_not_counted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn transfer_by_raft_reaches_the_next_leaders_audit_log() {
+async fn step_down_of_a_hung_leader_reaches_the_next_leaders_audit_log() {
     let cluster = TestCluster::start(3, counter).await;
     let index = cluster.leader().await;
     let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
