@@ -102,7 +102,7 @@ pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Event
         match observation {
             Observation::SteppedDown { reason, .. } => announced = Some((reason, Instant::now())),
             Observation::ApplyStalled { .. } => {
-                announced = Some(("its state machine applies no commands", Instant::now()))
+                announced = Some(("its state machine applies no commands", Instant::now()));
             }
             Observation::Role { role, .. } => {
                 let recent = announced.take().filter(|(_, at)| at.elapsed() < TRANSFER_TIMEOUT);
