@@ -8,6 +8,7 @@ use autopilot::health::{Enforcement, Latency, MemberReport};
 use autopilot::testing::Situation;
 use autopilot::{Config, Ledger, NodeStatus, Promoter, PromoterExt, ServerId, StablePromoter, Step};
 
+use crate::compose::Remembering;
 use crate::impaired::KeepThreeVoters;
 use crate::support::id;
 use crate::support::rounds::{INTERVAL, step_text, three_voters};
@@ -118,8 +119,13 @@ impl Leader {
         };
         let (inputs, evidence) = self.run.observe(inputs.now, Mode::Reconcile, gathered);
         let round = Round::decide(&inputs, &evidence, promoter, &mut RoundBuffers::default());
-        self.run.memory = round.memory.clone();
+        self.run.decided(&mut round.clone());
         Outcome { inputs, evidence, round }
+    }
+
+    fn import(&mut self, ledger: &Ledger) {
+        let (age, mut inputs) = (Duration::ZERO..=Duration::ZERO, self.situation.inputs.clone());
+        self.run.import(ledger, age, &mut inputs, &mut Evidence::default()).unwrap();
     }
 }
 
@@ -280,13 +286,12 @@ fn limit_on_optional_transfers_survives_a_failover() {
     json["memory"]["transfers"] = serde_json::json!([exported_at, exported_at]);
     let ledger = Ledger::decode(&serde_json::from_value::<Ledger>(json).unwrap().encode()).unwrap();
 
-    leader.run.import_transfers(&ledger, inputs.now, Duration::ZERO, &mut Evidence::default());
+    leader.import(&ledger);
     assert_eq!(leader.after(19 * 60, &StablePromoter).reasons(), ["rate-limit"]);
     assert_eq!(leader.after(60, &StablePromoter).step(), "transfer leadership to server n2");
 
     let mut faulty = Leader::of(three_voters()).hung("n1");
-    let now = faulty.situation.inputs.now;
-    faulty.run.import_transfers(&ledger, now, Duration::ZERO, &mut Evidence::default());
+    faulty.import(&ledger);
     assert_eq!(faulty.after(6, &StablePromoter).step(), "transfer leadership to server n2");
 }
 
@@ -314,4 +319,27 @@ fn situation_takes_reports() {
     let hung = three_voters().report("n1", MemberReport::not_ready("apply hangs"));
     assert_eq!(step_text(&hung, &StablePromoter), Step::Transfer { id: id("n2") }.to_string());
     assert!(hung.state(&StablePromoter).servers.values().all(|server| server.meta.is_empty()));
+}
+
+#[test]
+fn promoter_memory_has_its_own_field_and_is_exchanged_with_release_0_1_1() {
+    let mut leader = Leader::of(three_voters());
+    let Outcome { inputs, evidence, round } = leader.after(6, &Remembering(|_, memory| memory.set("key", 7)));
+    assert_eq!((inputs.memory.refused, round.memory.refused), (vec![], vec![]));
+    assert_eq!(serde_json::json!(evidence)["promoter_memory"]["key"]["value"], 7);
+
+    let stored = leader.run.export(&round.state, &inputs.hand, &Config::default(), inputs.now).encode();
+    let body = stored.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
+    // Release 0.1.1 reads and writes only `refused`.
+    for dropped in ["promoter", "refused"] {
+        let mut json: serde_json::Value = serde_json::from_slice(body).unwrap();
+        json["memory"].as_object_mut().unwrap().remove(dropped).unwrap();
+        let mut next = Leader::of(three_voters());
+        next.import(&serde_json::from_value(json).unwrap());
+        assert_eq!(
+            next.after(2, &StablePromoter).round.state.promoter_memory().get("key"),
+            Some(7),
+            "{dropped}"
+        );
+    }
 }

@@ -141,9 +141,10 @@ impl DryRunPlan {
     ) -> Preview {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.overrides_mut().paused = None;
-        let mut promoter_fault = None;
+        let (mut promoter_fault, mut next_evidence) = (None, evidence.clone());
         let mut run = |inputs: &Inputs| {
-            let round = Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default());
+            let round = Round::decide(inputs, &next_evidence, promoter, &mut RoundBuffers::default());
+            next_evidence.promoter_memory = round.state.promoter_memory().entries;
             promoter_fault =
                 promoter_fault.take().or(round.plan.promoter_fault(&round.state).map(String::from));
             round

@@ -6,14 +6,14 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Latency, LatencyStats, MemberReport, Witnesses};
+use crate::model::{Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
 
 /// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an
 /// idle cluster.
 const OUTLIER_GRACE: Duration = Duration::from_secs(25);
 
-/// What the leader knows about the members beyond [`Inputs`](super::Inputs): their reports, their latencies and the
-/// links between them. [`Run::observe`](super::Run::observe) returns both, and a round is a function of both.
+/// What the leader knows beyond [`Inputs`](super::Inputs): the members' reports, their latencies, the links between
+/// them and the promoter's memory. [`Run::observe`](super::Run::observe) returns both, and a round is a function of both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
@@ -30,6 +30,8 @@ pub struct Evidence {
     /// When leadership last moved away from a healthy leader, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) transfers: Vec<Time>,
+    #[serde(skip_serializing_if = "MemoryEntries::is_empty")]
+    pub(crate) promoter_memory: MemoryEntries,
 }
 
 /// The members' latest reports.

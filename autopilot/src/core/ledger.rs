@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use super::hash::fnv;
 use super::inputs::Inputs;
-use super::{flaps, limits, progress};
+use super::{flaps, limits, progress, released_memory};
 use crate::model::{
     AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
-    Override, Overrides, PromoterMemory, ServerHistory, State, StoredHistory,
+    MemoryEntries, Override, Overrides, ServerHistory, State, StoredHistory,
 };
 use raft_types::{ServerId, Time};
 
@@ -64,10 +64,9 @@ impl Ledger {
             flaps::apply_decay(server, &config.health, now);
         }
         expire_limits(&mut history, config, now);
-        // `refused` lists the refusals that were already reported. Keep only its entry with an empty id, which is where
-        // the promotion policy's own state (its memory) is stored.
-        history.refused.retain(|refusal| refusal.server.as_str().is_empty());
-        // `drained` lists the finished drains that were already reported. The importing leader rebuilds it.
+        let promoter = shifted_memory(&released_memory::read(&history), now, ORIGIN);
+        // The next leader finds out for itself what has been reported.
+        history.refused.clear();
         history.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
         // `leaving` holds the servers that were approved to stop, and until when each counts as down.
@@ -78,7 +77,7 @@ impl Ledger {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
-            stored: StoredHistory { history, audit: Vec::new(), transfers: Vec::new() },
+            stored: StoredHistory { history, audit: Vec::new(), transfers: Vec::new(), promoter },
             overrides,
             local: ExportInfo { exported_at: now, ..ExportInfo::default() },
         }
@@ -100,6 +99,19 @@ impl Ledger {
         let mut audit = self.stored.audit.clone();
         audit.iter_mut().for_each(|entry| shift(&mut entry.at, ORIGIN + age, now));
         audit
+    }
+
+    pub(super) fn with_promoter_memory(mut self, memory: &MemoryEntries) -> Self {
+        self.stored.promoter = shifted_memory(memory, self.local.exported_at, ORIGIN);
+        self
+    }
+
+    /// A ledger of release 0.1.1 has no field for it.
+    fn promoter_memory(&self) -> MemoryEntries {
+        match self.stored.promoter.is_empty() {
+            true => released_memory::read(&self.stored.history),
+            false => self.stored.promoter.clone(),
+        }
     }
 
     pub(super) fn with_transfers(mut self, times: &[Time]) -> Self {
@@ -131,12 +143,11 @@ impl Ledger {
         // The times in a ledger are relative to its export.
         let mut overrides = self.overrides.clone();
         shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
-        let mut history = self.stored.history.clone();
-        shift_history(&mut history, earlier.local.exported_at, self.local.exported_at);
+        let memory = shifted_memory(&self.stored.promoter, earlier.local.exported_at, self.local.exported_at);
         let last_audit_entry =
             |it: &Self| it.stored.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
         summary(self) == summary(earlier)
-            && history.encoded_memory() == earlier.stored.history.encoded_memory()
+            && memory == earlier.stored.promoter
             && last_audit_entry(self) == last_audit_entry(earlier)
             && overrides == earlier.overrides
             && self.stored.history.changes.len() <= earlier.stored.history.changes.len()
@@ -148,7 +159,10 @@ impl Ledger {
     /// Never: every field serializes to JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let body = serde_json::to_vec(self).expect("a ledger always serializes to JSON");
+        // A server of release 0.1.1 can become the leader during an upgrade, and would otherwise lose the memory.
+        let mut stored = self.clone();
+        released_memory::write(&mut stored.stored.history, &self.promoter_memory());
+        let body = serde_json::to_vec(&stored).expect("a ledger always serializes to JSON");
         let mut bytes = format!("{HEADER}{:016x}\n", fnv(&body)).into_bytes();
         bytes.extend(body);
         bytes
@@ -169,38 +183,19 @@ impl Ledger {
         if format!("{:016x}", fnv(body)).as_bytes() != checksum {
             return Err(LedgerError::Corrupt { what: "checksum mismatch" });
         }
-        serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))
+        let mut ledger: Self = serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))?;
+        ledger.stored.promoter = ledger.promoter_memory();
+        ledger.stored.history.refused.clear();
+        Ok(ledger)
     }
 
-    /// Imports the ledger for a leader that starts with these inputs. `age` is the application's upper bound on its
-    /// age.
-    ///
-    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
-    /// is credited.
-    ///
-    /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
-    /// its health history is dropped. Overrides, tombstones, the number of voters that autopilot maintains
-    /// (`stable_size`), rate limit usage and the promotion policy's own state are still imported.
-    ///
-    /// # Errors
-    /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). See
-    /// [`LedgerError`].
-    pub fn import(&self, inputs: &Inputs, age: Duration) -> Result<Takeover, LedgerError> {
-        self.import_between(inputs, age, age)
-    }
-
-    /// Like [`Ledger::import`], for an age between `age_min` and `age`. The upper bound decides whether the ledger is
-    /// too old. The lower bound is subtracted from the remaining time of overrides and rate limits, so that none
-    /// expires early.
-    ///
-    /// # Errors
-    /// As for [`Ledger::import`].
-    pub fn import_between(
+    /// See [`Run::import`](super::Run::import).
+    pub(super) fn take_over(
         &self,
         inputs: &Inputs,
         age_min: Duration,
         age: Duration,
-    ) -> Result<Takeover, LedgerError> {
+    ) -> Result<(Takeover, MemoryEntries), LedgerError> {
         self.check_identity(inputs)?;
         let now = inputs.now;
         let mut overrides = self.overrides.clone();
@@ -219,7 +214,9 @@ impl Ledger {
         // An earlier leader already reported the drains of servers that are no longer members.
         let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
         history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
-        Ok(Takeover { memory: history, hand: overrides, refused })
+        let memory =
+            shifted_memory(&self.promoter_memory(), if refused.is_some() { present } else { ORIGIN }, now);
+        Ok((Takeover { memory: history, hand: overrides, refused }, memory))
     }
 
     fn history(&self, now: Time) -> History {
@@ -252,7 +249,6 @@ impl Ledger {
             voters: self.stored.history.voters,
             ..History::default()
         };
-        history.set_encoded_memory(self.stored.history.encoded_memory());
         // Do this before shifting: a clock that has just started cannot represent earlier times.
         expire_limits(&mut history, &inputs.config.clone().unwrap_or_default(), present);
         shift_history(&mut history, present, inputs.now);
@@ -338,7 +334,6 @@ fn expire_limits(history: &mut History, config: &Config, now: Time) {
 /// Merges into this leader's history the parts of the ledger that it cannot observe by itself.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
     let mut history = inputs.history().clone();
-    history.set_encoded_memory(imported.encoded_memory());
     for (id, server) in imported.servers {
         let Some(existing) = history.servers.get_mut(&id) else { continue };
         // `proven` is whether the server has ever been healthy.
@@ -382,9 +377,12 @@ fn shift_history(history: &mut History, from: Time, to: Time) {
     history.voter_removed_at.iter_mut().for_each(shift_time);
     history.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
     history.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
-    let mut promoter_memory = PromoterMemory::decode(history.encoded_memory(), from);
-    promoter_memory.times_mut().for_each(shift_time);
-    history.set_encoded_memory(promoter_memory.encode().as_deref());
+}
+
+fn shifted_memory(memory: &MemoryEntries, from: Time, to: Time) -> MemoryEntries {
+    let mut memory = memory.clone();
+    memory.times_mut().for_each(|at| shift(at, from, to));
+    memory
 }
 
 impl Inputs {
@@ -393,6 +391,8 @@ impl Inputs {
         let before = self.now;
         shift_history(self.history_mut(), before, now);
         shift_overrides(self.overrides_mut(), before, now);
+        let memory = shifted_memory(&released_memory::read(self.history()), before, now);
+        released_memory::write(self.history_mut(), &memory);
         self.now = now;
     }
 }

@@ -39,6 +39,7 @@ mod probing; // Drives a probe: when to poll, and when the result is known.
 mod progress; // Detects servers that are behind and persist nothing.
 mod proposed_changes; // Checks and orders the promoter's proposals.
 mod released; // The functions that take inputs without separate evidence.
+mod released_memory;
 pub(crate) mod removal; // Decides which dead members can be removed.
 mod repair; // Replaces a failed voter without waiting for the usual interval.
 mod replay; // Reruns recorded rounds under other settings.
@@ -115,8 +116,6 @@ impl Round {
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut history);
-        // The promoter's own state, or memory, passes to the next round in the history.
-        history.set_encoded_memory(state.encoded_memory());
         Self { state, plan, events, memory: history, next_wake }
     }
 
@@ -147,8 +146,8 @@ fn observe(
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
     if inputs.overrides_load_error().is_none() {
         let input = inputs.promoter_input(config, &state);
-        if let Some(memory) = policy.remember(&input).filter(|it| it.as_deref() != state.encoded_memory()) {
-            state.set_encoded_memory(memory.as_deref());
+        if let Some(memory) = policy.remember(&input).filter(|it| *it != evidence.promoter_memory) {
+            state.set_promoter_memory(&memory);
             // Eligibility may depend on the memory.
             state::mark_blocked(inputs, config, &mut state, policy);
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use raft_types::ServerId;
 
 use super::inputs::{Inputs, UnresponsivePromoter};
-use crate::model::{PromoterMemory, Reason, ServerState, State};
+use crate::model::{MemoryEntries, PromoterMemory, Reason, ServerState, State};
 use crate::promoter::{Changes, DeadServers, Description, Eligibility, Promoter, PromoterInput};
 
 pub(super) struct Policy<'a> {
@@ -89,18 +89,17 @@ impl<'a> Policy<'a> {
         }
     }
 
-    /// Lets the promoter update its memory, the state that it keeps between calls. Returns the new memory in encoded
-    /// form, or `None` if the previous one stays.
-    pub(super) fn remember(&mut self, input: &PromoterInput<'_>) -> Option<Option<String>> {
+    /// Lets the promoter update its memory. Returns `None` if the previous one stays.
+    pub(super) fn remember(&mut self, input: &PromoterInput<'_>) -> Option<MemoryEntries> {
         let mut memory = input.memory();
         self.call(|promoter| promoter.remember(input, &mut memory))?;
-        let encoded = memory.encode();
+        let encoded = memory.entries.encode();
         let (bytes, limit) = (encoded.as_ref().map_or(0, String::len), PromoterMemory::BYTES_MAX);
         if bytes > limit {
             self.fail(format!("its memory has {bytes} bytes, the limit is {limit}"));
             return None;
         }
-        Some(encoded)
+        Some(memory.entries)
     }
 
     /// Returns false if the promoter fails.

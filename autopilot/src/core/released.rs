@@ -2,10 +2,11 @@
 //!
 //! That struct cannot gain a field. So that those functions still decide as autopilot does, the inputs that they
 //! receive and return hold the [`Evidence`] under a reserved metadata key. Rounds that 0.1.1 recorded hold each
-//! server's latency there instead.
+//! server's latency there instead. The promoter's memory is [in the history](super::released_memory).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
@@ -13,12 +14,14 @@ use super::add::check_evictions;
 use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode, Round};
 use super::leave::{Leave, plan_leave};
+use super::ledger::Takeover;
 use super::policy::Policy;
+use super::released_memory;
 use super::reuse::RoundBuffers;
 use super::run::{Gathered, Run};
 use super::safety::Safety;
 use super::successor::Succession;
-use crate::model::{Latency, LatencyStats, Links, MemberReport, Reason, State};
+use crate::model::{Latency, LatencyStats, Ledger, LedgerError, Links, MemberReport, Reason, State};
 use crate::promoter::{Promoter, StablePromoter};
 
 const KEY: &str = "autopilot.latency.evidence";
@@ -32,19 +35,21 @@ impl Evidence {
         let latencies = servers().map(|server| (&server.id, LatencyStats::read(&server.meta)));
         let latencies = latencies.filter(|(_, stats)| *stats != LatencyStats::default());
         evidence.latencies.extend(latencies.map(|(id, stats)| (id.clone(), stats)));
-        evidence
+        Self { promoter_memory: released_memory::read(inputs.history()), ..evidence }
     }
 
     /// Without a known server the evidence is dropped. No step is possible then.
     pub(crate) fn embed_in(&self, inputs: &mut Inputs) {
+        let mut rest = self.clone();
+        released_memory::write(inputs.history_mut(), &std::mem::take(&mut rest.promoter_memory));
         let servers = &mut inputs.known.servers;
         for server in servers.values_mut().filter(|server| server.meta.contains_key(KEY)) {
             Arc::make_mut(&mut server.meta).remove(KEY);
         }
         let leader = Some(&inputs.view.id).filter(|id| servers.contains_key(*id));
-        let holder = leader.or(servers.keys().next()).cloned().filter(|_| *self != Self::default());
+        let holder = leader.or(servers.keys().next()).cloned().filter(|_| rest != Self::default());
         if let Some(server) = holder.and_then(|id| servers.get_mut(&id)) {
-            let json = serde_json::to_string(self).expect("evidence has a JSON form");
+            let json = serde_json::to_string(&rest).expect("evidence has a JSON form");
             Arc::make_mut(&mut server.meta).insert(KEY.to_owned(), json);
         }
     }
@@ -60,7 +65,9 @@ impl Round {
     /// Like [`Round::run`], but reuses the allocations in `buffers`.
     #[must_use]
     pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, buffers: &mut RoundBuffers) -> Self {
-        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter, buffers)
+        let mut round = Self::decide(inputs, &Evidence::embedded_in(inputs), promoter, buffers);
+        released_memory::write(&mut round.memory, &round.state.promoter_memory().entries);
+        round
     }
 }
 
@@ -68,7 +75,8 @@ impl Run {
     /// Like [`Run::observe`], but returns inputs that hold the evidence, for [`Round::run`].
     pub fn inputs(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
         let (mut inputs, evidence) = self.observe(requested_at, mode, gathered);
-        evidence.embed_in(&mut inputs);
+        Evidence { promoter_memory: released_memory::read(inputs.history()), ..evidence }
+            .embed_in(&mut inputs);
         inputs
     }
 
@@ -78,8 +86,33 @@ impl Run {
         self.reported(latencies, reports.collect());
     }
 
-    /// Does nothing. Call [`Run::import_transfers`] instead.
+    /// Does nothing. Call [`Run::import`] instead.
     pub const fn imported(&mut self, _: &Inputs) {}
+}
+
+impl Ledger {
+    /// Like [`Ledger::import_between`], for a known age.
+    ///
+    /// # Errors
+    /// As for [`Run::import`].
+    pub fn import(&self, inputs: &Inputs, age: Duration) -> Result<Takeover, LedgerError> {
+        self.import_between(inputs, age, age)
+    }
+
+    /// Like [`Run::import`], but changes nothing. The history of the result is for [`Round::run`].
+    ///
+    /// # Errors
+    /// As for [`Run::import`].
+    pub fn import_between(
+        &self,
+        inputs: &Inputs,
+        age_min: Duration,
+        age: Duration,
+    ) -> Result<Takeover, LedgerError> {
+        let (mut takeover, memory) = self.take_over(inputs, age_min, age)?;
+        released_memory::write(&mut takeover.memory, &memory);
+        Ok(takeover)
+    }
 }
 
 /// Returns the best target for a leadership transfer, without regard to a promoter.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::evidence::Evidence;
 use super::inputs::{Inputs, Mode, Round};
 use super::reuse::RoundBuffers;
-use crate::model::{BlockedBy, Config, Decision, History, InputsHash, PlannedStep};
+use crate::model::{BlockedBy, Config, Decision, History, InputsHash, MemoryEntries, PlannedStep};
 use crate::promoter::Promoter;
 
 /// A recorded round.
@@ -120,18 +120,27 @@ impl Replay {
         map_config: impl FnOnce(&Config) -> Config,
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
-        let evidence = evidence.cloned().unwrap_or_else(|| Evidence::embedded_in(&record.inputs));
-        let run = |inputs: &Inputs| Round::decide(inputs, &evidence, promoter, &mut RoundBuffers::default());
+        let mut evidence = evidence.cloned().unwrap_or_else(|| Evidence::embedded_in(&record.inputs));
+        let run = |inputs: &Inputs, evidence: &Evidence| {
+            Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default())
+        };
+        let mut recorded = run(&record.inputs, &evidence);
         let mut inputs = record.inputs.clone();
-        if let Some(history) = self.history.take().filter(|history| history.continues_in(inputs.history())) {
-            *inputs.history_mut() = history.merge_with(inputs.history());
+        if let Some(mut previous) = self.history.take().filter(|it| it.continues_in(inputs.history())) {
+            if let Some(memory) = previous.promoter_memory.take() {
+                evidence.promoter_memory = memory;
+            }
+            *inputs.history_mut() = previous.merge_with(inputs.history());
         }
         inputs.config = inputs.config.as_ref().map(map_config);
-        let mut round = run(&inputs);
+        let mut round = run(&inputs, &evidence);
+        let memory = round.state.promoter_memory();
+        let has_own_memory =
+            inputs.overrides_load_error().is_none() && memory != recorded.state.promoter_memory();
         self.history = Some(PreviousRound {
-            recorded: run(&record.inputs).take_history(),
+            recorded: recorded.take_history(),
             replayed: round.take_history(),
-            before_import: inputs.overrides_load_error().is_some(),
+            promoter_memory: has_own_memory.then_some(memory.entries),
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();
@@ -150,8 +159,8 @@ struct PreviousRound {
     recorded: History,
     /// Under the replay's configuration.
     replayed: History,
-    /// Whether the previous leader's state, which includes the promoter's own (its memory), was yet to be loaded.
-    before_import: bool,
+    /// The promoter's memory in the replay, unless the next record has the right one.
+    promoter_memory: Option<MemoryEntries>,
 }
 
 impl PreviousRound {
@@ -170,12 +179,9 @@ impl PreviousRound {
 
     /// Combines the replay's health history with the steps actually taken before the next record. If the replay
     /// matched the recording, returns the next record's history unchanged.
-    fn merge_with(mut self, next: &History) -> History {
+    fn merge_with(self, next: &History) -> History {
         if self.replayed == self.recorded {
             return next.clone();
-        }
-        if self.before_import {
-            self.replayed.set_encoded_memory(next.encoded_memory());
         }
         History {
             // Includes the time for which autopilot was busy after the last round.

@@ -9,12 +9,13 @@
 //! watch. The engine is the Raft implementation, and the application is the program that embeds autopilot.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::evidence::{Evidence, witnesses};
-use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
+use super::inputs::{CoolDown, Inputs, KnownServers, Mode, Round};
 use super::measurements::Measurements;
 use super::probe::Probe;
 use super::repair::{Latest, Repair};
@@ -22,8 +23,8 @@ use super::stop_holds::StopHolds;
 use super::{faulty_leader, limits, progress, returning};
 use crate::model::{
     Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
-    Ledger, MemberReport, NodeStatus, Overrides, Performed, Plan, Reason, ServerState, ServerStats, State,
-    Step, Witnesses,
+    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Plan, Reason,
+    ServerState, ServerStats, State, Step, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -59,7 +60,7 @@ pub enum Trigger {
 /// The state that one autopilot run carries between rounds.
 ///
 /// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and
-/// call [`Round::decide`](super::Round::decide) with [`Run::observe`]. Store the round's history in [`Run::memory`]. After a
+/// call [`Round::decide`] with [`Run::observe`]. Pass the round to [`Run::decided`]. After a
 /// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
 #[derive(Clone, Debug)]
@@ -92,6 +93,7 @@ pub struct Run {
     transfers: Vec<Time>,
     /// Whether the last of those is this leader's own attempt.
     is_transferring: bool,
+    pub(crate) promoter_memory: MemoryEntries,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
@@ -145,6 +147,7 @@ impl Run {
             measurements: Measurements::default(),
             transfers: Vec::new(),
             is_transferring: false,
+            promoter_memory: MemoryEntries::default(),
         }
     }
 
@@ -364,23 +367,45 @@ impl Run {
         self.is_transferring = true;
     }
 
-    /// Adds the usage of the rate limit on leadership transfers to a ledger that is about to be stored.
-    #[must_use]
-    pub fn export_transfers(&self, ledger: Ledger) -> Ledger {
-        ledger.with_transfers(&self.transfers)
+    /// Keeps the round's history and the promoter's memory for the next round. It moves the history out of `round`.
+    pub fn decided(&mut self, round: &mut Round) {
+        (self.memory, self.promoter_memory) = (round.take_history(), round.state.promoter_memory().entries);
     }
 
-    /// Takes that usage from the previous leader's ledger, which is at least `age_min` old, and adds it to the evidence
-    /// of the round at `now`.
-    pub fn import_transfers(
+    /// Creates the ledger for the next leader.
+    #[must_use]
+    pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
+        Ledger::export(state, &self.memory, overrides, config, now)
+            .with_transfers(&self.transfers)
+            .with_promoter_memory(&self.promoter_memory)
+    }
+
+    /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
+    /// bound of `age` decides whether the ledger is too old. The lower bound is subtracted from the remaining time of
+    /// overrides and rate limits, so that none expires early.
+    ///
+    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
+    /// is credited.
+    ///
+    /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only its
+    /// health history is dropped, and the reason is returned.
+    ///
+    /// # Errors
+    /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). Nothing is
+    /// changed then.
+    pub fn import(
         &mut self,
         ledger: &Ledger,
-        now: Time,
-        age_min: Duration,
+        age: RangeInclusive<Duration>,
+        inputs: &mut Inputs,
         evidence: &mut Evidence,
-    ) {
-        self.transfers = ledger.transfers(now, age_min);
+    ) -> Result<Option<LedgerError>, LedgerError> {
+        let (takeover, memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
+        (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
+        (self.transfers, self.promoter_memory) = (ledger.transfers(inputs.now, *age.start()), memory);
         evidence.transfers.clone_from(&self.transfers);
+        evidence.promoter_memory.clone_from(&self.promoter_memory);
+        Ok(takeover.refused)
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -430,7 +455,11 @@ impl Run {
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let (known, config) = (self.known.clone(), self.config.clone().unwrap_or_default());
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
-        let evidence = Evidence { transfers: self.transfers.clone(), ..evidence };
+        let evidence = Evidence {
+            transfers: self.transfers.clone(),
+            promoter_memory: self.promoter_memory.clone(),
+            ..evidence
+        };
         let is_alive =
             |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
         let members =
@@ -582,131 +611,4 @@ pub fn all_responded(state: &State) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::core::Round;
-    use crate::model::{Actor, Reason};
-    use crate::promoter::StablePromoter;
-    use crate::testing::Situation;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn run_at(now: Time) -> Run {
-        Run::new(Term(3), now, SECOND * 2, SECOND * 10)
-    }
-
-    /// Returns the inputs for the cluster that the fixture describes.
-    fn gathered(situation: &Situation) -> Gathered {
-        Gathered {
-            view: situation.inputs.view.clone(),
-            capabilities: Capabilities::default(),
-            fetched: None,
-            witnesses: BTreeMap::new(),
-            hand: Overrides::default(),
-            reconciliation_enabled: true,
-        }
-    }
-
-    fn run_round(run: &mut Run, situation: &Situation, now: Time) -> Round {
-        let known = situation.inputs.known.servers.values().cloned().collect();
-        run.record_responses(now, Some(Some(Config::default())), Ok(known));
-        let round = Round::run(&run.inputs(now, Mode::Reconcile, gathered(situation)), &StablePromoter);
-        run.memory = round.memory.clone();
-        round
-    }
-
-    #[test]
-    fn unobserved_time_does_not_count_towards_stabilization() {
-        let situation = Situation::new("a").nonvoter("b");
-        let start = Time::from_millis(5);
-        let mut run = run_at(start);
-        for second in [0, 2, 4] {
-            assert_eq!(run_round(&mut run, &situation, start + SECOND * second).plan.step, None);
-        }
-        // The process was paused for a minute, and is still the leader.
-        assert_eq!(run_round(&mut run, &situation, start + SECOND * 64).plan.step, None);
-        assert_eq!(run_round(&mut run, &situation, start + SECOND * 66).plan.step, None);
-        for second in [68, 70, 72] {
-            run_round(&mut run, &situation, start + SECOND * second);
-        }
-        let round = run_round(&mut run, &situation, start + SECOND * 74);
-        assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }));
-    }
-
-    #[test]
-    fn busy_time_does_not_count_as_pause() {
-        let (situation, start) = (Situation::new("a").nonvoter("b"), Time::from_millis(5));
-        for (busy, promotes) in [(8, true), (1, false)] {
-            let mut run = run_at(start);
-            run_round(&mut run, &situation, start);
-            run_round(&mut run, &situation, start + SECOND * 5);
-            run.was_busy(SECOND * busy);
-            let round = run_round(&mut run, &situation, start + SECOND * 14);
-            assert_eq!(round.plan.step.is_some(), promotes, "{busy}: {:?}", round.plan);
-        }
-    }
-
-    /// Two promotions that always fail do not starve a third.
-    #[test]
-    fn failing_steps_do_not_starve_others() {
-        let situation = Situation::new("a").nonvoter("b").nonvoter("c").nonvoter("d");
-        let mut now = Time::ZERO + SECOND * 7_200;
-        let mut run = run_at(now);
-        run.memory = situation.inputs.memory.clone();
-        let error = ClusterError::Unavailable { reason: String::from("no response") };
-        for _ in 0..6 {
-            let step = run_round(&mut run, &situation, now).plan.step.unwrap().step;
-            if step.id().as_str() == "d" {
-                return;
-            }
-            run.failed(now, &step, &error);
-            for _ in 0..5 {
-                now = now + SECOND * 2;
-                run.inputs(now, Mode::Watch, gathered(&situation));
-                run.memory = situation.inputs.memory.clone();
-            }
-        }
-        panic!("d was never chosen: {:?}", run.cool_downs);
-    }
-
-    #[test]
-    fn cool_downs_are_bounded_and_expire_independently() {
-        let mut run = run_at(Time::ZERO);
-        let error = ClusterError::Unavailable { reason: String::from("no response") };
-        let step = |number: usize| Step::Demote { id: format!("n{number}").as_str().into() };
-        (0..COOL_DOWNS_MAX + 6).for_each(|number| run.failed(Time::ZERO, &step(number), &error));
-        assert_eq!(run.cool_downs.len(), COOL_DOWNS_MAX);
-        let wait = |run: &Run, number| {
-            run.cool_downs
-                .iter()
-                .find(|cool_down| cool_down.step == step(number))
-                .map(|cool_down| cool_down.until.since(Time::ZERO))
-        };
-        assert_eq!((wait(&run, 5), wait(&run, 6)), (None, Some(SECOND * 80)));
-        let why = Reason::Requested;
-        let (at, term, by) = (Time::ZERO, Term(3), &Actor::AUTOPILOT);
-        run.performed(&step(1_000), &Performed { at, term, by, why: &why, index: None, incarnation: None });
-        assert_eq!(wait(&run, 6), Some(SECOND * 80), "another step's success must not end the cool-down");
-        run.failed(Time::ZERO + SECOND * 10_000, &step(6), &error);
-        assert_eq!(wait(&run, 6), Some(SECOND * 10_020));
-        assert_eq!(run.cool_downs.len(), 1);
-    }
-
-    #[test]
-    fn plan_is_outdated_after_one_update_interval() {
-        let run = run_at(Time::ZERO);
-        let plan = Plan { at: Time::ZERO + SECOND, ..Plan::default() };
-        assert!(!run.is_outdated(&plan, Time::ZERO + SECOND * 3));
-        assert!(run.is_outdated(&plan, Time::ZERO + SECOND * 4));
-    }
-
-    #[test]
-    fn known_servers_survive_errors_for_three_rounds() {
-        let mut run = run_at(Time::ZERO);
-        run.record_responses(Time::ZERO, None, Ok(vec![KnownServer::alive("a", "a:1")]));
-        run.record_responses(Time::ZERO + SECOND * 6, None, Err(String::from("unavailable")));
-        assert_eq!((run.known().servers.len(), run.known().error.as_deref()), (1, Some("unavailable")));
-        run.record_responses(Time::ZERO + SECOND * 7, None, Err(String::from("unavailable")));
-        assert_eq!(run.known().servers.len(), 0);
-    }
-}
+mod tests;

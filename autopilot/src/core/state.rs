@@ -70,8 +70,7 @@ pub(super) fn build_state(
     // The stable size is the number of voters that autopilot maintains.
     let observed = limits::stable_size(inputs, &state);
     state.stable_size = inputs.history().stable_size;
-    // The promoter's memory is the state that it keeps between rounds.
-    state.set_encoded_memory(inputs.history().encoded_memory());
+    state.set_promoter_memory(&evidence.promoter_memory);
     let eligible = mark_blocked(inputs, config, &mut state, policy);
     // A server that rejoined after its automatic removal may count as stable early.
     returning::mark_stable(inputs, config, policy, &mut state);
@@ -272,7 +271,7 @@ fn describe(
         details.append(&mut state.details);
     }
     state.details = details;
-    state.set_encoded_memory(inputs.history().encoded_memory());
+    state.set_promoter_memory(&evidence.promoter_memory);
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
     state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(policy);
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {

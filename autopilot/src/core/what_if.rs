@@ -42,7 +42,7 @@ pub(super) fn transfers_endlessly(
         state.term = state.term.next();
         summarise(&mut state, &Evidence::default());
         if let Some(memory) = policy.remember(&PromoterInput { state: &state, ..*input }) {
-            state.set_encoded_memory(memory.as_deref());
+            state.set_promoter_memory(&memory);
         }
         let next = policy.changes(&PromoterInput { state: &state, ..*input }).leader;
         match next

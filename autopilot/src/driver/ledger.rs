@@ -60,20 +60,16 @@ impl Task {
         };
         self.ledger_load_error = None;
         let Some(stored) = stored else { return };
-        let decoded = Ledger::decode(&stored.ledger);
-        // `age_min` and `age` are a lower and an upper bound on the age of the stored ledger.
-        let imported = decoded
-            .and_then(|ledger| Ok((ledger.import_between(inputs, stored.age_min, stored.age)?, ledger)));
+        let imported = Ledger::decode(&stored.ledger).and_then(|ledger| {
+            Ok((self.loop_state.import(&ledger, stored.age_min..=stored.age, inputs, evidence)?, ledger))
+        });
         let refused = match imported {
-            Ok((inherited, ledger)) => {
+            Ok((refused, ledger)) => {
                 self.inherit_audit(ledger.audit(inputs.now, stored.age));
-                self.audit_expired(&ledger.overrides, inherited.overrides(), stored.age_min);
-                inputs.history_mut().clone_from(inherited.history());
-                inputs.overrides_mut().clone_from(inherited.overrides());
-                self.loop_state.import_transfers(&ledger, inputs.now, stored.age_min, evidence);
-                self.overrides.clone_from(inherited.overrides());
+                self.audit_expired(&ledger.overrides, inputs.overrides(), stored.age_min);
+                self.overrides.clone_from(inputs.overrides());
                 self.publish_overrides();
-                inherited.refused
+                refused
             }
             Err(error) => Some(error),
         };
@@ -149,10 +145,8 @@ impl Task {
     /// Builds the ledger from the current state.
     pub(super) fn export_ledger(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
-        let ledger =
-            Ledger::export(&state, self.loop_state.history(), &self.overrides, &self.config, self.now());
-        let ledger = Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log());
-        self.loop_state.export_transfers(ledger)
+        let ledger = self.loop_state.export(&state, &self.overrides, &self.config, self.now());
+        Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
@@ -168,9 +162,7 @@ impl Task {
         let is_stored = stored?;
         self.overrides_dirty = false;
         self.loop_state.stored(started_at);
-        // The promoter's memory is the state that the promotion policy keeps between calls.
-        if !is_stored && (!self.overrides.is_empty() || self.loop_state.history().encoded_memory().is_some())
-        {
+        if !is_stored && (!self.overrides.is_empty() || !self.loop_state.promoter_memory.is_empty()) {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`";
             self.external.faults.set("ledger", "ledger-not-stored", text.to_owned());

@@ -19,6 +19,8 @@ impl RecentRounds {
     const ROUNDS_MAX: usize = 1_024;
     /// Bounds memory use with very large clusters or thousands of overrides.
     const SIZE_MAX: usize = 32_768;
+    /// Parsed JSON of this length takes about as much memory as one server.
+    const JSON_BYTES_PER_UNIT: usize = 128;
 
     /// Records a round: its inputs, the step (change) that it chose, and the settings of the voter selection policy.
     ///
@@ -31,12 +33,12 @@ impl RecentRounds {
         step: Option<PlannedStep>,
         settings: Option<Arc<str>>,
     ) -> Option<History> {
-        self.size += Self::size_of(&inputs, self.ring.back());
+        self.size += Self::size_of(&inputs, &evidence, self.ring.back());
         self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings, evidence });
         let mut reusable = None;
         while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.size > Self::SIZE_MAX) {
             let Some(oldest) = self.ring.pop_front() else { break };
-            self.size -= Self::size_of(&oldest.record.inputs, self.ring.front());
+            self.size -= Self::size_of(&oldest.record.inputs, &oldest.evidence, self.ring.front());
             reusable = Arc::try_unwrap(oldest.record)
                 .ok()
                 .map(|mut record| std::mem::take(record.inputs.history_mut()));
@@ -58,7 +60,7 @@ impl RecentRounds {
 
     /// The size of a round, excluding data shared with the adjacent round. The overrides are the cordoned and drained
     /// servers, the maintenance windows, and the servers that are approved to stop (`leaving`).
-    fn size_of(inputs: &Inputs, adjacent: Option<&RecordedRound>) -> usize {
+    fn size_of(inputs: &Inputs, evidence: &Evidence, adjacent: Option<&RecordedRound>) -> usize {
         fn unshared<T>(value: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
@@ -67,6 +69,7 @@ impl RecentRounds {
         let other = adjacent.map(|round| &round.record.inputs);
         let other_overrides = other.map(|inputs| inputs.overrides());
         servers
+            + evidence.promoter_memory.encode().map_or(0, |json| json.len() / Self::JSON_BYTES_PER_UNIT)
             + unshared(tombstones, other.map(|inputs| &inputs.history().tombstones), tombstones.len())
             + unshared(&overrides.cordoned, other_overrides.map(|it| &it.cordoned), overrides.cordoned.len())
             + unshared(&overrides.drained, other_overrides.map(|it| &it.drained), overrides.drained.len())

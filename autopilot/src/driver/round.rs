@@ -197,7 +197,7 @@ impl Task {
     }
 
     fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) -> Arc<Plan> {
-        let history = round.take_history();
+        self.loop_state.decided(&mut round);
         for RoundEvent { what, server, reason } in round.events {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused a membership change");
@@ -209,7 +209,6 @@ impl Task {
         let member_findings = evidence.findings(&round.state);
         // Reuse the allocations of an evicted record's history.
         self.buffers.memory = self.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
-        *self.loop_state.history_mut() = history;
         self.conditions.apply(&mut round.state);
         // Findings are warnings for the operator.
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);

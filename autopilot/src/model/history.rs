@@ -38,8 +38,7 @@ pub struct History {
     /// The records of removed servers; the oldest are evicted. A server that autopilot removed as unresponsive stays
     /// here, even after it rejoins, until it is a voter again.
     pub tombstones: CopyOnWrite<BTreeMap<ServerId, Tombstone>>,
-    /// The refusals of the previous round, so that each is reported once. An entry with an empty server id holds
-    /// the promotion policy's own state, the [`PromoterMemory`](super::PromoterMemory).
+    /// The refusals of the previous round, so that each is reported once.
     pub refused: Vec<Refusal>,
     /// The servers whose drain has been reported as complete.
     pub drained: CopyOnWrite<Vec<ServerId>>,

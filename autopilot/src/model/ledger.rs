@@ -8,7 +8,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AuditEntry, History, Overrides};
+use super::{AuditEntry, History, MemoryEntries, Overrides};
 
 /// Autopilot state that survives a failover: health history, rate limit usage, removed servers, operator overrides,
 /// the promotion policy's own state and the end of the audit log.
@@ -41,6 +41,8 @@ pub(crate) struct StoredHistory {
     /// When leadership last moved away from a healthy leader, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) transfers: Vec<Time>,
+    #[serde(default, skip_serializing_if = "MemoryEntries::is_empty")]
+    pub(crate) promoter: MemoryEntries,
 }
 
 /// What only the exporting leader knows about a ledger. It is neither stored nor compared.

@@ -47,6 +47,7 @@ pub use overrides::{
     Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Overrides, Pause,
     StopResponse,
 };
+pub(crate) use promoter_memory::MemoryEntries;
 pub use promoter_memory::PromoterMemory;
 pub use reason::{BlockedBy, Reason, SuspensionCause};
 pub use report::{

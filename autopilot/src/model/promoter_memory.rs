@@ -1,16 +1,15 @@
-//! The state that a promoter (the policy that selects the voters) keeps from one round, or iteration, of the control
-//! loop to the next.
+//! The state that a promoter keeps from one round to the next.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_types::{ServerId, Time};
+use raft_types::Time;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::State;
 use super::state::MEMORY_KEY;
-use super::{Action, History, Refusal, State};
 
 /// Typed values that a promoter keeps between rounds, by key. It changes them in
 /// [`Promoter::remember`](crate::Promoter::remember).
@@ -20,8 +19,12 @@ use super::{Action, History, Refusal, State};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PromoterMemory {
     now: Time,
-    entries: BTreeMap<String, Entry>,
+    pub(crate) entries: MemoryEntries,
 }
+
+/// A [`PromoterMemory`] without the current time: the form that is recorded and stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemoryEntries(BTreeMap<String, Entry>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
@@ -37,13 +40,13 @@ impl PromoterMemory {
     /// missing.
     #[must_use]
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        T::deserialize(&self.entries.get(key)?.value).ok()
+        T::deserialize(&self.entries.0.get(key)?.value).ok()
     }
 
     /// Returns the time since the key was last set. It excludes the time in which no leader ran autopilot.
     #[must_use]
     pub fn age(&self, key: &str) -> Option<Duration> {
-        self.entries.get(key).map(|entry| self.now.since(entry.set_at))
+        self.entries.0.get(key).map(|entry| self.now.since(entry.set_at))
     }
 
     /// Sets the value under this key, and resets its age.
@@ -52,36 +55,41 @@ impl PromoterMemory {
     /// If the value has no JSON form. The round reports that as a promoter fault.
     pub fn set(&mut self, key: impl Into<String>, value: impl Serialize) {
         let value = serde_json::to_value(value).expect("a remembered value has a JSON form");
-        self.entries.insert(key.into(), Entry { value, set_at: self.now });
+        self.entries.0.insert(key.into(), Entry { value, set_at: self.now });
     }
 
     /// Removes a key.
     pub fn remove(&mut self, key: &str) {
-        self.entries.remove(key);
+        self.entries.0.remove(key);
     }
 
     /// Keeps only the keys for which `keep` returns true. It receives each key and its age.
     pub fn retain(&mut self, mut keep: impl FnMut(&str, Duration) -> bool) {
-        self.entries.retain(|key, entry| keep(key, self.now.since(entry.set_at)));
+        self.entries.0.retain(|key, entry| keep(key, self.now.since(entry.set_at)));
     }
 
     /// Returns the values without their times.
     pub(crate) fn values(&self) -> Vec<(&str, &Value)> {
-        self.entries.iter().map(|(key, entry)| (key.as_str(), &entry.value)).collect()
+        self.entries.0.iter().map(|(key, entry)| (key.as_str(), &entry.value)).collect()
+    }
+}
+
+impl MemoryEntries {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    pub(crate) fn decode(encoded: Option<&str>, now: Time) -> Self {
-        Self { now, entries: encoded.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default() }
+    pub(crate) fn decode(json: &str) -> Self {
+        serde_json::from_str(json).unwrap_or_default()
     }
 
     /// Returns `None` for an empty memory.
     pub(crate) fn encode(&self) -> Option<String> {
-        (!self.entries.is_empty())
-            .then(|| serde_json::to_string(&self.entries).expect("JSON values serialize"))
+        (!self.is_empty()).then(|| serde_json::to_string(self).expect("JSON values serialize"))
     }
 
     pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
-        self.entries.values_mut().map(|entry| &mut entry.set_at)
+        self.0.values_mut().map(|entry| &mut entry.set_at)
     }
 }
 
@@ -89,35 +97,14 @@ impl State {
     /// Returns what the promoter remembers as of this round.
     #[must_use]
     pub fn promoter_memory(&self) -> PromoterMemory {
-        PromoterMemory::decode(self.encoded_memory(), self.at)
+        let entries = self.details.get(MEMORY_KEY).map(|json| MemoryEntries::decode(json));
+        PromoterMemory { now: self.at, entries: entries.unwrap_or_default() }
     }
 
-    pub(crate) fn encoded_memory(&self) -> Option<&str> {
-        self.details.get(MEMORY_KEY).map(String::as_str)
-    }
-
-    pub(crate) fn set_encoded_memory(&mut self, encoded: Option<&str>) {
-        match encoded {
-            Some(encoded) => self.details.insert(MEMORY_KEY.to_owned(), encoded.to_owned()),
+    pub(crate) fn set_promoter_memory(&mut self, entries: &MemoryEntries) {
+        match entries.encode() {
+            Some(json) => self.details.insert(MEMORY_KEY.to_owned(), json),
             None => self.details.remove(MEMORY_KEY),
         };
-    }
-}
-
-/// Adding a field to the public [`History`] would break callers. The promoter's memory is therefore stored as the first
-/// entry of `refused` (the list of actions that the previous round refused), under the empty server id. Earlier
-/// versions drop that entry after one round.
-impl History {
-    pub(crate) fn encoded_memory(&self) -> Option<&str> {
-        self.refused.first().filter(|it| it.server.as_str().is_empty()).map(|it| it.code.as_str())
-    }
-
-    pub(crate) fn set_encoded_memory(&mut self, encoded: Option<&str>) {
-        self.refused.retain(|it| !it.server.as_str().is_empty());
-        if let Some(encoded) = encoded {
-            let entry =
-                Refusal { server: ServerId::from(""), action: Action::Promote, code: encoded.to_owned() };
-            self.refused.insert(0, entry);
-        }
     }
 }

@@ -316,7 +316,7 @@ impl World {
             return None;
         }
         task.rounds += 1;
-        task.loop_state.memory = round.memory.clone();
+        task.loop_state.decided(&mut round.clone());
         (task.state, task.plan) = (round.state.clone(), round.plan.clone());
         self.update_replicated_ledgers();
         self.check_round(node, &inputs, &round);

@@ -15,10 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Inputs, Takeover, safe_to_stop};
+use autopilot::core::{Inputs, safe_to_stop};
 use autopilot::core::{Probe, Purpose};
 use autopilot::health::Witnesses;
-use autopilot::ledger::Ledger;
 use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::{Config, NodeStatus, Overrides, ServerId, Step};
 use raft::Time;
@@ -268,9 +267,7 @@ impl World {
         let config = task.loop_state.config().cloned().unwrap_or_default();
         let stored = StoredLedger {
             ledger: Arc::new(Mutant::with_enabled(mutant, || {
-                let ledger =
-                    Ledger::export(&task.state, &task.loop_state.memory, &task.overrides, &config, local);
-                task.loop_state.export_transfers(ledger)
+                task.loop_state.export(&task.state, &task.overrides, &config, local)
             })),
             at: self.now,
             task_id: task.id,
@@ -312,12 +309,10 @@ impl World {
         task.ledger_loaded = true;
         let Some((stored, age)) = ledger else { return };
         let can_trust_history = guarantees::can_trust_history(&stored, inputs, age);
-        let counter = match Mutant::with_enabled(mutant, || stored.ledger.import(inputs, age)) {
-            // The library calls the health history `memory`, and the overrides `hand`.
-            Ok(Takeover { memory, hand: overrides, refused }) => {
-                (inputs.memory, inputs.hand) = (memory, overrides.clone());
-                task.overrides = overrides;
-                task.loop_state.import_transfers(&stored.ledger, inputs.now, age, evidence);
+        let import = || task.loop_state.import(&stored.ledger, age..=age, inputs, evidence);
+        let counter = match Mutant::with_enabled(mutant, import) {
+            Ok(refused) => {
+                task.overrides = inputs.overrides().clone();
                 refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",

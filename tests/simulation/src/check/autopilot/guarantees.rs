@@ -38,7 +38,7 @@ pub fn check_step(
     step: &Step,
     repair: bool,
 ) -> NamedVerdict {
-    // An unhealthy leader is replaced even while autopilot is told to leave the cluster alone.
+    // An unhealthy leader is replaced even during a pause or cluster-wide maintenance.
     let replaces_leader = repair && matches!(step, Step::Transfer { .. });
     let is_cluster_wide =
         |it: &Guarantee| matches!(it.kind, GuaranteeKind::Paused | GuaranteeKind::Maintenance(None));
