@@ -55,10 +55,17 @@ fn populated_disk() -> MemoryFileSystem {
     fs
 }
 
+/// The files that hold data.
 fn files(fs: &MemoryFileSystem, path: &Path) -> Vec<PathBuf> {
     fs.list(path).map_or_else(
         |_| vec![path.to_owned()],
-        |names| names.iter().flat_map(|name| files(fs, &path.join(name))).collect(),
+        |names| {
+            names
+                .iter()
+                .filter(|name| *name != "synced")
+                .flat_map(|name| files(fs, &path.join(name)))
+                .collect()
+        },
     )
 }
 
@@ -178,4 +185,75 @@ fn truncated_snapshot_replaces_nothing() {
         .expect_err("a truncated snapshot should be rejected");
     let (_, after, newest) = start(&fs).unwrap();
     assert_eq!((after, newest), (before, snapshot));
+}
+
+#[test]
+fn log_that_lost_its_end_is_damaged() {
+    let intact = populated_disk();
+    let (mut log, ..) = start(&intact).unwrap();
+    log.write(&[vote(2, "b")]).unwrap();
+    drop(log);
+    intact.kill();
+    let (_, expected, _) = start(&intact.image()).unwrap();
+    let last = files(&intact, "data/log".as_ref()).pop().unwrap();
+    for length in (0..intact.file_len(&last).unwrap()).map(Some).chain([None]) {
+        let fs = intact.image();
+        length.map_or_else(|| fs.remove_file(&last), |length| fs.open(&last)?.set_len(length)).unwrap();
+        match start(&fs) {
+            Ok((_, recovered, _)) => assert_eq!(recovered, expected, "{length:?}"),
+            Err(error) => assert!(error.is_damage(), "{length:?}: {error}"),
+        }
+    }
+}
+
+#[test]
+fn power_failure_hides_a_bounded_loss() {
+    let fs = MemoryFileSystem::new();
+    let open = || directory(&fs)?.log(LogOptions::default()).and_then(|mut log| Ok((log.recover()?, log)));
+    let (_, mut log) = open().unwrap();
+    log.write(&[vote(1, "a")]).unwrap();
+    let first = files(&fs, "data/log".as_ref()).remove(0);
+    let early = fs.file_len(&first).unwrap();
+    (1..=256).for_each(|index| log.write(&[append(1, index..=index, 10)]).unwrap());
+    drop(log);
+    fs.crash(&mut KEEP_DIR_ENTRIES.clone());
+    files(&fs, "data/log".as_ref())[1..].iter().for_each(|later| fs.remove_file(later).unwrap());
+    fs.open(&first).unwrap().set_len(early).unwrap();
+    assert!(open().unwrap_err().is_damage());
+}
+
+#[test]
+fn scrub_of_open_stores_detects_missing_and_shortened_files() {
+    let intact = populated_disk();
+    let paths = [files(&intact, "data/log".as_ref()), vec!["data/snapshots/checkpoint".into()]].concat();
+    for path in paths {
+        for length in (0..intact.file_len(&path).unwrap()).map(Some).chain([None]) {
+            let fs = intact.image();
+            let mut directory = directory(&fs).unwrap();
+            directory.log(LogOptions::default()).unwrap().recover().unwrap();
+            directory.snapshots(2).unwrap();
+            length.map_or_else(|| fs.remove_file(&path), |length| fs.open(&path)?.set_len(length)).unwrap();
+            let scrubber = directory.scrubber();
+            let result =
+                scrubber.files().unwrap().iter().try_for_each(|file| scrubber.check(file, |_| Ok(())));
+            assert!(result.is_err_and(|error| error.is_damage()), "{} at {length:?}", path.display());
+        }
+    }
+}
+
+#[test]
+fn scrub_stops_reading_a_snapshot_that_the_server_deletes() {
+    let directory = directory(&populated_disk()).unwrap();
+    let (snapshots, scrubber, mut chunks) = (directory.snapshots(2).unwrap(), directory.scrubber(), 0);
+    let mut sink = snapshots.create(&meta(9)).unwrap();
+    sink.write_all(&vec![1; 1 << 20]).unwrap();
+    sink.finish().unwrap();
+    let is_newest = |path: &Path| path.to_string_lossy().contains("/1-9-");
+    let file = scrubber.files().unwrap().into_iter().find(|file| is_newest(&file.path)).unwrap();
+    let remove = |_| {
+        chunks += 1;
+        snapshots.remove(meta(9).last).map_err(io::Error::other)
+    };
+    scrubber.check(&file, remove).unwrap();
+    assert_eq!(chunks, 1);
 }

@@ -43,12 +43,9 @@ pub(super) fn resume(
 ) -> Result<Resumed, StartError> {
     // Load as many bytes as a running server keeps in memory, trailing entries included.
     let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
-    // `RaftCore::restore` checks for a log gap too. Check first, so that a gap neither changes the state machine nor
-    // counts as its failure.
-    let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
+    let (origin, persistence, applied) = prepare_from_intact(&log, snapshots, machine, config)?;
     let (last, origin_id, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
-    let (persistence, applied) = prepare(&log, &origin, snapshots, machine, config.restore_on_start)?;
 
     let LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy } = log;
     let mut prefix = Prefix { checkpoint: origin.checkpoint, ..Prefix::default() };
@@ -76,6 +73,35 @@ pub(super) fn resume(
     let replay = replay.filter(|evicted| !evicted.is_exhausted());
     let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
+}
+
+/// Calls [`prepare`] with the newest origin that is intact. That may be an older snapshot, or none if the log is complete.
+fn prepare_from_intact(
+    log: &LazyLog,
+    snapshots: &dyn SnapshotStore,
+    machine: &mut dyn StateMachine,
+    config: &Config,
+) -> Result<(Origin, Persistence, LogIndex), StartError> {
+    // `RaftCore::restore` checks for a log gap too. Check first, so that a gap neither changes the state machine nor
+    // counts as its failure.
+    let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
+    let damage = match prepare(log, &origin, snapshots, machine, config.restore_on_start) {
+        // A store stops listing a snapshot that it has found damaged.
+        Err(StartError::Storage(error)) if error.is_damage() && snapshots.latest()? != origin.snapshot => {
+            error
+        }
+        prepared => return prepared.map(|(persistence, applied)| (origin, persistence, applied)),
+    };
+    match prepare_from_intact(log, snapshots, machine, config) {
+        // A durable state at index zero need not be empty: an interrupted restore leaves it there too.
+        Ok((older, persistence, applied))
+            if persistence == Persistence::Memory || applied > LogIndex::ZERO =>
+        {
+            tracing::warn!(snapshot = %origin.last(), "skipped a damaged snapshot, whose entries the log still holds");
+            Ok((older, persistence, applied))
+        }
+        _ => Err(damage.into()),
+    }
 }
 
 /// Brings the state machine to the origin or beyond, and returns its position.

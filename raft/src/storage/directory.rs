@@ -48,6 +48,8 @@ pub struct DataDirectory {
     path: PathBuf,
     identity: Identity,
     lock: Arc<dyn LockGuard>,
+    /// The stores tell it what they have written.
+    scrubber: Scrubber,
 }
 
 impl DataDirectory {
@@ -92,7 +94,8 @@ impl DataDirectory {
             Some(identity) => identity,
             None => Identity { magic: MAGIC.to_owned(), format: FORMAT, server: None, log: false },
         };
-        let mut directory = Self { fs, path, identity, lock };
+        let scrubber = Scrubber::new(Arc::clone(&fs), path.clone());
+        let mut directory = Self { fs, path, identity, lock, scrubber };
         // A killed process may have left unsynced directory entries.
         directory
             .fs
@@ -164,7 +167,7 @@ impl DataDirectory {
             log.initialise()?;
             self.save(Identity { log: true, ..self.identity.clone() })?;
         }
-        Ok(log.existing(Arc::clone(&self.lock)))
+        Ok(log.existing(Arc::clone(&self.lock), self.scrubber.segments.clone()))
     }
 
     /// Opens the snapshot store, which keeps the `retain` newest snapshots, at least two.
@@ -174,13 +177,14 @@ impl DataDirectory {
     pub fn snapshots(&self, retain: usize) -> Result<FileSnapshots, StorageError> {
         let path = self.path.join("snapshots");
         self.create_subdirectory(&path)?;
-        Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?.with_lock(Arc::clone(&self.lock)))
+        Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?
+            .in_directory(Arc::clone(&self.lock), self.scrubber.newest.clone()))
     }
 
-    /// Returns a scrubber, which verifies the checksums of the log and the snapshots while they are in use.
+    /// Returns a scrubber, which checks the log and the snapshots while they are in use.
     #[must_use]
     pub fn scrubber(&self) -> Scrubber {
-        Scrubber { fs: Arc::clone(&self.fs), path: self.path.clone() }
+        self.scrubber.clone()
     }
 
     /// Replaces a damaged log or snapshot with a snapshot from another server. The old directories stay, as

@@ -68,6 +68,12 @@ impl LazyLog {
         Ok(Recovered { base: evicted.base, entries, ..recent })
     }
 
+    /// Returns the entry before the log's first one.
+    #[must_use]
+    pub fn base(&self) -> EntryId {
+        self.evicted.as_ref().map_or(self.recent.base, |evicted| evicted.base)
+    }
+
     fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.recent.term_at(index).or_else(|| self.evicted.as_ref()?.term_at(index))
     }
@@ -91,11 +97,10 @@ impl LazyLog {
             return Ok(Ok(origin));
         };
         let checkpoint = snapshots.load_checkpoint()?.filter(|meta| self.holds(meta.last));
-        let base = self.evicted.as_ref().map_or(gap.base, |evicted| evicted.base);
         Ok(if checkpoint.is_some() {
             Ok(Origin { checkpoint, ..origin })
         } else {
-            Err(RestoreError { base, ..gap })
+            Err(RestoreError { base: self.base(), ..gap })
         })
     }
 }

@@ -304,7 +304,7 @@ pub enum StorageError {
     },
     /// Data that was durable is corrupt. Nothing was changed; restore the server from its peers.
     #[error(
-        "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: remove the data directory and join it again as a new server"
+        "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: remove the data directory and join it again as a new server, or restore a backup if no other server has the data"
     )]
     Corrupt {
         /// The corrupt file.

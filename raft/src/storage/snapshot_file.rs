@@ -68,7 +68,18 @@ pub struct FileSnapshots {
     receiving: Arc<AtomicBool>,
     /// The number of received bytes between saves of a transfer's progress.
     progress_interval: u64,
+    newest: Newest,
     _lock: Option<Arc<dyn LockGuard>>,
+}
+
+/// The name of the snapshot or checkpoint from which a restart would continue. The scrubber expects it to exist.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Newest(Arc<Mutex<Option<String>>>);
+
+impl Newest {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The wall clock. Used only in snapshot directory names, as hashicorp/raft's layout requires.
@@ -116,6 +127,7 @@ impl FileSnapshots {
             milliseconds: wall_clock,
             receiving: Arc::default(),
             progress_interval: PROGRESS_INTERVAL,
+            newest: Newest::default(),
             _lock: None,
         };
         store.fs.create_dir_all(&store.directory).map_err(|error| store.failed("create", error))?;
@@ -160,9 +172,31 @@ impl FileSnapshots {
         self
     }
 
-    pub(super) fn with_lock(mut self, lock: Arc<dyn LockGuard>) -> Self {
-        self._lock = Some(lock);
-        self
+    pub(super) fn in_directory(self, lock: Arc<dyn LockGuard>, newest: Newest) -> Self {
+        let store = Self { _lock: Some(lock), newest, ..self };
+        store.find_newest();
+        store
+    }
+
+    fn find_newest(&self) {
+        // The lock keeps a concurrent removal from being overlooked.
+        let mut newest = self.newest.lock();
+        let snapshots = self.stored().into_iter().flatten().take(1).map(|it| (it.meta.meta.last, it.name));
+        let checkpoint =
+            self.load_checkpoint().ok().flatten().map(|it| (it.last, checkpoint::NAME.to_owned()));
+        *newest = snapshots.chain(checkpoint).max().map(|(_, name)| name);
+    }
+
+    /// Creates the directory again if it was deleted while the server runs.
+    fn ensure_directory(&self) -> Result<(), StorageError> {
+        if self.fs.list(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            let created = self
+                .fs
+                .create_dir_all(&self.directory)
+                .and_then(|()| sync_parents(&*self.fs, &self.directory));
+            created.map_err(|error| self.failed("create", error))?;
+        }
+        Ok(())
     }
 
     fn failed(&self, action: &'static str, error: io::Error) -> StorageError {
@@ -173,20 +207,23 @@ impl FileSnapshots {
         self.fs.list(&self.directory).map_err(|error| self.failed("list", error))
     }
 
-    /// All readable snapshots, newest first: by term, then index, then name.
+    /// All readable snapshots, newest first: by term, then index, then name. It fails if a newer one may be intact but
+    /// cannot be read, for example because it has another owner.
     fn stored(&self) -> Result<Vec<StoredSnapshot>, StorageError> {
-        let mut stored = Vec::new();
+        let (mut stored, mut inaccessible) = (Vec::new(), Vec::new());
         for name in self.names()? {
             if name.ends_with(".tmp") || name == checkpoint::NAME || self.is_damaged(&name) {
                 continue;
             }
-            match check::read_meta(&*self.fs, &self.directory.join(&name)) {
+            match check::load_meta(&*self.fs, &self.directory.join(&name)) {
                 Ok(meta) => stored.push(StoredSnapshot { name, meta }),
-                Err(error) => tracing::warn!(snapshot = name, %error, "skipping an unreadable snapshot"),
+                Err(error) if !error.is_damage() => inaccessible.push((entry_in_name(&name), error)),
+                Err(_) => tracing::warn!(snapshot = name, "skipping a snapshot whose metadata is damaged"),
             }
         }
         stored.sort_by(|a, b| (b.meta.meta.last, &b.name).cmp(&(a.meta.meta.last, &a.name)));
-        Ok(stored)
+        let newest = stored.first().map(|it| it.meta.meta.last);
+        inaccessible.into_iter().find(|(last, _)| *last > newest).map_or(Ok(stored), |(_, error)| Err(error))
     }
 
     fn directory_of(&self, last: EntryId) -> Result<PathBuf, StorageError> {
@@ -240,7 +277,13 @@ impl FileSnapshots {
         // Rename first, so that a partly removed directory is not taken for a snapshot and is cleaned up at
         // the next start.
         let temporary = self.directory.join(format!("{name}.tmp"));
+        let mut newest = self.newest.lock();
         self.fs.rename(&self.directory.join(name), &temporary)?;
+        let was_newest = newest.take_if(|newest| newest == name).is_some();
+        drop(newest);
+        if was_newest {
+            self.find_newest();
+        }
         self.recently_stored().retain(|stored| stored != name);
         self.fs.sync_dir(&self.directory)?;
         self.fs.remove_dir_all(&temporary)
@@ -254,6 +297,7 @@ impl FileSnapshots {
     /// restored fails to commit, the server installs an older one from the leader, and depends on it until the next
     /// one. A failure to remove only wastes disk space.
     fn prune(&self, just_stored: &str) -> Result<(), StorageError> {
+        *self.newest.lock() = Some(just_stored.to_owned());
         self.recently_stored().push(just_stored.to_owned());
         let needed: Vec<String> = self.recently_stored().iter().rev().take(2).cloned().collect();
         let stored = self.stored()?;
@@ -271,6 +315,7 @@ impl FileSnapshots {
 
 impl SnapshotStore for FileSnapshots {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.ensure_directory()?;
         let mut milliseconds = (self.milliseconds)();
         let (name, unfinished) = loop {
             let name = format!("{}-{}-{milliseconds}", meta.last.term, meta.last.index);
@@ -321,7 +366,7 @@ impl SnapshotStore for FileSnapshots {
         let path = self.directory.join(&name).join("state.bin");
         check::verify_state(&*self.fs, &path, meta.crc.unwrap_or(0), &mut |_| Ok(())).inspect_err(
             |error| {
-                if matches!(error, StorageError::Corrupt { .. }) {
+                if error.is_damage() {
                     self.set_damaged(&name);
                 }
             },
@@ -358,7 +403,9 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn store_checkpoint(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {
+        self.ensure_directory()?;
         checkpoint::store(&*self.fs, &self.directory.join(checkpoint::NAME), meta)?;
+        *self.newest.lock() = Some(checkpoint::NAME.to_owned());
         self.remove_older_partials(meta.last).map(|()| true)
     }
 
@@ -376,6 +423,11 @@ impl SnapshotStore for FileSnapshots {
         // syncing.
         self.fs.sync_dir(&self.directory).map_err(|error| self.failed("sync", error))
     }
+}
+
+fn entry_in_name(name: &str) -> Option<EntryId> {
+    let mut numbers = name.split('-').map(|number| number.parse().ok());
+    Some(EntryId::new(numbers.next()??, numbers.next()??))
 }
 
 fn discard(fs: &dyn FileSystem, path: &Path) {

@@ -4,6 +4,7 @@
 //! log/00000000000000000007.log   oldest segment still needed
 //! log/00000000000000000008.log
 //! log/00000000000000000009.log   the last: frames are appended here
+//! log/synced                     how far the log is durable (`wal/watermark.rs`)
 //! ```
 //!
 //! Each call to [`write`](LogStore::write) produces one frame (a checksummed batch of records), with one write and
@@ -31,6 +32,7 @@ mod recovery;
 mod rewrite; // Repairs the log by writing it again from memory.
 mod sealed; // Reads the finished segments: all but the last.
 mod segment;
+mod watermark;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -45,9 +47,11 @@ use super::memory::invalid_write;
 use super::validation::LogState;
 use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
-pub(super) use check::{check_segment, existing_segments};
+pub(super) use check::{check_segment, needed_segments};
 pub(crate) use evicted::Evicted;
 use preallocation::{PreallocatedSegment, Progress};
+pub(super) use watermark::SyncedLengths;
+use watermark::Watermark;
 
 /// Options for a [`FileLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +95,7 @@ pub struct FileLog {
     /// Kept for as long as the log may be written.
     _lock: Option<Arc<dyn LockGuard>>,
     active: Option<ActiveSegment>,
+    watermark: Watermark,
     poisoned: bool,
     /// The disk was too full to seal the last write; the next write seals it first.
     unsealed: bool,
@@ -192,6 +197,7 @@ impl FileLog {
             must_exist: false,
             _lock: None,
             active: None,
+            watermark: Watermark::default(),
             poisoned: false,
             unsealed: false,
             segments_before: Segments::default(),
@@ -201,7 +207,8 @@ impl FileLog {
 
     /// Marks the log as known to exist, so that a missing log is an error. Holds `lock` until the log is
     /// dropped.
-    pub(super) fn existing(mut self, lock: Arc<dyn LockGuard>) -> Self {
+    pub(super) fn existing(mut self, lock: Arc<dyn LockGuard>, lengths: SyncedLengths) -> Self {
+        self.watermark.lengths = lengths;
         self.must_exist = true;
         self._lock = Some(lock);
         self
@@ -281,6 +288,7 @@ impl FileLog {
         }
         active.file.sync_data().map_err(|error| StorageError::io("sync", active.path.display(), error))?;
         active.synced = active.offset;
+        self.advance_watermark(&active, first_needed_segment);
         while let Some(sequence) = active.segments.pop_before(first_needed_segment) {
             remove_segment(self.fs.as_ref(), &segment_path(&self.directory, sequence));
         }
@@ -299,7 +307,13 @@ impl FileLog {
                 self.poisoned = !self.unsealed;
             }
         }
+        self.advance_watermark(&active, 0);
         self.active = Some(active);
+    }
+
+    fn advance_watermark(&mut self, active: &ActiveSegment, first_needed: u64) {
+        let first = active.segments.list.front().map_or(0, |(sequence, _)| *sequence).max(first_needed);
+        self.watermark.advance(&*self.fs, &self.directory, first, (active.segments.current(), active.synced));
     }
 
     /// Starts preallocating the next segment once writes are frequent enough. Starting halfway through a
@@ -489,6 +503,10 @@ impl LogStore for FileLog {
         self.next_segment = None;
         let recovery::Recovery { recovered, active, needs_sync_marker } = recovery::run(self, bytes)?;
         (self.poisoned, self.unsealed) = (false, false);
+        let length = |sequence| (sequence, self.fs.file_len(&self.segment_path(sequence)).unwrap_or(0));
+        let sealed = active.segments.list.iter().rev().skip(1);
+        *self.watermark.lengths.lock() = sealed.map(|(sequence, _)| length(*sequence)).collect();
+        self.advance_watermark(&active, 0);
         // Recovery has succeeded even if sealing fails.
         if needs_sync_marker {
             self.seal_deferring_error(active);

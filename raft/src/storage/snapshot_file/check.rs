@@ -23,7 +23,20 @@ pub(super) fn write_meta_checksum(fs: &dyn FileSystem, directory: &Path, meta: &
     file.sync_data()
 }
 
-pub(super) fn read_meta(fs: &dyn FileSystem, directory: &Path) -> io::Result<StoredMeta> {
+pub(super) fn load_meta(fs: &dyn FileSystem, directory: &Path) -> Result<StoredMeta, StorageError> {
+    read_meta(fs, directory).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
+            StorageError::Corrupt {
+                path: directory.display().to_string(),
+                offset: 0,
+                detail: error.to_string(),
+            }
+        }
+        _ => StorageError::io("read", directory.display(), error),
+    })
+}
+
+fn read_meta(fs: &dyn FileSystem, directory: &Path) -> io::Result<StoredMeta> {
     let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, detail);
     let file = directory.join("meta.json");
     if fs.file_len(&file)? > META_BYTES_MAX {
@@ -72,13 +85,6 @@ pub(in crate::storage) fn check_directory(
     directory: &Path,
     throttle: Throttle<'_>,
 ) -> Result<(), StorageError> {
-    let meta = read_meta(fs, directory).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::NotFound => StorageError::Corrupt {
-            path: directory.display().to_string(),
-            offset: 0,
-            detail: error.to_string(),
-        },
-        _ => StorageError::io("read", directory.display(), error),
-    })?;
+    let meta = load_meta(fs, directory)?;
     verify_state(fs, &directory.join("state.bin"), meta.crc.unwrap_or(0), throttle)
 }

@@ -4,28 +4,35 @@ use std::path::{Path, PathBuf};
 
 use super::super::StorageError;
 use super::super::fs::{FileSystem, Throttle, read_chunks};
-use super::{frame, recovery, segment_path};
+use super::{SyncedLengths, frame, recovery, segment_path};
 
-/// The segments of a log, oldest first. There is at least one.
-pub(in crate::storage) fn existing_segments(
+/// Returns the segments that an open log needs, oldest first, each with its synced length. For a closed log, it returns
+/// those that exist. There is at least one.
+pub(in crate::storage) fn needed_segments(
     fs: &dyn FileSystem,
     directory: &Path,
-) -> Result<Vec<PathBuf>, StorageError> {
-    let sequences = recovery::existing_sequences(fs, directory)?;
-    Ok(sequences.into_iter().map(|sequence| segment_path(directory, sequence)).collect())
+    synced: &SyncedLengths,
+) -> Result<Vec<(PathBuf, u64)>, StorageError> {
+    let mut lengths = synced.lock().clone();
+    if lengths.is_empty() {
+        lengths
+            .extend(recovery::existing_sequences(fs, directory)?.into_iter().map(|sequence| (sequence, 0)));
+    }
+    Ok(lengths.into_iter().map(|(sequence, length)| (segment_path(directory, sequence), length)).collect())
 }
 
 pub(in crate::storage) fn check_segment(
     fs: &dyn FileSystem,
     path: &Path,
     is_active: bool,
+    synced: u64,
     throttle: Throttle<'_>,
 ) -> Result<(), StorageError> {
     let mut check = || {
         let mut bytes = Vec::new();
         read_chunks(fs, path, throttle, |chunk| bytes.extend_from_slice(chunk))
             .map_err(|error| StorageError::io("read", path.display(), error))?;
-        check_frames(path, &bytes, is_active)
+        check_frames(path, &bytes, is_active, synced)
     };
     match check() {
         // A concurrent append can look like corruption: the read may pass a frame before it is written, and then find
@@ -40,7 +47,7 @@ pub(in crate::storage) fn check_segment(
 
 /// Fails where recovery would. An invalid frame in the active segment passes as a torn write, unless a later frame
 /// records that it was synced.
-fn check_frames(path: &Path, bytes: &[u8], is_active: bool) -> Result<(), StorageError> {
+fn check_frames(path: &Path, bytes: &[u8], is_active: bool, synced: u64) -> Result<(), StorageError> {
     let sequence = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
     let path = path.display().to_string();
     frame::check_preamble(&path, bytes)?;
@@ -58,6 +65,10 @@ fn check_frames(path: &Path, bytes: &[u8], is_active: bool) -> Result<(), Storag
             }
             Err(detail) => return Err(StorageError::Corrupt { path, offset, detail: detail.to_owned() }),
         }
+    }
+    if (at as u64) < synced {
+        let detail = format!("the segment ends there, but had been synced up to byte {synced}");
+        return Err(StorageError::Corrupt { path, offset: at as u64, detail });
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use super::super::{LazyLog, Recovered, StorageError};
 use super::evicted::{Evicted, EvictedSummary, Position};
 use super::record::Record;
 use super::segment::{Records, Segment};
-use super::{ActiveSegment, FileLog, Segments, frame, remove_segment, sealed, segment_path};
+use super::{ActiveSegment, FileLog, Segments, frame, remove_segment, sealed, segment_path, watermark};
 use crate::core::{Entry, HardState};
 
 /// A log with more bytes than this is read by several threads.
@@ -94,6 +94,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     let tail = replay.last_segment(fs, last)?;
     let first_needed = replay.first_segment;
     replay.check(&log.directory, *first)?;
+    watermark::check(fs, &tail.path, (last.0, tail.end))?;
     let (log_state, recovered) = replay.finish(log);
 
     let (file, preallocated) = repair_tail(log, &tail)?;
