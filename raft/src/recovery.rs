@@ -15,6 +15,9 @@
 //! finds no match in the log. The entry depends only on the last entry: survivors with equal logs recover to
 //! the same one, and otherwise the survivor that would have won an election is ahead.
 //!
+//! **Lost servers that return** stop for good once a member responds to them as part of the recovered cluster
+//! ([`RaftCore::supersede`](crate::core::RaftCore::supersede)).
+//!
 //! **Choosing a survivor** is up to the caller. Recover the server whose last entry is newest by term, then
 //! index ([`last_stored`]); clear the data of the others and let them join it. Never recover several survivors whose
 //! logs end differently.
@@ -244,8 +247,8 @@ pub fn recover_cluster(
         Some(meta) if meta.last == last && is_recovery_to(meta, configuration) => (meta.clone(), true),
         _ => {
             let id = recovered_entry(last)?;
-            let old_cluster_id = origin.meta().map_or(0, |meta| meta.configuration.raw_cluster_id());
-            let forced = forced_configuration(old_cluster_id, last, configuration);
+            let ancestor = configurations(&origin, &tail).find_map(Configuration::cluster);
+            let forced = forced_configuration(ancestor, last, configuration);
             replay(snapshots, machine, &origin, &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
@@ -300,20 +303,26 @@ pub fn last_stored(
     snapshots: &dyn SnapshotStore,
 ) -> Result<(EntryId, Configuration), RecoverError> {
     let Stored { origin, tail, last, .. } = read(log, snapshots)?;
-    let logged = tail.into_iter().rev().find_map(|entry| match entry.kind {
+    let latest = configurations(&origin, &tail).next().cloned();
+    Ok((last, latest.unwrap_or_default()))
+}
+
+/// Returns the stored configurations, the latest first.
+fn configurations<'a>(origin: &'a Origin, tail: &'a [Entry]) -> impl Iterator<Item = &'a Configuration> {
+    let logged = tail.iter().rev().filter_map(|entry| match &entry.kind {
         EntryKind::Configuration(configuration) => Some(configuration),
         _ => None,
     });
-    Ok((last, logged.or_else(|| origin.meta().map(|meta| meta.configuration.clone())).unwrap_or_default()))
+    logged.chain(origin.meta().map(|meta| &meta.configuration))
 }
 
 /// Returns the configuration with the id of the recovered cluster.
 pub(crate) fn forced_configuration(
-    old_cluster_id: u64,
+    ancestor: Option<ClusterId>,
     last: EntryId,
     configuration: &Configuration,
 ) -> Configuration {
-    configuration.clone().with_raw_cluster_id(recovered_cluster_id(old_cluster_id, last, configuration))
+    configuration.clone().with_raw_cluster_id(recovered_cluster_id(ancestor, last, configuration))
 }
 
 /// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same members
@@ -327,14 +336,14 @@ fn is_recovery_to(snapshot: &SnapshotMeta, configuration: &Configuration) -> boo
 
 /// Derives the id of the recovered cluster. Survivors get the same id only if their logs and forced members
 /// are equal, so clusters that were recovered separately cannot merge.
-fn recovered_cluster_id(old_cluster_id: u64, last: EntryId, configuration: &Configuration) -> u64 {
+fn recovered_cluster_id(ancestor: Option<ClusterId>, last: EntryId, configuration: &Configuration) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut fold = |bytes: &[u8]| {
         for byte in bytes {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     };
-    for number in [old_cluster_id, last.term.0, last.index.0] {
+    for number in [ancestor.map_or(0, |id| id.0), last.term.0, last.index.0] {
         fold(&number.to_le_bytes());
     }
     for server in configuration.servers() {
@@ -344,7 +353,7 @@ fn recovered_cluster_id(old_cluster_id: u64, last: EntryId, configuration: &Conf
         }
         fold(&[u8::from(server.suffrage == Suffrage::Voter)]);
     }
-    ClusterId::recovered(hash).0
+    ancestor.map_or(ClusterId::recovered(hash), |id| id.successor(hash)).0
 }
 
 pub(crate) fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {

@@ -78,6 +78,9 @@ impl RaftCore {
     /// only from a member at its configured address.
     #[must_use]
     pub fn accepts_peer(&self, from: &Peer, expected_peer: Option<ExpectedPeer>) -> bool {
+        if self.superseded_by().is_some() {
+            return false;
+        }
         let at_risk = self.commit == LogIndex::ZERO
             && self.log.last() > BOOTSTRAP_ENTRY
             && self.cluster().is_some_and(ClusterId::is_bootstrapped);
@@ -98,7 +101,7 @@ impl RaftCore {
     }
 
     /// Learns the cluster id from a member that rejected this server. Returns whether a missing id explains
-    /// the rejection.
+    /// the rejection. The id of a later generation [supersedes](RaftCore::supersede) this server.
     ///
     /// A server that got its state from a leader that stores no id adopts the member's id. It may be the only
     /// server left with the newest entries, in which case no other can be elected.
@@ -108,6 +111,13 @@ impl RaftCore {
     /// later takes the id from the log. If the rejection came from another cluster at a wrong address, adopting its id
     /// would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, remote: Option<ClusterId>) -> bool {
+        let is_successor =
+            |remote: &ClusterId| self.cluster().and_then(|own| remote.generations_after(own)) > Some(0);
+        if let Some(successor) =
+            remote.filter(is_successor).filter(|_| self.configuration().server(member).is_some())
+        {
+            self.supersede(successor);
+        }
         let local = self.configuration();
         let missed_id = remote.is_some_and(|remote| match local.raw_cluster_id() {
             0 => remote.is_assigned(),

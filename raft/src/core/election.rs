@@ -83,6 +83,9 @@ impl RaftCore {
     /// Whether this server may campaign: it is a voter, or was one before an uncommitted change that it may
     /// have to commit itself (Raft dissertation, section 4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
+        if self.superseded_by().is_some() {
+            return false;
+        }
         let previous = self.configurations.at(self.configuration_index().previous()).1;
         let was_voter = self.configuration_index() > self.commit && self.votes_in(previous);
         let is_voter = self.votes_in(self.configuration()) || was_voter;
@@ -257,6 +260,8 @@ impl RaftCore {
         let RoleState::Leader(leader) = &self.role else { return };
         self.step_down_reason = Some(if self.storage_failed {
             "its storage or state machine failed"
+        } else if self.superseded_by().is_some() {
+            "its cluster was recovered without it"
         } else if leader.transfer.as_ref().is_some_and(|transfer| transfer.taken_over) {
             "it transferred leadership"
         } else if term > self.hard_state.term {

@@ -148,6 +148,7 @@ impl RaftCore {
         // If `prev` is already compacted, match at the last compacted entry instead: both are committed.
         let at = if prev.index < self.log.base().index { self.log.base() } else { prev };
         if self.log.term_at(at.index) != Some(at.term) {
+            self.record_mismatch(at.index);
             let hint = self.log.conflict_hint(prev, self.commit);
             let refusal = self.append_refusal(hint);
             self.respond_after_hard_state(reply, refusal);
@@ -160,10 +161,11 @@ impl RaftCore {
             return;
         }
         if !self.append_missing(entries) {
-            // The entries conflict with committed ones, which no leader of this cluster would send.
+            self.record_mismatch(matched.min(self.commit));
             self.out.push(Effect::Ignore { reply });
             return;
         }
+        self.integrity.conflict.take_if(|index| *index <= matched);
         self.record_log_match();
         self.commit_through(commit.min(matched));
         self.record_committed(self.now, commit);

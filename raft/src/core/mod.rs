@@ -17,7 +17,7 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `integrity`.
 //!
 //! # Names in etcd's raft and the MIT labs
 //!
@@ -46,6 +46,7 @@ pub(crate) mod entries;
 mod follower;
 mod follower_read;
 mod incarnation;
+mod integrity;
 // The inputs and effects of a step.
 mod io;
 // Estimates of round-trip and disk sync times.
@@ -88,6 +89,7 @@ use compaction::Compaction;
 use follower::RequestHeader;
 use follower_read::FollowerReads;
 use incarnation::SavedMatchIndexes;
+use integrity::Integrity;
 use lease::Lease;
 use log::Log;
 use membership::Configurations;
@@ -182,6 +184,7 @@ pub struct RaftCore {
     /// The sequence number of the next outgoing request, which its response carries too.
     next_sequence: u64,
     storage_failed: bool,
+    integrity: Integrity,
     /// Why this server stepped down, until the driver has taken it.
     step_down_reason: Option<&'static str>,
     /// The effects of the current step.
@@ -269,6 +272,7 @@ impl RaftCore {
             freshness: Freshness::default(),
             next_sequence: 1,
             storage_failed: false,
+            integrity: Integrity::default(),
             step_down_reason: None,
             out: Vec::new(),
         };
@@ -350,6 +354,7 @@ impl RaftCore {
         let core = Self::restore(self.me.clone(), &self.config, seed, now, persisted, effects)?;
         // Responses to the old requests may still arrive.
         *self = Self { next_sequence: self.next_sequence, ..core };
+        self.integrity.restored = self.commit;
         let events = [
             Event::Role { role: self.role(), term: self.term() },
             Event::Configuration { index: self.configuration_index() },

@@ -193,6 +193,7 @@ impl RaftCore {
         // The log now continues from this snapshot.
         self.set_origin_snapshot(&meta);
         self.restore.installed_index = last.index;
+        self.integrity.restored = last.index;
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
         let Some(leader) = self.leader_mut() else { return };
@@ -238,6 +239,7 @@ impl RaftCore {
     /// Restores the state machine from the leader's snapshot. The log and configuration must already reflect
     /// it.
     pub(super) fn restore_state_machine(&mut self, meta: SnapshotMeta) {
+        self.integrity.restored = meta.last.index;
         self.notify_configuration();
         self.restore.installed_index = meta.last.index;
         self.reject_superseded_reads();
@@ -264,7 +266,7 @@ impl RaftCore {
     /// Handles entries that diverge from the compacted prefix of the log.
     pub(super) fn on_divergence(&mut self, reply: ReplyToken) {
         if !self.may_hold_uncommitted_restore() {
-            // No leader of this cluster would send such entries.
+            self.record_mismatch(self.log.base().index);
             self.out.push(Effect::Ignore { reply });
             return;
         }

@@ -123,7 +123,11 @@ impl RaftCore {
         }
         let term_differs = self.log.term_at(meta.last.index).is_some_and(|term| term != meta.last.term);
         if meta.last.index <= self.commit && (term_differs || self.conflicts_with_compacted(meta.last)) {
-            // The snapshot conflicts with committed entries, which no leader of this cluster would send.
+            self.record_mismatch(meta.last.index);
+            self.out.push(Effect::Ignore { reply });
+            return;
+        }
+        if self.conflict().is_some() {
             self.out.push(Effect::Ignore { reply });
             return;
         }

@@ -299,7 +299,7 @@ impl Actor {
             }
             Command::Barrier { extensions, reply } => {
                 metrics::counter!(telemetry::BARRIER).increment(1);
-                let client = Client { appended: None, done: reply, term: None };
+                let client = Client { appended: None, done: reply, fence: None };
                 let request = self.add_waiter(Waiter::Proposals(vec![client]));
                 if !extensions.is_empty() {
                     self.core.step_barrier_with_extensions(self.now, request, extensions, &mut self.effects);

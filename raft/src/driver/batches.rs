@@ -26,7 +26,7 @@ const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 impl Chunk {
     fn add_to(self, batch: &mut ProposalBatch) {
         let commands = self.commands.into_iter().map(|data| (data, Bytes::new()));
-        batch.add(commands, [Client { appended: None, done: self.reply, term: None }]);
+        batch.add(commands, [Client { appended: None, done: self.reply, fence: None }]);
     }
 }
 

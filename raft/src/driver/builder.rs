@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use raft_types::ServerId;
+use raft_types::{ClusterId, ServerId};
 use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -36,6 +36,7 @@ pub struct RaftBuilder {
     transport: Option<Arc<dyn Transport>>,
     executor: Executor,
     seed: Option<u64>,
+    superseded: Option<(ClusterId, ClusterId)>,
 }
 
 /// Why [`RaftBuilder::try_start`] failed.
@@ -95,6 +96,13 @@ impl RaftBuilder {
         self
     }
 
+    /// Starts the server as [superseded](crate::Metrics::superseded_by), if its data still belongs to `cluster`.
+    #[must_use]
+    pub const fn superseded(mut self, cluster: ClusterId, successor: ClusterId) -> Self {
+        self.superseded = Some((cluster, successor));
+        self
+    }
+
     /// Seeds the randomization of election timeouts, for deterministic tests. Default: a random seed. Servers
     /// with the same seed time out together and split votes.
     #[must_use]
@@ -149,6 +157,11 @@ impl RaftBuilder {
             let mut core =
                 RaftCore::restore_with(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
                     .map_err(log_gap_error)?;
+            if let Some((_, successor)) =
+                self.superseded.filter(|(cluster, _)| core.cluster() == Some(*cluster))
+            {
+                core.supersede(successor);
+            }
             if applied > core.applied_index() {
                 core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
             }
@@ -215,6 +228,7 @@ impl Raft {
             transport: None,
             executor: Executor::default(),
             seed: None,
+            superseded: None,
         }
     }
 }

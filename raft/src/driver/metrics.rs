@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
+use raft_types::{ClusterId, Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use tokio::sync::watch;
 
 use super::observe::observers::Observers;
@@ -66,6 +66,14 @@ pub struct Metrics {
     pub snapshot_failure: Option<String>,
     /// Whether its state has diverged and is [quarantined](crate::Raft::set_quarantined): it serves no clients.
     pub quarantined: bool,
+    /// The recovered cluster that has replaced its own. If set, it no longer takes part. To keep that across a restart,
+    /// store it and pass it to [`RaftBuilder::superseded`](crate::RaftBuilder::superseded).
+    pub superseded_by: Option<ClusterId>,
+    /// The index of a committed entry that differs from the leader's, because a majority has lost data. If set, it keeps
+    /// its data and follows no further.
+    pub conflict: Option<LogIndex>,
+    /// The index at which a snapshot from elsewhere last replaced its state; zero if none has since its start.
+    pub restored_index: LogIndex,
 }
 
 impl Metrics {
@@ -228,5 +236,8 @@ pub(super) fn collect_metrics(
         storage_failed: core.storage_failed(),
         snapshot_failure: snapshot_failure.map(str::to_owned),
         quarantined: false,
+        superseded_by: core.superseded_by(),
+        conflict: core.conflict(),
+        restored_index: core.restored_index(),
     }
 }

@@ -3,14 +3,14 @@
 //! [`Raft::propose_all`] splits its commands into *chunks*, each of which reaches the actor as one request.
 
 use bytes::Bytes;
-use raft_types::{EntryId, Term};
+use raft_types::{EntryId, LogIndex, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use super::apply::ReentryGuard;
 use super::handle::Raft;
 use super::queues::Command;
 use super::requests::replies::{Applied, ApplyReply, ProposalResult};
-use super::requests::waiters::{Client, Waiter};
+use super::requests::waiters::{Client, Fence, Waiter};
 use super::state::Actor;
 use crate::core::{Input, Role};
 use crate::error::ProposeError;
@@ -74,7 +74,7 @@ impl Actor {
                     command.refuse(ProposeError::NotLeader { leader });
                 }
                 Command::Propose { client, .. }
-                    if client.term.is_some_and(|term| term != self.core.term()) =>
+                    if client.fence.is_some_and(|fence| !self.is_within(fence)) =>
                 {
                     client.refuse(ProposeError::NotLeader { leader: self.core.leader().cloned() });
                 }
@@ -90,6 +90,10 @@ impl Actor {
             }
         }
         self.propose(batch);
+    }
+
+    fn is_within(&self, (term, restored): Fence) -> bool {
+        term == self.core.term() && restored.is_none_or(|index| index == self.core.restored_index())
     }
 
     /// Proposes the batch if `size` more bytes would not fit into one append request. The core checks
@@ -183,17 +187,32 @@ impl Raft {
         command: impl Into<Bytes>,
         extensions: Bytes,
     ) -> Result<Applied, ProposeError> {
-        self.send_proposal(command.into(), extensions, Some(term)).await
+        self.send_proposal(command.into(), extensions, Some((term, None))).await
+    }
+
+    /// Like [`Raft::propose_in_term`], and only while [`Metrics::restored_index`](crate::Metrics::restored_index) has this
+    /// value, because a restore also invalidates a decision that was based on the state.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotLeader`] in any other term, or after a restore.
+    pub async fn propose_fenced(
+        &self,
+        term: Term,
+        restored_index: LogIndex,
+        command: impl Into<Bytes>,
+        extensions: Bytes,
+    ) -> Result<Applied, ProposeError> {
+        self.send_proposal(command.into(), extensions, Some((term, Some(restored_index)))).await
     }
 
     async fn send_proposal(
         &self,
         data: Bytes,
         extensions: Bytes,
-        term: Option<Term>,
+        fence: Option<Fence>,
     ) -> Result<Applied, ProposeError> {
         self.reject_reentrant_call()?;
-        let done = self.queue(data, extensions, None, term)?;
+        let done = self.queue(data, extensions, None, fence)?;
         self.sync_metrics_on_error(done.await.unwrap_or(Err(ProposeError::OutcomeUnknown))).await
     }
 
@@ -246,7 +265,7 @@ impl Raft {
         data: Bytes,
         extensions: Bytes,
         appended: Option<oneshot::Sender<EntryId>>,
-        term: Option<Term>,
+        fence: Option<Fence>,
     ) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         let size = data.len() + extensions.len();
         let limit = self.inner.command_bytes_max;
@@ -254,7 +273,7 @@ impl Raft {
             return Err(ProposeError::TooLarge { size, limit });
         }
         let (done, receiver) = oneshot::channel();
-        let client = Client { appended, done: ApplyReply::One(done), term };
+        let client = Client { appended, done: ApplyReply::One(done), fence };
         self.queue_now(Command::Propose { data, extensions, client })?;
         Ok(receiver)
     }

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::disk::{self, SharedLog};
+use super::executor::Jobs;
 use super::handle::Raft;
 use super::repair;
 use super::requests::repair::{Action, Recovery, RepairReply, Source};
@@ -75,17 +76,24 @@ impl Raft {
 
 impl Actor {
     pub(super) async fn recover(&mut self, (recovery, reply): (Recovery, RepairReply)) {
-        let result = match self.check_recovery(&recovery) {
-            Ok(()) => self.run_recovery(recovery.source).await.map_err(|error| {
-                // The state machine may be ahead of the log.
-                self.on_storage_failed(&error);
-                error.into()
-            }),
-            refused => refused,
-        };
+        let result = self.try_recover(recovery).await;
         self.perform_effects();
         self.publish_now();
         let _ = reply.send(result);
+    }
+
+    async fn try_recover(&mut self, recovery: Recovery) -> Result<(), RepairError> {
+        self.check_recovery(&recovery)?;
+        let incarnation = match recovery.source {
+            // The two ends of the range are reserved.
+            Source::Snapshot { is_initial_voter: false, .. } => {
+                Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
+            }
+            _ => Incarnation::BOOTSTRAP,
+        };
+        let work = self.prepare_recovery(recovery.source).await?;
+        // After a failure from here on, the state machine may be ahead of the log.
+        Ok(self.run_recovery(work, incarnation).await.inspect_err(|error| self.on_storage_failed(error))?)
     }
 
     fn check_recovery(&self, Recovery { expected, source }: &Recovery) -> Result<(), RepairError> {
@@ -118,18 +126,8 @@ impl Actor {
         Ok(())
     }
 
-    async fn run_recovery(&mut self, source: Source) -> Result<(), StorageError> {
-        let incarnation = match source {
-            Source::Snapshot { is_initial_voter: false, .. } => {
-                // Any value but the two reserved ones: zero (`BOOTSTRAP`, that of an initial voter) and the maximum
-                // (`PENDING`).
-                Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
-            }
-            _ => Incarnation::BOOTSTRAP,
-        };
-        // `persistence` describes what the state machine keeps across a restart.
-        let (log, previous, work) =
-            (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.recovery_work(source)?);
+    async fn run_recovery(&mut self, work: Work, incarnation: Incarnation) -> Result<(), StorageError> {
+        let (log, previous) = (Arc::clone(&self.disk.store), self.core.hard_state().clone());
         let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
         let call = self.apply.exclusive(move |machine| {
             if !incarnation.is_bootstrap() {
@@ -143,15 +141,10 @@ impl Actor {
             write(&log, hard_state.clone(), Some(meta.last))?;
             Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
         });
-        let failed = |error| StorageError::io("recover", "the cluster", error);
-        let (done, result) = oneshot::channel();
-        self.jobs.run(async move { drop(done.send(call())) });
-        let persisted = result.await.map_err(|error| failed(std::io::Error::other(error)))??;
+        let persisted = run_blocking(&self.jobs, call).await?;
         let last = persisted.base;
         self.fail_requests();
-        self.core
-            .restart(self.jobs.clock().now(), persisted, &mut self.effects)
-            .map_err(|error| failed(std::io::Error::other(error)))?;
+        self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
         // `dispatched_index` is the last entry passed to the state machine. `membership` is whether this server is a
         // member.
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
@@ -162,18 +155,13 @@ impl Actor {
         Ok(())
     }
 
-    fn recovery_work(&self, source: Source) -> Result<Work, StorageError> {
+    /// Changes nothing, so the server continues if the source of a snapshot fails or the disk is full.
+    async fn prepare_recovery(&mut self, source: Source) -> Result<Work, StorageError> {
         let (core, snapshots, persistence) = (&self.core, Arc::clone(&self.snapshots), self.persistence);
         Ok(match source {
             Source::OwnLog(configuration) => {
-                let id = recovery::recovered_entry(core.last()).map_err(|error| {
-                    StorageError::io("recover", "the cluster", std::io::Error::other(error))
-                })?;
-                let forced = recovery::forced_configuration(
-                    core.configuration().raw_cluster_id(),
-                    core.last(),
-                    &configuration,
-                );
+                let id = recovery::recovered_entry(core.last()).map_err(failed)?;
+                let forced = recovery::forced_configuration(core.cluster(), core.last(), &configuration);
                 let tail = core.entries(self.dispatched_index.next(), core.last().index, usize::MAX);
                 Box::new(move |machine| {
                     recovery::apply_tail(machine, persistence, &tail, id)
@@ -181,14 +169,19 @@ impl Actor {
                     recovery::store_snapshot(&*snapshots, machine, id, &forced)
                 })
             }
-            Source::Snapshot { meta, mut state, .. } => Box::new(move |machine| {
-                let meta = repair::store(&*snapshots, &meta, &mut state)?;
-                persistence.restore(machine, &*snapshots, &meta).map_err(|failure| match failure {
-                    RestoreFailure::Store(error) => error,
-                    RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
-                })?;
-                Ok(meta)
-            }),
+            Source::Snapshot { meta, mut state, .. } => {
+                let store = Arc::clone(&snapshots);
+                let sink =
+                    run_blocking(&self.jobs, move || repair::receive(&*store, &meta, &mut state)).await?;
+                Box::new(move |machine| {
+                    let meta = sink.finish()?;
+                    persistence.restore(machine, &*snapshots, &meta).map_err(|failure| match failure {
+                        RestoreFailure::Store(error) => error,
+                        RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
+                    })?;
+                    Ok(meta)
+                })
+            }
         })
     }
 
@@ -203,6 +196,19 @@ impl Actor {
         self.reads.fail_through(LogIndex(u64::MAX - 1));
         self.snapshot_tasks.fail_superseded_requests();
     }
+}
+
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> StorageError {
+    StorageError::io("recover", "the cluster", std::io::Error::other(error))
+}
+
+async fn run_blocking<T: Send + 'static>(
+    jobs: &Jobs,
+    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+) -> Result<T, StorageError> {
+    let (done, result) = oneshot::channel();
+    jobs.run(async move { drop(done.send(work())) });
+    result.await.map_err(failed)?
 }
 
 fn write(log: &SharedLog, hard_state: HardState, reset_to: Option<EntryId>) -> Result<(), StorageError> {

@@ -8,7 +8,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use raft_types::{EntryId, LogIndex};
+use raft_types::{ClusterId, EntryId, LogIndex};
 use tokio::sync::oneshot;
 
 use super::executor::catch_panic;
@@ -19,7 +19,7 @@ use super::state::Actor;
 use super::state::repair::{NO_CHECKPOINTS, STALE_SNAPSHOT};
 use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
-use crate::storage::{Recovered, SnapshotStore, StorageError};
+use crate::storage::{Recovered, SnapshotSink, SnapshotStore, StorageError};
 
 /// A rebuild in progress: the server applies no entries and takes no snapshots while it waits for an intact state.
 /// Dropping this value resumes both.
@@ -58,6 +58,12 @@ impl Raft {
     /// only server with the latest entries; transfer its leadership then.
     pub async fn set_quarantined(&self, quarantined: bool) {
         let _ = self.repair(Action::Quarantine(quarantined)).await;
+    }
+
+    /// Stops this server for good, because a recovered cluster has replaced its own. See
+    /// [`RaftCore::supersede`](crate::core::RaftCore::supersede).
+    pub async fn supersede(&self, successor: ClusterId) {
+        let _ = self.repair(Action::Supersede(successor)).await;
     }
 
     /// Pauses the state machine, so that another server's snapshot can replace its state.
@@ -113,6 +119,12 @@ impl Actor {
             _ if self.core.storage_failed() => Err(RepairError::Stopped),
             Action::Quarantine(quarantined) => {
                 self.quarantine(quarantined);
+                Ok(())
+            }
+            Action::Supersede(successor) => {
+                self.core.supersede(successor);
+                self.step(Input::Tick);
+                self.publish_now();
                 Ok(())
             }
             Action::Pause(_) if self.repair.is_paused() || self.snapshot_tasks.is_taking => {
@@ -183,11 +195,6 @@ impl Actor {
         }
     }
 
-    /// Whether a snapshot at `index` covers all entries passed to the state machine, and is newer than the local one.
-    fn is_newer_than_state(&self, index: LogIndex) -> bool {
-        index >= self.dispatched_index && index > self.snapshot_index()
-    }
-
     /// Checks that the snapshot that ends at `last` may replace the state now. It may not while the server stores a
     /// backup (`pending_restore`), or rolls back one that was never committed (`is_abandoning_restore`).
     fn check_replacement(&self, last: EntryId) -> Result<(), RepairError> {
@@ -196,12 +203,10 @@ impl Actor {
             || self.core.is_abandoning_restore()
         {
             Err(RepairError::Busy)
-        } else if !self.repair.is_paused() || !self.is_newer_than_state(last.index) {
-            Err(STALE_SNAPSHOT)
-        } else if last.index > self.core.commit_index() || self.core.term_at(last.index) != Some(last.term) {
-            Err(RepairError::Refused("the snapshot does not end at a committed entry of this server's log"))
+        } else if self.repair.is_paused() {
+            self.core.check_replacement(last, self.dispatched_index).map_err(RepairError::Refused)
         } else {
-            Ok(())
+            Err(STALE_SNAPSHOT)
         }
     }
 
@@ -212,7 +217,8 @@ impl Actor {
         let (snapshots, reports) = (Arc::clone(&self.snapshots), self.report_sender.clone());
         self.jobs.run(async move {
             let result =
-                catch_panic("store", "a snapshot", || store(&*snapshots, &meta, &mut state)).flatten();
+                catch_panic("store", "a snapshot", || receive(&*snapshots, &meta, &mut state)?.finish())
+                    .flatten();
             let _ = reports.send(Report::ReplacementStored { result, reply }).await;
         });
     }
@@ -224,10 +230,9 @@ impl Actor {
     ) {
         self.snapshot_tasks.is_taking = false;
         match result {
-            Ok(meta) if self.is_newer_than_state(meta.last.index) => {
+            Ok(meta) if self.core.check_replacement(meta.last, self.dispatched_index).is_ok() => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
-                // A restart must not fall back to an older snapshot, which may hold the diverged state.
-                self.core.compact_to_snapshot();
+                self.core.state_replaced(&meta);
                 // `pending` holds the proposals that are in the log but not applied yet.
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();
@@ -241,13 +246,13 @@ impl Actor {
     }
 }
 
-/// Stores another server's snapshot.
-pub(super) fn store(
+/// Writes another server's snapshot, which takes effect once the sink is finished.
+pub(super) fn receive(
     snapshots: &dyn SnapshotStore,
     meta: &SnapshotMeta,
     state: &mut dyn Read,
-) -> Result<SnapshotMeta, StorageError> {
+) -> Result<Box<dyn SnapshotSink>, StorageError> {
     let mut sink = snapshots.create(meta)?;
     io::copy(state, &mut sink).map_err(|error| StorageError::io("store", "a snapshot", error))?;
-    sink.finish()
+    Ok(sink)
 }

@@ -57,7 +57,7 @@ impl Actor {
         let is_committed = meta.last.index <= self.core.commit_index() && !rolls_back;
         // In these cases the core can respond without the state. Storing nothing ensures that it is not
         // mistaken for the newest snapshot later.
-        let is_accepted = self.core.accepts_peer(from, *expected_peer);
+        let is_accepted = self.core.accepts_peer(from, *expected_peer) && self.core.conflict().is_none();
         if stale || is_committed || !is_accepted || !self.is_from_leader(from, request) {
             let IncomingSnapshot { from, request, expected_peer, responder, .. } = incoming;
             self.on_request(from, request, expected_peer, responder);

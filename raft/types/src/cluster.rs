@@ -4,12 +4,14 @@ use std::fmt;
 /// hexadecimal digits.
 ///
 /// The last four digits encode how the id was created (at bootstrap, for a running cluster or by a recovery), which
-/// determines when other servers accept it.
+/// determines when other servers accept it. A recovery keeps the first eight digits, and adds one to the last two, so
+/// two ids show whether one cluster [descends](ClusterId::generations_after) from the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
+    const FAMILY: u64 = 0xffff_ffff << 32;
     const ORIGIN: u64 = 0xffff;
     const BOOTSTRAPPED: u64 = 0xc1a0;
     const ASSIGNED: u64 = 0xc1a1;
@@ -29,12 +31,34 @@ impl ClusterId {
         Self(random & !Self::ORIGIN | Self::ASSIGNED)
     }
 
-    /// Creates the id of a cluster after a forced recovery, from a hash of the recovered state.
+    /// Creates the id of a cluster after the forced recovery of one that had no id, from a hash of the recovered state.
     #[must_use]
     pub const fn recovered(hash: u64) -> Self {
         // Zero means that there is no id.
         let is_reserved = hash == 0 || matches!(hash & Self::ORIGIN, Self::BOOTSTRAPPED..=0xc1a2);
         Self(if is_reserved { hash ^ 4 } else { hash })
+    }
+
+    /// Creates the id of the cluster that is recovered from this one, from a hash of the recovered state.
+    #[must_use]
+    pub const fn successor(self, hash: u64) -> Self {
+        let id =
+            Self(self.0 & Self::FAMILY | (hash ^ hash >> 32) & 0xffff_ff00 | self.0.wrapping_add(1) & 0xff);
+        if id.is_recovered() { id } else { Self(id.0 ^ 0x100) }
+    }
+
+    /// Returns how many more recoveries than `other` this cluster has been through, which may be zero or negative.
+    /// `None` if both are the same cluster, or have no common ancestor.
+    #[must_use]
+    pub fn generations_after(self, other: Self) -> Option<i8> {
+        let family = self.0 & Self::FAMILY;
+        let is_related =
+            family != 0 && family == other.0 & Self::FAMILY && (self.is_recovered() || other.is_recovered());
+        (is_related && self != other).then(|| self.0.wrapping_sub(other.0).to_le_bytes()[0].cast_signed())
+    }
+
+    const fn is_recovered(self) -> bool {
+        Self::recovered(self.0).0 == self.0
     }
 
     /// Whether the id was generated at bootstrap.
@@ -67,6 +91,20 @@ impl fmt::Display for ClusterId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ids_show_descent_through_any_number_of_recoveries() {
+        let unrelated = ClusterId::bootstrapped(2 << 32);
+        let mut parent = ClusterId::bootstrapped(1 << 32);
+        for _ in 0..300 {
+            let (child, sibling) = (parent.successor(0xc100), parent.successor(0x7700));
+            assert!(child.is_recovered());
+            let distances = [parent, sibling, sibling.successor(0), child, unrelated]
+                .map(|it| child.generations_after(it));
+            assert_eq!(distances, [Some(1), Some(0), Some(-1), None, None]);
+            parent = child;
+        }
+    }
 
     #[test]
     fn id_encodes_origin_and_round_trips_as_text() {

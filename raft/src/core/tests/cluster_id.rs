@@ -253,3 +253,44 @@ fn cluster_id_survives_legacy_snapshots() {
         assert_eq!(core.cluster(), Some(ASSIGNED), "snapshot at {last}");
     }
 }
+
+#[test]
+fn server_stops_once_a_member_belongs_to_its_successor() {
+    let cluster = ClusterId::bootstrapped(7 << 32).successor(1 << 8);
+    let (mut core, successor) = (restored_core(cluster.0, 2), cluster.successor(0));
+    let (parent, sibling) =
+        (ClusterId::bootstrapped(7 << 32), ClusterId::bootstrapped(7 << 32).successor(2 << 8));
+    for (from, id) in [("b", parent), ("b", sibling), ("b", OTHER_CLUSTER), ("stranger", successor)] {
+        core.learn_from_refusal(&from.into(), Some(id));
+    }
+    assert_eq!(append(&mut core, Some(successor.0), EntryId::new(2, 2), vec![]), None);
+    assert!(append(&mut core, Some(cluster.0), EntryId::new(2, 2), vec![]).is_some());
+
+    core.learn_from_refusal(&"b".into(), Some(successor));
+    assert_eq!(append(&mut core, Some(cluster.0), EntryId::new(2, 2), vec![]), None);
+    assert_eq!((core.superseded_by(), core.leader(), core.may_campaign()), (Some(successor), None, false));
+}
+
+#[test]
+fn server_keeps_committed_entries_that_the_leader_lacks() {
+    let mut core = restored_core(LOCAL_CLUSTER.0, 2);
+    let other = Entry::new(EntryId::new(3, 2), EntryKind::Noop, Bytes::new());
+    append(&mut core, Some(LOCAL_CLUSTER.0), EntryId::new(1, 1), vec![other]);
+    let meta = SnapshotMeta {
+        last: EntryId::new(3, 9),
+        configuration: members(),
+        configuration_index: LogIndex(1),
+        size: 0,
+    };
+    let install = Input::request(
+        Peer::new("b", "b:1"),
+        Request::InstallSnapshot { term: Term(3), meta },
+        ReplyToken(2),
+        None,
+    );
+    core.step(Time::from_millis(1), install, &mut Vec::new());
+    assert_eq!((core.conflict(), core.last()), (Some(LogIndex(2)), EntryId::new(2, 2)));
+
+    append(&mut core, Some(LOCAL_CLUSTER.0), EntryId::new(2, 2), vec![]);
+    assert_eq!(core.conflict(), None);
+}

@@ -30,6 +30,23 @@ impl Actor {
         }
     }
 
+    fn log_integrity(&mut self) {
+        let current = (self.core.superseded_by(), self.core.conflict());
+        if std::mem::replace(&mut self.repair.logged, current) == current {
+            return;
+        }
+        self.metrics_changed = true;
+        match current {
+            (Some(successor), _) => {
+                tracing::error!(%successor, "the cluster was recovered, so this server no longer takes part in the old one")
+            }
+            (_, Some(index)) => {
+                tracing::error!(%index, "the leader lacks entries that are committed here, so a majority has lost data; this server keeps its own")
+            }
+            _ => {}
+        }
+    }
+
     /// Publishes immediately, so that a caller that is notified of a change finds it in the metrics.
     pub(in crate::driver) fn publish_now(&mut self) {
         self.metrics_changed = true;
@@ -43,6 +60,7 @@ impl Actor {
     }
 
     pub(in crate::driver) fn publish(&mut self) {
+        self.log_integrity();
         let now = self.now();
         let is_poll_only = !self.metrics_changed && now < self.metrics_due;
         if is_poll_only && now < self.polled_metrics_due {

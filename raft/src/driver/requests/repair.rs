@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use raft_types::{Configuration, EntryId};
+use raft_types::{ClusterId, Configuration, EntryId};
 use tokio::sync::oneshot;
 
 use crate::core::SnapshotMeta;
@@ -18,10 +18,14 @@ pub(in crate::driver) struct RepairCommand {
 pub(in crate::driver) enum Action {
     /// Sets whether the state has diverged, in which case the server serves no clients.
     Quarantine(bool),
+    Supersede(ClusterId),
     /// Stops applying entries until this channel's receiver is dropped.
     Pause(oneshot::Sender<()>),
     /// Replaces the state with another server's snapshot.
-    Replace { last: EntryId, state: Box<dyn Read + Send> },
+    Replace {
+        last: EntryId,
+        state: Box<dyn Read + Send>,
+    },
     /// Treats the newest snapshot as damaged, so that it is taken again.
     InvalidateSnapshot,
     /// Compacts the log up to the applied index of a state machine that keeps its state on disk.

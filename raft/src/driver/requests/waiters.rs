@@ -32,8 +32,7 @@ pub(in crate::driver) struct Client {
     pub(in crate::driver) appended: Option<oneshot::Sender<EntryId>>,
     /// Waits until it is applied.
     pub(in crate::driver) done: ApplyReply,
-    /// The only term in which the command may be appended.
-    pub(in crate::driver) term: Option<Term>,
+    pub(in crate::driver) fence: Option<Fence>,
 }
 
 impl Client {
@@ -142,3 +141,6 @@ fn restore_error(refusal: &Refusal) -> RestoreError {
         _ => RestoreError::OutcomeUnknown,
     }
 }
+
+/// The only term in which a command may be appended and, if set, the only index of the last restore.
+pub(in crate::driver) type Fence = (Term, Option<LogIndex>);

@@ -1,6 +1,6 @@
 //! The repairs in progress: replacing a diverged state, rewriting the log files, and recovering from quorum loss.
 
-use raft_types::EntryId;
+use raft_types::{ClusterId, EntryId, LogIndex};
 use tokio::sync::oneshot;
 
 use crate::driver::requests::repair::{Recovery, RepairReply};
@@ -18,6 +18,8 @@ pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
 pub(in crate::driver) struct Repair {
     /// Whether the state has diverged, so that the server serves no clients.
     pub(in crate::driver) is_quarantined: bool,
+    /// The successor and the conflict that were last logged.
+    pub(in crate::driver) logged: (Option<ClusterId>, Option<LogIndex>),
     /// Pauses the state machine: no entries are applied while the receiver of this channel exists.
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
     /// The last entry of the snapshot that is replacing a diverged state, and its request.
