@@ -19,13 +19,22 @@ pub struct Digest {
     pub program: u64,
     /// The hash of the state.
     pub state: u64,
+    /// Whether the state was copied from another server since the replicas last agreed. It then repeats any damage of
+    /// its source, and is no second opinion.
+    pub is_copy: bool,
 }
 
 impl Digest {
     /// Creates a digest.
     #[must_use]
     pub const fn new(program: u64, state: u64) -> Self {
-        Self { program, state }
+        Self { program, state, is_copy: false }
+    }
+
+    /// Sets [`Digest::is_copy`].
+    #[must_use]
+    pub const fn copied(self, is_copy: bool) -> Self {
+        Self { is_copy, ..self }
     }
 }
 
@@ -49,31 +58,50 @@ pub enum Verdict {
 
 /// Compares the digests of a configuration's members.
 ///
-/// A majority is more than half of the members and also a quorum of the voters. The leader counts like any other.
+/// A member has diverged if it differs from a majority in which some member runs the same program. A majority is a
+/// quorum of the voters, and holds at least two and more than half of the independent states. A voter without a digest
+/// counts as such a state, and a copy does not. The leader counts like any other.
 #[must_use]
 pub fn compare(configuration: &Configuration, digests: &BTreeMap<ServerId, Digest>) -> Verdict {
-    let members: BTreeMap<&ServerId, Option<&Digest>> =
-        configuration.all_servers().map(|server| (&server.id, digests.get(&server.id))).collect();
-    let known: Vec<&Digest> = members.values().copied().flatten().collect();
-    let is_complete = known.len() == members.len();
-    if known.iter().all(|digest| digest.state == known[0].state) {
+    let known = || of_members(configuration, digests);
+    let is_complete = configuration.all_servers().all(|server| digests.contains_key(&server.id));
+    let all_equal =
+        |key: fn(&Digest) -> u64| known().zip(known().skip(1)).all(|(one, next)| key(one.1) == key(next.1));
+    if all_equal(|digest| digest.state) {
         return if is_complete { Verdict::Agree } else { Verdict::Incomplete };
     }
-    if !is_complete {
-        return Verdict::DifferIncomplete;
-    }
-    if known.iter().any(|digest| digest.program != known[0].program) {
-        return Verdict::DifferAcrossPrograms;
-    }
-    let is_majority = |digest: &&&Digest| {
-        let agrees = |id: &ServerId| digests.get(id) == Some(**digest);
-        let voters = configuration.voters().filter(|voter| agrees(&voter.id)).count();
-        voters >= configuration.quorum() && 2 * members.keys().filter(|id| agrees(id)).count() > members.len()
+    let Some(majority) = majority(configuration, digests) else {
+        return match (is_complete, all_equal(|digest| digest.program)) {
+            (false, _) => Verdict::DifferIncomplete,
+            (true, false) => Verdict::DifferAcrossPrograms,
+            (true, true) => Verdict::NoMajority,
+        };
     };
-    known.iter().find(is_majority).map_or(Verdict::NoMajority, |majority| {
-        let differing = members.iter().filter(|(_, digest)| **digest != Some(*majority));
-        Verdict::Diverged(differing.map(|(id, _)| (*id).clone()).collect())
+    let is_comparable = |program| known().any(|(_, it)| it.state == majority && it.program == program);
+    let diverged = known().filter(|(_, it)| it.state != majority && is_comparable(it.program));
+    let diverged: Vec<ServerId> = diverged.map(|(id, _)| id.clone()).collect();
+    if diverged.is_empty() { Verdict::DifferAcrossPrograms } else { Verdict::Diverged(diverged) }
+}
+
+/// Returns the state of the majority, as [`compare`] defines it.
+pub(crate) fn majority(configuration: &Configuration, digests: &BTreeMap<ServerId, Digest>) -> Option<u64> {
+    let independent =
+        || of_members(configuration, digests).filter(|(_, it)| !it.is_copy).map(|(_, it)| it.state);
+    let voters = || configuration.voters().map(|voter| digests.get(&voter.id).map(|it| it.state));
+    let opinions = independent().count() + voters().filter(Option::is_none).count();
+    independent().find(|state| {
+        let witnesses = independent().filter(|other| other == state).count();
+        witnesses >= 2
+            && 2 * witnesses > opinions
+            && voters().filter(|it| *it == Some(*state)).count() >= configuration.quorum()
     })
+}
+
+fn of_members<'a>(
+    configuration: &'a Configuration,
+    digests: &'a BTreeMap<ServerId, Digest>,
+) -> impl Iterator<Item = (&'a ServerId, &'a Digest)> {
+    digests.iter().filter(|(id, _)| configuration.all_servers().any(|server| server.id == **id))
 }
 
 /// Hashes the bytes of a snapshot. Use it only if equal states are written as equal bytes, which rules out a `HashMap`.
@@ -113,19 +141,21 @@ mod tests {
     use super::*;
 
     /// A lower-case letter is a non-voter's state, an upper-case one a voter's, and `?` a voter without a digest.
+    /// `-` is a non-voter without one, and `@` a voter with a copy of A.
     fn verdict(states: &str, program: impl Fn(usize) -> u64) -> Verdict {
         let (mut servers, mut digests) = (Vec::new(), BTreeMap::new());
         for (number, state) in states.bytes().enumerate() {
             let id = format!("n{number}");
-            let server = if state.is_ascii_lowercase() {
+            let server = if state.is_ascii_lowercase() || state == b'-' {
                 Server::nonvoter(&*id, &*id)
             } else {
                 Server::voter(&*id, &*id)
             };
-            if state != b'?' {
+            if !b"?-".contains(&state) {
                 digests.insert(
                     server.id.clone(),
-                    Digest::new(program(number), state.to_ascii_lowercase().into()),
+                    Digest::new(program(number), state.max(b'A').to_ascii_lowercase().into())
+                        .copied(state == b'@'),
                 );
             }
             servers.push(server);
@@ -134,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn divergence_requires_all_digests_and_majority() {
+    fn divergence_requires_a_majority_of_independent_states() {
         let diverged = |ids: &[&str]| Verdict::Diverged(ids.iter().map(|id| ServerId::from(*id)).collect());
         for (states, expected) in [
             ("A", Verdict::Agree),
@@ -144,7 +174,12 @@ mod tests {
             ("BAA", diverged(&["n0"])),
             ("AAAb", diverged(&["n3"])),
             ("ABACA", diverged(&["n1", "n3"])),
-            ("AAAB?", Verdict::DifferIncomplete),
+            ("AAAB?", diverged(&["n3"])),
+            ("BAA-", diverged(&["n0"])),
+            ("AB?", Verdict::DifferIncomplete),
+            ("AB@", Verdict::NoMajority),
+            ("AB@a", diverged(&["n1"])),
+            ("AA@B?", Verdict::DifferIncomplete),
             ("AB", Verdict::NoMajority),
             ("ABC", Verdict::NoMajority),
             ("Abb", Verdict::NoMajority),
@@ -155,10 +190,10 @@ mod tests {
     }
 
     #[test]
-    fn different_programs_report_no_divergence() {
+    fn only_states_of_one_program_are_comparable() {
         let program = |number| u64::from(number == 2);
         assert_eq!(verdict("AAB", program), Verdict::DifferAcrossPrograms);
-        assert_eq!(verdict("BAA", program), Verdict::DifferAcrossPrograms);
+        assert_eq!(verdict("BAA", program), Verdict::Diverged(vec!["n0".into()]));
         assert_eq!(verdict("AAA", program), Verdict::Agree);
     }
 }

@@ -76,6 +76,8 @@ pub mod core;
 pub mod digest;
 pub mod election;
 pub mod recovery;
+#[doc(hidden)]
+pub mod repair;
 pub mod sessions;
 pub mod storage;
 pub mod testing;

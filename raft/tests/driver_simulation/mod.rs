@@ -18,6 +18,7 @@
 mod checker;
 mod clients;
 mod cluster;
+mod repair;
 mod server;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -147,6 +147,10 @@ pub struct SimServer {
     /// The state machine's hash after each recently applied entry, paired with the value that a fault injected to
     /// corrupt the state (zero if none).
     pub recent_hashes: BTreeMap<EntryId, (u64, u64)>,
+    /// The repair core of the running process.
+    pub repair: Option<raft::repair::Repair>,
+    /// What that core has stored.
+    pub repair_record: raft::repair::Record,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
     /// Whether a batch is being applied.
@@ -210,6 +214,8 @@ impl SimServer {
             unconfirmed_writes: VecDeque::new(),
             state_machine: StateMachine::default(),
             recent_hashes: BTreeMap::new(),
+            repair: None,
+            repair_record: raft::repair::Record::default(),
             to_apply: VecDeque::new(),
             applying: false,
             apply_stalled_until: Time::ZERO,
@@ -260,6 +266,7 @@ impl SimServer {
         self.generation += 1;
         self.state_machine = StateMachine::default();
         self.recent_hashes.clear();
+        self.repair = None;
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();
         self.to_apply.clear();

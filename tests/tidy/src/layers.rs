@@ -23,6 +23,11 @@ const LAYERS: &[Layer] = &[
         modules: &["config"],
     },
     Layer {
+        path: "raft/src/repair",
+        crates: &["raft_types", "serde"],
+        modules: &["core", "digest", "recovery", "repair"],
+    },
+    Layer {
         path: "raft/src/storage",
         crates: &[
             "raft_types",

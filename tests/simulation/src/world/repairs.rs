@@ -1,6 +1,5 @@
-//! Simulates self-repair: servers detect and repair damaged files, and state machines that have diverged from the
-//! majority's. Divergence is injected by setting a state machine's `divergence` to a non-zero value, which changes its
-//! digest.
+//! Drives the repair core, and injects damage to files and states. A non-zero `divergence` changes a state machine's
+//! digest. Recovery needs the real driver, so `raft/tests/driver_simulation/repair` simulates it.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
 //! rebuilt while the correct servers are a majority.
@@ -8,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft::ServerId;
 use raft::core::Input;
-use raft::digest::{self, Digest, Verdict};
+use raft::digest::{Digest, Verdict};
+use raft::repair::{self, Comparison, Effect, MemberCondition, View};
 use raft::storage::Recovered;
+use raft::{Role, ServerId};
 use rand::RngExt;
 
 use super::{Event, World};
@@ -20,8 +20,8 @@ use crate::disk::files::Files;
 use crate::mutant::Mutant;
 use crate::random::{chance_per_mille, hash_number};
 
-/// How often the servers' digests are compared.
-const VERIFY_INTERVAL: Duration = Duration::from_millis(150);
+const TICK: Duration = Duration::from_millis(150);
+const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const REBUILD_ATTEMPTS: u32 = 50;
 /// For how many of its latest applied entries a server keeps the state hash, for comparison.
@@ -30,8 +30,8 @@ const HASHES_KEPT: usize = 64;
 /// A step of self-repair.
 #[derive(Clone, Copy, Debug)]
 pub enum Repair {
-    /// The leader compares the servers' state digests. New damage may be injected afterwards.
-    Verify,
+    /// Each repair core observes its server. New damage may be injected afterwards.
+    Tick,
     /// A server with damaged data looks for a leader to copy from.
     Rejoin {
         /// The damaged server.
@@ -51,7 +51,7 @@ pub enum Repair {
 impl World {
     pub(super) fn start_repairs(&mut self) {
         if self.options.self_repair {
-            self.schedule(VERIFY_INTERVAL, Event::Repair(Repair::Verify));
+            self.schedule(TICK, Event::Repair(Repair::Tick));
         }
     }
 
@@ -74,21 +74,75 @@ impl World {
 
     pub(super) fn repair(&mut self, step: Repair) {
         match step {
-            Repair::Verify => {
-                self.verify();
+            Repair::Tick => {
+                (0..self.servers.len()).for_each(|node| self.drive_repair(node, |_, _| {}));
                 if self.is_injecting_faults() {
                     self.inject_damage();
                 }
                 self.start_repairs();
             }
             Repair::Rejoin { node } => self.rejoin(node),
-            Repair::Rebuild { node, source, attempts } => {
-                if !self.rebuild(node, source) && attempts > 0 {
+            Repair::Rebuild { node, source, attempts } => match self.rebuild(node, source) {
+                Err(_) if attempts > 0 => self.schedule(
+                    RETRY_PAUSE,
+                    Event::Repair(Repair::Rebuild { node, source, attempts: attempts - 1 }),
+                ),
+                result => self.drive_repair(node, |repair, effects| {
+                    repair.rebuilt(result.map_err(Into::into), effects)
+                }),
+            },
+        }
+    }
+
+    fn condition(&self, node: usize) -> MemberCondition {
+        let server = &self.servers[node];
+        let running = server.repair.as_ref().zip(server.core.as_ref());
+        MemberCondition {
+            process: server.generation,
+            is_quarantined: server.repair_record.diverged.is_some(),
+            is_copy: running.is_none_or(|(repair, core)| repair.is_copy(core.restored_index())),
+        }
+    }
+
+    fn node_of(&self, id: &ServerId) -> Option<usize> {
+        self.servers.iter().position(|server| server.id() == id)
+    }
+
+    /// Passes an input to a server's repair core, and performs the effects.
+    fn drive_repair(&mut self, node: usize, input: impl FnOnce(&mut repair::Repair, &mut Vec<Effect>)) {
+        let Some(core) = &self.servers[node].core else { return };
+        let members =
+            (0..self.servers.len()).map(|node| (self.servers[node].id().clone(), self.condition(node)));
+        let view = View {
+            now: self.now,
+            snapshot: core.snapshot().map(|meta| meta.last).unwrap_or_default(),
+            restored: core.restored_index(),
+            members: (core.role() == Role::Leader).then(|| members.collect()),
+            ..View::default()
+        };
+        let (server, mut effects) = (&mut self.servers[node], Vec::new());
+        let repair = server.repair.get_or_insert_with(|| {
+            repair::Repair::new(VERIFY_INTERVAL, server.repair_record.clone(), view.snapshot)
+        });
+        repair.observe(view.clone(), &mut effects);
+        input(repair, &mut effects);
+        repair.observe(view, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Store(record) => self.servers[node].repair_record = record,
+                Effect::Verify => {
+                    self.verify(node);
+                    self.drive_repair(node, |repair, _| repair.verified(true));
+                }
+                Effect::Rebuild { source, .. } => {
+                    let Some(source) = self.node_of(&source) else { continue };
                     self.schedule(
                         RETRY_PAUSE,
-                        Event::Repair(Repair::Rebuild { node, source, attempts: attempts - 1 }),
+                        Event::Repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS }),
                     );
                 }
+                // A divergence changes no response here, and the faults move leadership often enough.
+                Effect::Quarantine(_) | Effect::TransferLeadership | Effect::Report(_) => {}
             }
         }
     }
@@ -102,7 +156,7 @@ impl World {
         let diverged_count =
             self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
-            0 => self.corrupt_disk(node, VERIFY_INTERVAL),
+            0 => self.corrupt_disk(node, TICK),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
@@ -162,10 +216,9 @@ impl World {
         self.start(node);
     }
 
-    /// Compares the servers' digests at the latest entry that the most servers have applied, and rebuilds the diverged
-    /// ones. Some of the digests are lost in transit.
-    fn verify(&mut self) {
-        let Some(leader) = liveness::established_leader(&self.servers) else { return };
+    /// Compares the servers' digests at the latest entry that the most servers have applied, and delivers the
+    /// verdicts. Some of the digests are lost in transit.
+    fn verify(&mut self, leader: usize) {
         let Some(members) = self.servers[leader].core.as_ref().map(|core| core.configuration().clone())
         else {
             return;
@@ -179,75 +232,61 @@ impl World {
             .iter()
             .filter_map(|server| Some((server.id().clone(), *server.recent_hashes.get(&at)?)))
             .collect();
-        let mut digests: BTreeMap<_, _> = states
-            .iter()
-            .map(|(id, (hash, divergence))| (id.clone(), Digest::new(0, hash_number(*hash, *divergence))))
-            .collect();
-        digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
-        let diverged = match digest::compare(&members, &digests) {
-            Verdict::Agree | Verdict::Incomplete => return,
-            Verdict::Diverged(diverged) => diverged,
-            // This deliberately planted bug treats the leader's state as correct when there is no majority.
-            _ if self.options.mutant == Some(Mutant::RepairTrustsLeader) => {
-                let own = digests.get(self.servers[leader].id());
-                digests.iter().filter(|(_, digest)| Some(*digest) != own).map(|(id, _)| id.clone()).collect()
-            }
-            _ => return self.record_coverage("differences only reported"),
+        let digest = |id: &ServerId| {
+            let (hash, divergence) = *states.get(id)?;
+            Some((
+                id.clone(),
+                Digest::new(0, hash_number(hash, divergence))
+                    .copied(self.condition(self.node_of(id)?).is_copy),
+            ))
         };
+        let mut digests: BTreeMap<_, _> =
+            members.all_servers().filter_map(|server| digest(&server.id)).collect();
+        digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
+        let own = self.servers[leader].id();
+        let keep = (self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own);
+        let Ok(Comparison { result, verdicts }) = Comparison::new(own, &members, at.index, &digests, keep)
+        else {
+            return;
+        };
+        if !matches!(result, Verdict::Agree | Verdict::Incomplete | Verdict::Diverged(_)) {
+            self.record_coverage("differences only reported");
+        }
         let is_correct = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence == 0);
         let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
         let diverged_are_minority =
-            2 * members.all_servers().filter(|server| is_diverged(&server.id)).count()
-                <= members.all_servers().count();
-        let position = |id: &ServerId| self.servers.iter().position(|server| server.id() == id);
-        let source = members
-            .all_servers()
-            .find(|server| !diverged.contains(&server.id))
-            .and_then(|server| position(&server.id));
-        let nodes: Vec<usize> = diverged.iter().filter_map(position).collect();
-        if let Some(correct) = diverged.iter().find(|id| is_correct(id)).filter(|_| diverged_are_minority) {
-            return self
-                .check("repair", Err(format!("{correct} is rebuilt although its state at {at} is correct")));
-        }
-        for (node, source) in nodes.into_iter().filter_map(|node| Some((node, source?))) {
-            self.repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS });
+            members.voters().filter(|voter| is_diverged(&voter.id)).count() < members.quorum();
+        for (id, verdict) in verdicts {
+            if !verdict.sources.is_empty() && is_correct(&id) && diverged_are_minority {
+                return self
+                    .check("repair", Err(format!("{id} is rebuilt although its state at {at} is correct")));
+            }
+            let (Some(node), digest) = (self.node_of(&id), Some(verdict.digest)) else { continue };
+            self.drive_repair(node, |repair, effects| _ = repair.judged(verdict, digest, effects));
         }
     }
 
-    /// Replaces a server's state with a snapshot from `source`, as the production driver does. Returns whether the
-    /// snapshot was usable.
-    fn rebuild(&mut self, node: usize, source: usize) -> bool {
+    /// Replaces a server's state with a snapshot from `source`.
+    fn rebuild(&mut self, node: usize, source: usize) -> Result<(), &'static str> {
         let (server, snapshot) = (&self.servers[node], self.servers[source].state_machine.snapshot());
-        let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };
-        // A server that is abandoning a restore is rolling back a backup that never committed.
-        let is_busy = server.snapshotting
-            || server.restoring > 0
-            || server.pending_restore.is_some()
-            || core.is_abandoning_restore();
-        let is_newer = last.index >= server.state_machine.last_applied.index
-            && core.snapshot().is_none_or(|own| own.last.index < last.index);
-        let is_committed = last.index <= core.commit_index() && core.term_at(last.index) == Some(last.term);
-        if is_busy
-            || server.disk.is_failing()
-            || server.paused_until > self.now
-            || !is_newer
-            || !is_committed
-            || last.index.0 == 0
-        {
-            return false;
+        let core = server.core.as_ref().ok_or("down")?;
+        core.check_replacement(snapshot.meta.last, server.state_machine.last_applied.index)?;
+        let is_busy = server.snapshotting || server.restoring > 0 || server.pending_restore.is_some();
+        if is_busy || server.disk.is_failing() || server.paused_until > self.now {
+            return Err("busy");
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
                 let verdict = self.spec_checker.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 self.restore(node, &meta);
-                self.step(node, Input::SnapshotTaken { meta });
-                self.servers[node].core.iter_mut().for_each(raft::core::RaftCore::compact_to_snapshot);
+                self.step(node, Input::SnapshotTaken { meta: meta.clone() });
+                self.servers[node].core.iter_mut().for_each(|core| core.state_replaced(&meta));
                 self.step(node, Input::Tick);
                 self.record_coverage("diverged states rebuilt");
             }
             stored => self.check("repair", stored.map(drop)),
         }
-        true
+        Ok(())
     }
 }

@@ -1,0 +1,245 @@
+//! One running server's repair state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_types::{ClusterId, EntryId, LogIndex, ServerId, Time};
+use serde::{Deserialize, Serialize};
+
+use super::sources::{Failure, Sources};
+use super::verdict::Verdict;
+
+/// The limit on rebuilds per day and executable.
+const REBUILDS_MAX: usize = 3;
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+/// The part of the state that survives a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Record {
+    /// Set during a quarantine.
+    pub diverged: Option<Verdict>,
+    /// The build and the Unix time in milliseconds of each recent rebuild.
+    rebuilds: Vec<(u32, u64)>,
+    /// The index at which the state was copied, until a verification confirms it.
+    copied: Option<LogIndex>,
+    /// The newest snapshot that `copied` accounts for.
+    snapshot: EntryId,
+    /// This server's cluster, and the recovered one that has replaced it.
+    pub superseded: Option<(ClusterId, ClusterId)>,
+}
+
+impl Record {
+    /// Call it before a stopped server gets another server's snapshot.
+    pub fn forget_origin(&mut self) {
+        self.snapshot = EntryId::default();
+    }
+}
+
+/// What a server observes.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    pub now: Time,
+    pub unix_ms: u64,
+    /// Identifies the executable. It is needed only during a quarantine.
+    pub build: u32,
+    pub snapshot: EntryId,
+    /// See [`RaftCore::restored_index`](crate::core::RaftCore::restored_index).
+    pub restored: LogIndex,
+    pub superseded: Option<(ClusterId, ClusterId)>,
+    /// The members' reports; `None` unless this server leads.
+    pub members: Option<BTreeMap<ServerId, MemberCondition>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemberCondition {
+    /// Changes when the member restarts.
+    pub process: u64,
+    pub is_quarantined: bool,
+    pub is_copy: bool,
+}
+
+/// The driver performs these in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    Quarantine(bool),
+    Store(Record),
+    /// Collect the digests, deliver the verdicts of their [`Comparison`](super::Comparison), and call
+    /// [`Repair::verified`].
+    Verify,
+    TransferLeadership,
+    /// Replace the state with that of `source`, and call [`Repair::rebuilt`].
+    Rebuild {
+        source: ServerId,
+        patience: Duration,
+    },
+    Report(Change),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    Quarantined(Verdict),
+    Released(LogIndex),
+    /// The rebuild makes no progress, for this reason.
+    Stalled(String),
+}
+
+/// Decides when the replicas are verified, and when this server is quarantined and rebuilt.
+///
+/// A quarantined server neither leads nor serves requests. It keeps its log and its vote.
+#[derive(Clone, Debug)]
+pub struct Repair {
+    /// The time between two verifications. All other delays are fractions of it.
+    interval: Duration,
+    record: Record,
+    stored: Record,
+    view: View,
+    verify_at: Time,
+    is_verifying: bool,
+    rebuild: Rebuild,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Rebuild {
+    /// The source of the attempt in progress.
+    running: Option<ServerId>,
+    sources: Sources,
+    retry_at: Time,
+    pause: Duration,
+    obstacle: Option<String>,
+}
+
+impl Repair {
+    /// Continues from the stored record. If that has a verdict, quarantine the server before it serves requests.
+    #[must_use]
+    pub fn new(interval: Duration, stored: Record, snapshot: EntryId) -> Self {
+        // The server may have stopped before it could record where this snapshot came from.
+        let copied = (snapshot > stored.snapshot).then_some(snapshot.index).or(stored.copied);
+        Self {
+            interval,
+            record: Record { copied, ..stored.clone() },
+            stored,
+            view: View::default(),
+            verify_at: Time::NEVER,
+            is_verifying: false,
+            rebuild: Rebuild::default(),
+        }
+    }
+
+    /// Returns the cause of the quarantine, if there is one, and why the rebuild makes no progress.
+    #[must_use]
+    pub fn quarantine(&self) -> Option<(&Verdict, Option<&str>)> {
+        Some((self.record.diverged.as_ref()?, self.rebuild.obstacle.as_deref()))
+    }
+
+    /// Returns [`Digest::is_copy`](crate::digest::Digest::is_copy). `restored` may be newer than the last view.
+    #[must_use]
+    pub fn is_copy(&self, restored: LogIndex) -> bool {
+        self.record.copied.is_some() || restored != self.view.restored
+    }
+
+    /// Call it regularly, and before and after each other method.
+    pub fn observe(&mut self, view: View, effects: &mut Vec<Effect>) {
+        if view.restored != self.view.restored {
+            self.record.copied = Some(view.restored);
+        }
+        (self.record.snapshot, self.record.superseded) = (view.snapshot, view.superseded);
+        let previous = std::mem::replace(&mut self.view, view);
+        if self.record != self.stored {
+            self.stored = self.record.clone();
+            effects.push(Effect::Store(self.record.clone()));
+        }
+        effects.extend(self.schedule_verification(&previous));
+        effects.extend(self.start_rebuild());
+    }
+
+    fn schedule_verification(&mut self, previous: &View) -> Option<Effect> {
+        let Some(members) = &self.view.members else {
+            self.verify_at = Time::NEVER;
+            return None;
+        };
+        // A restart may have been an upgrade. A copy cannot outvote anything until it is confirmed, so that is urgent.
+        if previous.members.as_ref() != Some(members) {
+            let fraction = if members.values().any(|member| member.is_copy) { 60 } else { 10 };
+            self.verify_at = self.verify_at.min(self.view.now + self.interval / fraction);
+        }
+        (!self.is_verifying && self.view.now >= self.verify_at).then(|| {
+            (self.is_verifying, self.verify_at) = (true, Time::NEVER);
+            Effect::Verify
+        })
+    }
+
+    pub fn verified(&mut self, succeeded: bool) {
+        let delay = self.interval / if succeeded { 1 } else { 10 };
+        (self.is_verifying, self.verify_at) = (false, self.verify_at.min(self.view.now + delay));
+    }
+
+    /// Acts on the leader's verdict. `digest` is this server's own at that index. Returns false if the verdict is out of
+    /// date, because the state has been replaced since.
+    pub fn judged(&mut self, verdict: Verdict, digest: Option<u64>, effects: &mut Vec<Effect>) -> bool {
+        if digest != Some(verdict.digest) || verdict.index < self.view.restored {
+            return false;
+        }
+        if verdict.sources.is_empty() {
+            self.record.copied = None;
+            if self.rebuild.running.is_none() && self.release(effects) {
+                effects.push(Effect::Report(Change::Released(verdict.index)));
+            }
+            return true;
+        }
+        if self.record.diverged.replace(verdict.clone()).is_none() {
+            effects.extend([Effect::Quarantine(true), Effect::Report(Change::Quarantined(verdict))]);
+        }
+        effects.extend(self.view.members.is_some().then_some(Effect::TransferLeadership));
+        true
+    }
+
+    fn start_rebuild(&mut self) -> Option<Effect> {
+        let (verdict, view) = (self.record.diverged.as_ref()?, &self.view);
+        if view.members.is_some() || self.rebuild.running.is_some() || view.now < self.rebuild.retry_at {
+            return None;
+        }
+        self.record
+            .rebuilds
+            .retain(|(build, at)| *build == view.build && view.unix_ms.abs_diff(*at) < DAY_MS);
+        if self.record.rebuilds.len() >= REBUILDS_MAX {
+            return self.postpone(format!(
+                "it diverged again after {REBUILDS_MAX} rebuilds in a day, so apply is probably not deterministic, or the \
+                 machine's memory is faulty: start a fixed version, or replace the server"
+            ));
+        }
+        let (source, patience) = self.rebuild.sources.next(&verdict.sources)?;
+        self.rebuild.running = Some(source.clone());
+        Some(Effect::Rebuild { source: source.clone(), patience })
+    }
+
+    pub fn rebuilt(&mut self, result: Result<(), Failure>, effects: &mut Vec<Effect>) {
+        let Some(source) = self.rebuild.running.take() else { return };
+        if let Err(failure) = result {
+            self.rebuild.sources.failed(&source, &failure);
+            return effects
+                .extend(self.postpone(format!("its rebuild failed, and is retried: {}", failure.text)));
+        }
+        self.record.rebuilds.push((self.view.build, self.view.unix_ms));
+        self.release(effects);
+    }
+
+    /// A recovery has made this server's state the cluster's.
+    pub fn recovered(&mut self, effects: &mut Vec<Effect>) {
+        self.release(effects);
+    }
+
+    fn postpone(&mut self, obstacle: String) -> Option<Effect> {
+        let (rebuild, interval) = (&mut self.rebuild, self.interval);
+        rebuild.pause = (rebuild.pause * 2).clamp(interval / 1200, interval / 10);
+        rebuild.retry_at = self.view.now + rebuild.pause;
+        let is_new = rebuild.obstacle.replace(obstacle.clone()).as_ref() != Some(&obstacle);
+        is_new.then_some(Effect::Report(Change::Stalled(obstacle)))
+    }
+
+    /// Returns whether there was a quarantine.
+    fn release(&mut self, effects: &mut Vec<Effect>) -> bool {
+        self.rebuild = Rebuild::default();
+        self.record.diverged.take().inspect(|_| effects.push(Effect::Quarantine(false))).is_some()
+    }
+}

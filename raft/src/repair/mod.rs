@@ -1,0 +1,18 @@
+//! The decisions that replace a server's data: verification, quarantine, rebuild, rejoin and recovery.
+//!
+//! It reads no clock and does no I/O. `autopilot-node` and the simulators drive it; it is not part of the stable API.
+
+#![allow(missing_docs, reason = "the remaining items are self-explanatory")]
+
+mod machine;
+pub mod plan;
+mod rejoin;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
+pub use rejoin::Rejoin;
+pub use sources::{Failure, PATIENCE_MAX, Sources};
+pub use verdict::{Comparison, Verdict};

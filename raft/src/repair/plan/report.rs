@@ -1,0 +1,82 @@
+//! What a server tells the one that coordinates a recovery.
+
+use std::collections::BTreeMap;
+
+use raft_types::{ClusterId, Configuration, EntryId, Incarnation, ServerAddress, ServerId};
+use serde::{Deserialize, Serialize};
+
+use crate::recovery::RECOVERY_TERMS;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Report {
+    pub id: ServerId,
+    pub address: ServerAddress,
+    pub last: EntryId,
+    pub configuration: Configuration,
+    pub incarnation: Incarnation,
+    pub leader: Option<ServerId>,
+    pub is_quarantined: bool,
+    #[serde(default)]
+    pub is_superseded: bool,
+    /// The names of this server and of its configuration's members.
+    pub names: BTreeMap<ServerId, String>,
+}
+
+/// The response to a request for a server's report.
+#[derive(Clone, Debug)]
+pub enum Response {
+    Report(Box<Report>),
+    /// It has shown its id but sent no report, for this reason.
+    Running(&'static str),
+    /// Something at its address accepts connections, but has not shown its id.
+    Unidentified,
+    Unreachable,
+}
+
+impl Response {
+    #[must_use]
+    pub fn report(&self) -> Option<&Report> {
+        if let Self::Report(report) = self { Some(report) } else { None }
+    }
+}
+
+impl Report {
+    /// Returns the other server's cluster if it replaces this one's: it is of a later generation, or both were recovered
+    /// separately, both have a leader, and it has the higher id.
+    #[must_use]
+    pub fn yields_to(&self, other: &Self) -> Option<ClusterId> {
+        let (own, theirs) = (self.configuration.cluster()?, other.configuration.cluster()?);
+        let wins_tie = self.leader.is_some() && other.leader.is_some() && theirs > own;
+        ((theirs.generations_after(own)?, wins_tie) > (0, false)).then_some(theirs)
+    }
+
+    /// Whether both belong to different clusters with a common ancestor.
+    #[must_use]
+    pub fn is_relative(&self, other: &Self) -> bool {
+        let ids = self.configuration.cluster().zip(other.configuration.cluster());
+        // An id from a recovery by release 0.1.1 does not show its ancestor.
+        let follows = |later: &Self, earlier: &Self| {
+            later.recoveries() > earlier.recoveries() && earlier.lists(&later.id)
+        };
+        ids.is_some_and(|(own, theirs)| own.generations_after(theirs).is_some())
+            || (!self.is_same_cluster(other) && (follows(self, other) || follows(other, self)))
+    }
+
+    pub(super) const fn recoveries(&self) -> u64 {
+        self.last.term.0 / RECOVERY_TERMS
+    }
+
+    pub(super) fn has_data(&self) -> bool {
+        !self.configuration.is_empty()
+    }
+
+    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+        self.configuration.cluster() == other.configuration.cluster()
+    }
+
+    /// Whether this server's Raft configuration includes `id`.
+    pub(super) fn lists(&self, id: &ServerId) -> bool {
+        self.configuration.all_servers().any(|server| server.id == *id)
+    }
+}

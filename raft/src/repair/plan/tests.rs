@@ -1,0 +1,136 @@
+//! Tests the plans for recovery from quorum loss.
+
+use raft_types::{ClusterId, EntryId, Incarnation};
+
+use super::*;
+use crate::recovery::RECOVERY_TERMS;
+
+/// Builds a server's report. Each letter of `members` is a member, and an upper-case one votes. `cluster` is the
+/// cluster id, and `last` the term and index of the last entry.
+fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
+    let server = |letter: char| {
+        let id = letter.to_ascii_lowercase().to_string();
+        if letter.is_ascii_uppercase() { Server::voter(&*id, &*id) } else { Server::nonvoter(&*id, &*id) }
+    };
+    Report {
+        id: id.to_string().into(),
+        address: id.to_string().into(),
+        last: EntryId::new(last.0, last.1),
+        configuration: Configuration::new(members.chars().map(server).collect()).with_raw_cluster_id(cluster),
+        incarnation: Incarnation::BOOTSTRAP,
+        leader: None,
+        is_quarantined: false,
+        is_superseded: false,
+        names: BTreeMap::new(),
+    }
+}
+
+fn responses(reports: &[Report]) -> BTreeMap<ServerId, Response> {
+    let listed = reports.iter().flat_map(|report| report.configuration.all_servers());
+    let unreachable = listed.map(|server| (server.id.clone(), Response::Unreachable));
+    unreachable
+        .chain(reports.iter().map(|report| (report.id.clone(), Response::Report(report.clone().into()))))
+        .collect()
+}
+
+/// The first report is from the server that receives the request.
+fn plan(reports: &[Report], declared_lost: &[&str]) -> Result<Plan, String> {
+    decide(&reports[0].id, &responses(reports), declared_lost)
+}
+
+/// Describes a plan. The voters of a new configuration are upper-case.
+fn summary(plan: &Plan) -> String {
+    let letter = |server: &Server| {
+        if plan.members.is_voter(&server.id) {
+            server.id.as_str().to_uppercase()
+        } else {
+            server.id.to_string()
+        }
+    };
+    let members: String = plan.members.servers().iter().filter(|_| !plan.resumes).map(letter).collect();
+    let joining: String = plan.stages()[1].iter().map(|(report, _)| report.id.as_str()).collect();
+    format!("source {}, members {members}, joining {joining}", plan.source.id)
+}
+
+fn refusal(reports: &[Report], declared_lost: &[&str]) -> String {
+    plan(reports, declared_lost).unwrap_err()
+}
+
+#[test]
+fn most_complete_log_wins_even_on_non_voter() {
+    let reports = [
+        report('a', "ABCde", 1, (2, 90)),
+        report('d', "ABCde", 1, (3, 80)),
+        report('e', "ABCde", 1, (3, 79)),
+    ];
+    let plan = plan(&reports, &[]).unwrap();
+    assert_eq!(summary(&plan), "source d, members ADe, joining ae");
+    assert_eq!(plan.lost.iter().map(|lost| lost.id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
+}
+
+#[test]
+fn quorum_prevents_recovery_unless_disks_were_replaced() {
+    let mut reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 1, (2, 8))];
+    assert!(refusal(&reports, &[]).contains("a quorum of the voters responds"));
+    reports[1].incarnation = Incarnation(7);
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members AB, joining b");
+    reports[1].leader = Some("c".into());
+    assert!(refusal(&reports, &[]).contains("b reports c as the leader"));
+}
+
+#[test]
+fn declared_lost_servers_must_match_unreachable_ones() {
+    let reports = [report('a', "ABCDE", 1, (2, 9)), report('b', "ABCDE", 1, (2, 9))];
+    plan(&reports, &["c", "d", "e"]).unwrap();
+    assert!(refusal(&reports, &["b", "c", "d", "e"]).contains("b is named as lost, but it responds"));
+    assert!(refusal(&reports, &["c", "d"]).contains("e does not respond, and is not named"));
+    assert!(refusal(&reports, &["x"]).contains("no survivor knows"));
+    let mut frozen = responses(&reports);
+    // A server that is running but sends no report, with the reason.
+    frozen.insert("c".into(), Response::Running("frozen"));
+    assert!(decide(&"a".into(), &frozen, &[]).unwrap_err().contains("c is still running"));
+}
+
+#[test]
+fn repeated_recovery_resumes_from_any_survivor() {
+    // A recovery raises the term by `RECOVERY_TERMS`.
+    let (mut recovered, straggler) =
+        (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
+    for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {
+        assert_eq!(summary(&plan(&reports, &["c", "d", "e"]).unwrap()), "source a, members AB, joining b");
+    }
+    recovered.leader = Some("a".into());
+    assert_eq!(summary(&plan(&[straggler, recovered], &[]).unwrap()), "source a, members , joining b");
+}
+
+#[test]
+fn returning_lost_server_cannot_recover_again() {
+    let reports = [report('c', "ABC", 1, (2, 12)), report('a', "A", 2, (2 + RECOVERY_TERMS, 10))];
+    assert!(refusal(&reports, &[]).contains("recovered on a without this server"));
+}
+
+#[test]
+fn other_cluster_with_same_ids_is_ignored() {
+    let reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 5, (9, 900))];
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members A, joining ");
+}
+
+#[test]
+fn sound_survivor_is_preferred_and_removed_ones_take_part() {
+    let quarantined = Report { is_quarantined: true, ..report('a', "ABCDE", 1, (2, 10)) };
+    let reports = [quarantined, report('b', "ABCDE", 1, (2, 9)), report('f', "ABCDF", 1, (2, 3))];
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source b, members ABf, joining af");
+}
+
+#[test]
+fn separately_recovered_clusters_recognize_each_other() {
+    let [low, high] = [1, 2].map(|hash| ClusterId::bootstrapped(7 << 32).successor(hash << 8));
+    let mut interrupted = report('a', "AB", high.0, (3 + RECOVERY_TERMS, 12));
+    let serving = Report { leader: Some("b".into()), ..report('b', "B", low.0, (3 + RECOVERY_TERMS, 10)) };
+    assert!(
+        refusal(&[interrupted.clone(), serving.clone()], &[]).contains("recovered on b without this server")
+    );
+    assert_eq!(serving.yields_to(&interrupted), None);
+    interrupted.leader = Some("a".into());
+    assert_eq!((serving.yields_to(&interrupted), interrupted.yields_to(&serving)), (Some(high), None));
+}

@@ -1,0 +1,56 @@
+//! Tests the rules that the simulations reach rarely or not at all.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_types::{Configuration, EntryId, LogIndex, Server, Time};
+
+use super::*;
+use crate::digest::Digest;
+
+const VERIFY_INTERVAL: Duration = Duration::from_secs(300);
+
+#[test]
+fn rebuild_alternates_between_sources_and_waits_longer_for_a_slow_one() {
+    let (mut repair, mut attempts) =
+        (Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default()), Vec::new());
+    let verdict = Verdict { index: LogIndex(5), digest: 1, sources: vec!["slow".into(), "down".into()] };
+    assert!(!repair.judged(verdict.clone(), None, &mut Vec::new()) && repair.quarantine().is_none());
+    repair.judged(verdict, Some(1), &mut Vec::new());
+    for minute in 0..4 {
+        let mut effects = Vec::new();
+        repair.observe(View { now: Time::from_millis(minute * 60_000), ..View::default() }, &mut effects);
+        let Some(Effect::Rebuild { source, patience }) = effects.pop() else { panic!("no attempt") };
+        repair.rebuilt(
+            Err(Failure { text: String::new(), timed_out: source.as_str() == "slow" }),
+            &mut effects,
+        );
+        attempts.push(format!("{source} {patience:?}"));
+    }
+    assert_eq!(attempts, ["slow 20s", "down 20s", "slow 40s", "down 20s"]);
+}
+
+#[test]
+fn snapshot_of_unknown_origin_is_a_copy() {
+    let (own, mut effects) = (EntryId::new(1, 5), Vec::new());
+    Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default())
+        .observe(View { snapshot: own, ..View::default() }, &mut effects);
+    let [Effect::Store(record)] = &effects[..] else { panic!("{effects:?}") };
+    let is_copy = |snapshot| Repair::new(VERIFY_INTERVAL, record.clone(), snapshot).is_copy(LogIndex::ZERO);
+    assert_eq!([own, EntryId::new(1, 9)].map(is_copy), [false, true]);
+}
+
+#[test]
+fn operator_decides_only_without_a_majority() {
+    let ids = ["a", "b", "c"];
+    let configuration = Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec());
+    let sources = |states: &[u64]| {
+        let digests: BTreeMap<_, _> =
+            ids.iter().zip(states).map(|(id, state)| ((*id).into(), Digest::new(0, *state))).collect();
+        let comparison =
+            Comparison::new(&"a".into(), &configuration, LogIndex(1), &digests, Some(&"c".into())).ok()?;
+        Some(comparison.verdicts.into_values().map(|verdict| verdict.sources).collect::<Vec<_>>())
+    };
+    assert_eq!(sources(&[1, 2, 3]), Some(vec![vec!["c".into()], vec!["c".into()], vec![]]));
+    assert_eq!((sources(&[1, 1, 3]), sources(&[1, 2])), (None, None));
+}

@@ -1,0 +1,68 @@
+//! What the leader concludes from the members' digests.
+
+use std::collections::BTreeMap;
+
+use raft_types::{Configuration, LogIndex, ServerId};
+use serde::{Deserialize, Serialize};
+
+use crate::digest::{self, Digest};
+
+/// The leader's verdict on one member's digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Verdict {
+    pub index: LogIndex,
+    pub digest: u64,
+    /// The servers from which to copy the state; empty if the member's own is sound.
+    pub sources: Vec<ServerId>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Comparison {
+    pub result: digest::Verdict,
+    /// What to tell each member. One about which nothing follows is left out.
+    pub verdicts: BTreeMap<ServerId, Verdict>,
+}
+
+impl Comparison {
+    /// Compares the digests at `index`. `keep` is the member whose state an operator has declared sound.
+    ///
+    /// # Errors
+    /// Why that state cannot be kept.
+    pub fn new(
+        leader: &ServerId,
+        configuration: &Configuration,
+        index: LogIndex,
+        digests: &BTreeMap<ServerId, Digest>,
+        keep: Option<&ServerId>,
+    ) -> Result<Self, &'static str> {
+        let mut result = digest::compare(configuration, digests);
+        let mut sound = match result {
+            digest::Verdict::Agree => digests.values().next().map(|digest| digest.state),
+            _ => digest::majority(configuration, digests),
+        };
+        if let Some(keep) = keep {
+            let kept = digests.get(keep).ok_or("it has sent no digest")?;
+            if *sound.get_or_insert(kept.state) != kept.state {
+                return Err("a majority agrees on another state; to overrule it, restore a backup");
+            }
+            let others = digests.iter().filter(|(_, digest)| digest.state != kept.state);
+            let others: Vec<ServerId> = others.map(|(id, _)| id.clone()).collect();
+            if !others.is_empty() {
+                result = digest::Verdict::Diverged(others);
+            }
+        }
+        let sources = digests.iter().filter(|(_, digest)| Some(digest.state) == sound);
+        let mut sources: Vec<ServerId> = sources.map(|(id, _)| id.clone()).collect();
+        // A snapshot slows its server down, which matters most on the leader.
+        sources.sort_by_key(|id| (id == leader, configuration.is_voter(id)));
+        let verdicts = digests.iter().filter_map(|(id, digest)| {
+            let sources = match &result {
+                digest::Verdict::Diverged(ids) if ids.contains(id) => sources.clone(),
+                _ => sources.contains(id).then(Vec::new)?,
+            };
+            Some((id.clone(), Verdict { index, digest: digest.state, sources }))
+        });
+        Ok(Self { verdicts: verdicts.collect(), result })
+    }
+}

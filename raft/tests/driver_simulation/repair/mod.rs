@@ -1,0 +1,45 @@
+//! Runs the repair core on complete servers, while states diverge, files are damaged, and an operator recovers whatever
+//! part of the cluster has no quorum. `REPAIR_SEEDS=3000 REPAIR_START=17` selects the seeds.
+//!
+//! Each run checks that:
+//! * no acknowledged write is lost, unless its cluster was replaced in a recovery;
+//! * no sound server is quarantined;
+//! * of the clusters that have met, only one commits;
+//! * in the end a cluster commits, and its replicas agree.
+
+mod faults;
+mod host;
+mod world;
+
+use std::collections::BTreeMap;
+
+use super::env_number;
+use world::World;
+
+/// The situations that the default seeds must reach.
+const SITUATIONS: [&str; 6] = ["rebuilt", "log kept", "log replaced", "recovered", "joined", "superseded"];
+
+async fn run(seed: u64) -> BTreeMap<&'static str, u32> {
+    let mut world = World::new(seed).await;
+    for _ in 0..50 {
+        world.inject_fault().await;
+    }
+    world.heal_and_converge().await;
+    world.reached
+}
+
+#[test]
+fn repair_and_recovery_make_nothing_worse() {
+    let (start, mut reached) = (env_number("REPAIR_START").unwrap_or(0), BTreeMap::<_, u32>::new());
+    let fails = |seed: &u64| {
+        let runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let counts = std::panic::catch_unwind(|| runtime().unwrap().block_on(run(*seed)));
+        counts.iter().flatten().for_each(|(name, count)| *reached.entry(*name).or_default() += count);
+        counts.is_err()
+    };
+    let failed: Vec<u64> = (start..start + env_number("REPAIR_SEEDS").unwrap_or(24)).filter(fails).collect();
+    println!("{reached:?}");
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+    assert!(env_number("REPAIR_SEEDS").is_some() || SITUATIONS.iter().all(|name| reached.contains_key(name)));
+}
