@@ -92,7 +92,8 @@ fn file_log_conforms_on_a_real_disk() {
 #[test]
 fn old_segments_are_deleted_by_compaction_and_reset() {
     let dir = tempfile::tempdir().unwrap();
-    let segments = || fs::read_dir(dir.path()).unwrap().count();
+    let segments =
+        || fs::read_dir(dir.path()).unwrap().flatten().filter(|it| it.file_name() != "synced").count();
     let mut options = LogOptions::default();
     options.segment_bytes = 1000;
     let mut log = FileLog::new(StdFileSystem::shared(), dir.path(), options);

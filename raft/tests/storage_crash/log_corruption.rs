@@ -14,11 +14,12 @@ use raft::testing::{LostPages, MemoryFileSystem};
 
 use crate::support::storage::{DIRECTORY, append, disk, open_log, vote, write_script};
 
-/// The contents of every log file, by name.
+/// The contents of every segment, by name.
 fn contents(fs: &MemoryFileSystem) -> BTreeMap<String, Vec<u8>> {
     let names = fs.list(Path::new(DIRECTORY)).unwrap();
     names
         .into_iter()
+        .filter(|name| name != "synced")
         .map(|name| (name.clone(), fs.content(&Path::new(DIRECTORY).join(name)).unwrap()))
         .collect()
 }

@@ -19,7 +19,7 @@ fn preallocated_segment() -> (MemoryFileSystem, LogOptions, PathBuf) {
     for index in 1..=3 {
         log.write(&[append(1, index..=index, 50)]).unwrap();
     }
-    let name = fs.list(Path::new(DIRECTORY)).unwrap().pop().unwrap();
+    let name = fs.list(Path::new(DIRECTORY)).unwrap().into_iter().rfind(|name| name != "synced").unwrap();
     let path = Path::new(DIRECTORY).join(name);
     assert_eq!(fs.file_len(&path).unwrap(), 4000);
     (fs, options, path)

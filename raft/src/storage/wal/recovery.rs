@@ -111,7 +111,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
         file,
         path: tail.path,
         offset: tail.end,
-        synced: tail.end,
+        synced: tail.data_end,
         preallocated,
         writes: 0,
         closed: false,
