@@ -108,6 +108,7 @@ impl World {
         if result == Verdict::NoMajority {
             self.verify(leader, Some(best.id())).await;
         }
-        result == Verdict::Agree
+        // The only voter cannot be rebuilt.
+        result == Verdict::Agree || report(&best).configuration.voters_count() == 1
     }
 }
