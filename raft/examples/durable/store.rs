@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::core::Entry;
-use raft::{Checkpoint, EntryId, SnapshotWriter, StateMachine};
+use raft::{Checkpoint, Digester, EntryId, SnapshotWriter, StateMachine};
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction,
 };
@@ -152,6 +152,11 @@ impl StateMachine for Store {
             Ok(())
         };
         Box::new(|out| write(out).map_err(io::Error::other))
+    }
+
+    /// redb does not verify checksums when it reads, so only a comparison of the replicas finds a flipped bit.
+    fn digest(&self) -> Option<Digester> {
+        Some(raft::digest::of_snapshot(self.snapshot()))
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
