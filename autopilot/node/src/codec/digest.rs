@@ -14,12 +14,33 @@ pub(crate) enum SequenceOrder {
     Ignored,
     /// The order matters, unless the type name of the collection shows that it is a hash set or a heap.
     Significant,
+    /// The order matters only if the value's own type is known to keep one. A false difference would rebuild a sound
+    /// server, and a custom serializer may well pass on the elements of a hash map as a `Vec`.
+    ByType,
+}
+
+/// Whether the type with this name is an ordered collection, or a pointer or lock around one.
+fn keeps_order(type_name: &str) -> bool {
+    let name = type_name.trim_start_matches('&').trim_start_matches("'_, ");
+    let (path, arguments) = name.split_once('<').unwrap_or((name, ""));
+    match path.rsplit(':').next().unwrap_or_default() {
+        _ if name.starts_with('[') => true,
+        "Box" | "Arc" | "Cow" | "Mutex" | "RwLock" => keeps_order(arguments),
+        name => {
+            ["Vec", "VecDeque", "LinkedList", "SmallVec", "ArrayVec", "IndexMap", "IndexSet"].contains(&name)
+        }
+    }
 }
 
 /// The names of the fields and variants in a value.
 pub(super) type Names = BTreeSet<&'static str>;
 
-pub(crate) fn digest(value: &impl Serialize) -> Result<u64, Error> {
+/// The hash by which replicas are compared.
+pub(crate) fn replica_digest(value: &impl Serialize) -> Result<u64, Error> {
+    Digester { order: SequenceOrder::ByType, ..Digester::default() }.hash(value)
+}
+
+pub(super) fn digest(value: &impl Serialize) -> Result<u64, Error> {
     value.serialize(&mut Digester::default())
 }
 
@@ -71,6 +92,8 @@ enum Kind {
 #[derive(Default)]
 struct Digester {
     order: SequenceOrder,
+    /// The type of the value that is being serialized.
+    type_name: &'static str,
     names: Option<Names>,
     /// For each path, the sum of the hashes of the values there.
     sums: Option<BTreeMap<Vec<&'static str>, u64>>,
@@ -78,6 +101,15 @@ struct Digester {
 }
 
 impl Digester {
+    fn hash<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
+        self.type_name = std::any::type_name::<T>();
+        value.serialize(self)
+    }
+
+    fn is_ordered_by_type(&self) -> bool {
+        self.order == SequenceOrder::ByType && keeps_order(self.type_name)
+    }
+
     fn enter(&mut self, name: &'static str) {
         if let Some(names) = &mut self.names {
             names.insert(name);
@@ -99,7 +131,7 @@ impl Digester {
 
     fn named<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<u64, Error> {
         self.enter(name);
-        let hash = value.serialize(&mut *self)?;
+        let hash = self.hash(value)?;
         Ok(self.leave(name, hash))
     }
 
@@ -126,7 +158,7 @@ impl Compound<'_> {
     }
 
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        value.serialize(&mut *self.digester).map(|hash| self.add(mix(self.key, hash)))
+        self.digester.hash(value).map(|hash| self.add(mix(self.key, hash)))
     }
 
     fn finish(self) -> u64 {
@@ -186,7 +218,7 @@ impl<'a> Serializer for &'a mut Digester {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(mix(Kind::Some as u64, value.serialize(self)?))
+        Ok(mix(Kind::Some as u64, self.hash(value)?))
     }
 
     fn serialize_unit(self) -> Result<u64, Error> {
@@ -206,7 +238,7 @@ impl<'a> Serializer for &'a mut Digester {
         _: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        value.serialize(self)
+        self.hash(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -220,7 +252,7 @@ impl<'a> Serializer for &'a mut Digester {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
-        Ok(self.compound(false, None))
+        Ok(self.compound(self.is_ordered_by_type(), None))
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, Error> {
@@ -228,7 +260,7 @@ impl<'a> Serializer for &'a mut Digester {
             let collection = std::any::type_name::<I>().split('<').next().unwrap_or_default();
             !collection.contains("Hash") && !collection.contains("Heap")
         };
-        let ordered = self.order == SequenceOrder::Significant && has_order();
+        let ordered = self.is_ordered_by_type() || (self.order == SequenceOrder::Significant && has_order());
         let mut compound = self.compound(ordered, None);
         items.into_iter().try_for_each(|item| compound.element(&item))?;
         Ok(compound.finish())
@@ -253,7 +285,7 @@ impl<'a> Serializer for &'a mut Digester {
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
-        Ok(self.compound(false, None))
+        Ok(self.compound(self.is_ordered_by_type(), None))
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
@@ -312,6 +344,6 @@ compound!(
     SerializeMap,
     serialize_value,
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        key.serialize(&mut *self.digester).map(|hash| self.key = hash)
+        self.digester.hash(key).map(|hash| self.key = hash)
     }
 );

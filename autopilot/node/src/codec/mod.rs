@@ -18,7 +18,7 @@ mod tests;
 mod unchecked;
 
 pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};
-pub(crate) use digest::{SequenceOrder, difference, digest};
+pub(crate) use digest::{SequenceOrder, difference, replica_digest};
 pub(crate) use lossless::decode_lossless;
 pub(crate) use msgpack::trailing_bytes;
 pub(crate) use unchecked::{decode, encode};

@@ -178,3 +178,24 @@ fn list_order_matters_only_if_significant() {
     assert_eq!(difference(&one, &other, SequenceOrder::Ignored).ok(), Some(None));
     assert_eq!(difference(&one, &other, SequenceOrder::Significant).ok(), Some(Some(String::new())));
 }
+
+#[test]
+fn replica_digest_counts_order_only_in_ordered_types() {
+    /// Stands for a hash collection that is serialized through a `Vec`.
+    struct Converted([u8; 2]);
+
+    impl Serialize for Converted {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            self.0.to_vec().serialize(serializer)
+        }
+    }
+
+    fn differs<T: Serialize>(collect: impl Fn([u8; 2]) -> T) -> bool {
+        let digest =
+            |items| replica_digest(&BTreeMap::from([("key", Some(collect(items)))])).expect("a digest");
+        digest([1, 2]) != digest([2, 1])
+    }
+
+    assert!(differs(Vec::from) && differs(std::collections::VecDeque::from) && differs(Box::<[u8]>::from));
+    assert!(!differs(Converted) && (0..20).all(|_| !differs(HashSet::from)));
+}

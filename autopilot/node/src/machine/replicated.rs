@@ -32,10 +32,10 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// command in the response.
     ///
     /// # Panics
-    /// By default. The node calls it only if `apply_with` is not implemented.
+    /// By default. The node calls it only if `apply_with` is not implemented, and then gives the proposer an error.
     fn apply(&mut self, command: Self::Command) -> Self::Response {
         drop(command);
-        panic!("{} must implement `apply` or `apply_with`", std::any::type_name::<Self>())
+        panic!("{}", missing_apply::<Self>())
     }
 
     /// Like [`apply`](Self::apply), with the command's position, format and time. By default it calls `apply`.
@@ -51,13 +51,21 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
         0
     }
 
-    /// Returns a hash by which replicas are compared, in place of the default one. That covers every serialized field, but
-    /// ignores the order of map entries and sequence elements, because a sequence may be a `HashSet`.
+    /// Returns a hash by which replicas are compared, in place of the default one. That covers every serialized field.
+    /// Order counts in a `Vec`, a `VecDeque` and the other well-known ordered collections, and in no others.
     ///
     /// Equal states must have equal hashes in every process, so do not use `RandomState`. No command is applied meanwhile.
     fn digest(&self) -> Option<u64> {
         None
     }
+
+    /// Rebuilds the `#[serde(skip)]` fields, such as an index. The node calls it on the initial state, and whenever it has
+    /// loaded a state, before any read or command. It must not change a serialized field.
+    fn after_load(&mut self) {}
+}
+
+pub(super) fn missing_apply<S>() -> String {
+    format!("{} must implement `apply` or `apply_with`", std::any::type_name::<S>())
 }
 
 /// What every server knows about a command. It is the same on all of them, and when the log is replayed.

@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 
 use super::command_meta::CommandMeta;
 use super::progress::{Progress, Recording};
-use super::replicated::{CommandIndex, Context, Replicated};
+use super::replicated::{CommandIndex, Context, Replicated, missing_apply};
 use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
 
 /// The extensions of the entry that holds the initial state.
@@ -47,6 +47,7 @@ pub(crate) struct SerdeStateMachine<S> {
 
 impl<S: Replicated> SerdeStateMachine<S> {
     pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, build_id: u32) -> Self {
+        state.write().after_load();
         let typed = Self {
             state,
             encoder: Arc::default(),
@@ -73,11 +74,13 @@ impl<S: Replicated> SerdeStateMachine<S> {
     }
 
     fn decode_state(&self, bytes: &[u8]) -> io::Result<S> {
-        codec::decode_lossless(bytes).map_err(|error| {
+        let mut state: S = codec::decode_lossless(bytes).map_err(|error| {
             self.progress.fail(format!(
                 "this version cannot decode the stored state ({error}); the data is intact: start the version that wrote it, or see \"Change a field\" in docs/guides/node.md"
             ))
-        })
+        })?;
+        state.after_load();
+        Ok(state)
     }
 
     fn initialize(&self, state: &mut S, entry: &Entry) -> io::Result<()> {
@@ -128,9 +131,13 @@ fn encode_response<R: serde::Serialize + DeserializeOwned>(
             }
             bytes.into()
         }
-        // The proposer gets an error, and the cluster keeps running.
-        Err(error) => [&[NO_VALUE], error.to_string().as_bytes()].concat().into(),
+        Err(error) => error_response(&error.to_string()),
     }
+}
+
+/// The proposer gets an error, and the cluster keeps running.
+fn error_response(text: &str) -> Bytes {
+    [&[NO_VALUE], text.as_bytes()].concat().into()
 }
 
 pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R> {
@@ -166,7 +173,13 @@ impl<S: Replicated> StateMachine for SerdeStateMachine<S> {
                 false => self.apply_command(&mut state, entry),
             }));
             let location = || format!("command {} at log index {}", self.index, entry.id.index);
-            responses.push(response.map_err(|panic| self.progress.panicked(&location(), &*panic))??);
+            responses.push(match response {
+                // It has changed nothing, on any server.
+                Err(panic) if panic.downcast_ref() == Some(&missing_apply::<S>()) => {
+                    error_response(&missing_apply::<S>())
+                }
+                response => response.map_err(|panic| self.progress.panicked(&location(), &*panic))??,
+            });
             self.progress.is_initialized.store(true, Ordering::Release);
         }
         Ok(responses)
@@ -187,7 +200,7 @@ impl<S: Replicated> StateMachine for SerdeStateMachine<S> {
     fn digest(&self) -> Option<Digester> {
         let state = self.state.read();
         let digest = match self.progress.is_initialized.load(Ordering::Acquire) {
-            true => Replicated::digest(&*state).map_or_else(|| codec::digest(&*state), Ok),
+            true => Replicated::digest(&*state).map_or_else(|| codec::replica_digest(&*state), Ok),
             // Each server still has its own initial value.
             false => Ok(0),
         };
