@@ -331,7 +331,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
             // Do not accept forwarded proposals: this state machine can neither deduplicate nor validate them.
             all_endpoints.clear();
         }
-        let node = Node { server: Arc::new(server), proposer, state, encoder, term: None };
+        let node = Node { server: Arc::new(server), proposer, state, encoder, fence: None };
         // The agent's handlers do not block, so they need not change threads.
         let runtime =
             Some(&node.server.runtimes.application).filter(|_| !node.application().is_builtin_kv_store());

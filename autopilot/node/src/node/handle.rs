@@ -21,7 +21,7 @@ use autopilot_operator::{Metrics, Operator};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use parking_lot::RwLock;
-use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId, Term};
+use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
@@ -33,7 +33,7 @@ use crate::gossip::Members;
 use crate::machine::{Controlled, Raw};
 use crate::membership::departure::Stage;
 use crate::membership::{duplicate_id, format};
-use crate::proposer::Proposer;
+use crate::proposer::{Fence, Proposer};
 use crate::server::Server;
 use crate::server::reload::log_refusal;
 
@@ -44,8 +44,8 @@ pub struct Node<S> {
     pub(crate) state: Arc<RwLock<S>>,
     /// The encoder of a typed state's commands.
     pub(crate) encoder: Arc<dyn Any + Send + Sync>,
-    /// Set in the handle passed to a task that runs only on the leader: the only term in which it may propose.
-    pub(crate) term: Option<Term>,
+    /// Set in the handle of a leader task.
+    pub(crate) fence: Option<Fence>,
 }
 
 /// Why a server stopped by itself. It must be started again.
@@ -94,7 +94,7 @@ impl<R: Clone> Node<Controlled<R>> {
 /// Operations on the cluster.
 impl<S> Node<S> {
     pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
-        self.proposer.propose(command, self.term).await.map_err(|error| self.explain_error(error))
+        self.proposer.propose(command, self.fence).await.map_err(|error| self.explain_error(error))
     }
 
     /// Adds the likely cause to a `NoLeader` error.
@@ -418,7 +418,7 @@ impl<S> Clone for Node<S> {
             proposer: Arc::clone(&self.proposer),
             state: Arc::clone(&self.state),
             encoder: Arc::clone(&self.encoder),
-            term: self.term,
+            fence: self.fence,
         }
     }
 }

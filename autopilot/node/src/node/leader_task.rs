@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
 use futures_util::future::BoxFuture;
-use raft::{Leadership, Term};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Node;
+use crate::proposer::Fence;
 
 /// The pause before a task that has failed starts again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
@@ -17,32 +17,35 @@ pub(crate) type LeaderTask<S> =
     Arc<dyn Fn(Node<S>) -> BoxFuture<'static, Result<(), ApiError>> + Send + Sync>;
 type Running = AbortOnDropHandle<Result<(), ApiError>>;
 
-/// Starts the task whenever this server becomes the leader, and aborts it whenever the leadership changes.
+/// Starts the task whenever this server becomes the leader, and again after a restore. Either aborts the earlier one.
 pub(crate) async fn supervise<S: Send + Sync + 'static>(node: Node<S>, task: LeaderTask<S>) {
-    let (mut leadership, mut running) = (node.leadership(), None::<Running>);
-    let mut current = leadership.next().await;
-    while current.is_some() {
+    let (mut metrics, mut running) = (node.raft().metrics(), None::<Running>);
+    loop {
+        let current = Fence::of(&metrics.borrow());
         let lead = async {
-            if let Some(Leadership::Leader { term }) = current {
-                run(&node, term, &task, &mut running).await;
+            if let Some(fence) = current {
+                run(&node, fence, &task, &mut running).await;
             }
             std::future::pending().await
         };
-        current = tokio::select! {
-            next = leadership.next() => next,
+        let has_stopped = tokio::select! {
+            changed = metrics.wait_for(|metrics| Fence::of(metrics) != current) => changed.is_err(),
             never = lead => never,
         };
+        if has_stopped {
+            return;
+        }
         running.iter().for_each(Running::abort);
     }
 }
 
 async fn run<S: Send + Sync + 'static>(
     node: &Node<S>,
-    term: Term,
+    fence: Fence,
     task: &LeaderTask<S>,
     running: &mut Option<Running>,
 ) {
-    // The task of an earlier term ends at its next `await`.
+    // The earlier task ends at its next `await`.
     if let Some(earlier) = running {
         let _ = earlier.await;
         *running = None;
@@ -51,8 +54,7 @@ async fn run<S: Send + Sync + 'static>(
         if node.ready().await.is_err() {
             return;
         }
-        // This handle can propose only in `term`.
-        let (task, fenced) = (Arc::clone(task), Node { term: Some(term), ..node.clone() });
+        let (task, fenced) = (Arc::clone(task), Node { fence: Some(fence), ..node.clone() });
         let spawned = node.server.runtimes.application.spawn(async move { task(fenced).await });
         let ended = running.insert(AbortOnDropHandle::new(spawned)).await;
         *running = None;

@@ -12,7 +12,7 @@ use autopilot_operator::http::ApiError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft::sessions::Session;
-use raft::{Applied, ProposeError, Raft, Term};
+use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
 
 use super::batch::{self, Outbox, Outcome};
 use crate::disk::DiskGuard;
@@ -31,12 +31,25 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 256;
 /// A larger command gains nothing from sharing an entry.
 const PACKED_BYTES_MAX: usize = 4096;
 
+/// The period in which a leader task may propose: until its server loses leadership, or a restore replaces the state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fence {
+    pub(super) term: Term,
+    restored: LogIndex,
+}
+
+impl Fence {
+    /// Returns `None` unless the server leads.
+    pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
+        (metrics.role == Role::Leader)
+            .then_some(Self { term: metrics.term, restored: metrics.restored_index })
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum Origin {
     Local,
-    /// From a leader task, application code that runs only while this server leads. The command may be appended only
-    /// in this term.
-    LeaderTask(Term),
+    LeaderTask(Fence),
     /// From a server with this build; 0 if that is unknown.
     Forwarded {
         build_id: u32,
@@ -136,7 +149,9 @@ impl Appender {
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
         match origin {
-            Origin::LeaderTask(term) => outcome(raft.propose_in_term(term, data, extensions).await),
+            Origin::LeaderTask(Fence { term, restored }) => {
+                outcome(raft.propose_fenced(term, restored, data, extensions).await)
+            }
             // A request to open a session needs its own entry, whose index becomes the session id.
             _ if may_pack && !Session::is_opening(session) => {
                 let outcome = to_pack.send(data, extensions).await;

@@ -21,11 +21,12 @@ use axum::http::Method;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::sessions::{Session, SessionError, SessionRequest};
-use raft::{Metrics, Role, Term};
+use raft::{Metrics, Role};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 pub use self::appender::COMMAND_BYTES_MAX;
+pub(crate) use self::appender::Fence;
 use self::appender::{Appender, Origin};
 use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
@@ -104,9 +105,8 @@ impl Proposer {
         (proposer, routes.finish())
     }
 
-    /// With a `term`, the command is appended only by this server as the leader of that term. That is for a leader
-    /// task, application code that runs only while its server leads.
-    pub(crate) async fn propose(&self, command: Bytes, term: Option<Term>) -> Outcome {
+    /// With a `fence`, the command is appended only by this server, within that period.
+    pub(crate) async fn propose(&self, command: Bytes, fence: Option<Fence>) -> Outcome {
         // If the application uses serde types, encoding the command has already checked that it decodes.
         if self.membership.application.has_serde_state() {
             appender::check_size(&command)?;
@@ -115,8 +115,8 @@ impl Proposer {
         }
         let mut attempts = Attempts::default();
         let attempt = async {
-            match term {
-                Some(term) => self.in_term(command, term, &mut attempts).await,
+            match fence {
+                Some(fence) => self.fenced(command, fence, &mut attempts).await,
                 None => self.exactly_once(command, &mut attempts).await,
             }
         };
@@ -134,20 +134,20 @@ impl Proposer {
         })
     }
 
-    /// Appends the command only while this server leads in `term`. It needs no session, because it never retries an
+    /// Appends the command only within the period of `fence`. It needs no session, because it never retries an
     /// attempt that may have been appended.
-    async fn in_term(&self, command: Bytes, term: Term, attempts: &mut Attempts) -> Outcome {
+    async fn fenced(&self, command: Bytes, fence: Fence, attempts: &mut Attempts) -> Outcome {
         let Membership { raft, halted, .. } = &*self.membership;
         let _permit = self.permits.acquire().await;
         while !halted.is_cancelled() {
-            let metrics = raft.current_metrics();
-            if metrics.role != Role::Leader || metrics.term != term {
+            if Fence::of(&raft.current_metrics()) != Some(fence) {
+                let term = fence.term;
                 return Err(ApiError::Conflict(format!(
                     "the command was not applied: it is from the leader task of term {term}, which has ended"
                 )));
             }
             attempts.uncertain = true;
-            let result = self.appender.append(command.clone(), &[], Origin::LeaderTask(term)).await;
+            let result = self.appender.append(command.clone(), &[], Origin::LeaderTask(fence)).await;
             attempts.uncertain = matches!(result, Err(ApiError::OutcomeUnknown(_)));
             match result {
                 Err(error) if error.may_be_retried() => attempts.last_error = Some(error),

@@ -89,8 +89,8 @@ fn version<S: Send + Sync + 'static>(
         let builder = builder();
         Box::pin(async move {
             let typed = overrides.start(builder).await;
-            let Node { server, proposer, encoder, term, .. } = typed.clone();
-            let node = Node { server, proposer, state: Arc::new(RwLock::new(())), encoder, term };
+            let Node { server, proposer, encoder, fence, .. } = typed.clone();
+            let node = Node { server, proposer, state: Arc::new(RwLock::new(())), encoder, fence };
             RunningNode { replica: replica(&typed), typed: Box::new(typed), node }
         })
     })
