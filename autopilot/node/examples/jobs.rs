@@ -93,7 +93,7 @@ async fn expire_leases(node: Node<Queue>) -> Result<(), Error> {
     loop {
         sleep(Duration::from_millis(100)).await;
         let has_ended = |job: &Job| job.lease.as_ref().is_some_and(|lease| lease.until <= SystemTime::now());
-        if node.read_stale(|queue| queue.jobs.values().any(has_ended)) {
+        if node.try_read_stale(|queue| queue.jobs.values().any(has_ended))? {
             node.propose(&Command::Expire).await?;
         }
     }

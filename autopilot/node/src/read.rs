@@ -38,6 +38,27 @@ impl fmt::Display for ReadBy {
     }
 }
 
+/// Runs `query`, which reads the local state, unless that is known not to be the cluster's. Every read goes through here.
+pub(crate) fn local<T>(raft: &Raft, query: impl FnOnce() -> T) -> Result<T, ApiError> {
+    check_sound(raft).map(|()| query())
+}
+
+pub(crate) fn check_sound(raft: &Raft) -> Result<(), ApiError> {
+    let metrics = raft.current_metrics();
+    match metrics.superseded_by {
+        Some(successor) => Err(ApiError::Unavailable(superseded(successor))),
+        None if metrics.quarantined => Err(ReadError::Quarantined.into()),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn superseded(successor: raft::ClusterId) -> String {
+    format!(
+        "this server no longer serves, because its cluster was recovered as cluster {successor}; to rejoin, clear its data \
+         directory, or repeat the recovery if that was interrupted"
+    )
+}
+
 /// Runs `query` once the state has the requested consistency. It may run twice; the last result is returned.
 ///
 /// # Errors
@@ -48,12 +69,10 @@ pub async fn read<T>(
     query: impl Fn() -> Result<T, ApiError>,
 ) -> Result<(T, ReadBy), ApiError> {
     match consistency {
-        // A quarantined server's state differs from the majority's, so it serves not even stale reads.
-        Consistency::Stale if raft.current_metrics().quarantined => return Err(ReadError::Quarantined.into()),
-        Consistency::Stale => return Ok((query()?, ReadBy::Local)),
+        Consistency::Stale => return Ok((local(raft, query)??, ReadBy::Local)),
         Consistency::Default => {
             let permission = raft.lease_read().await?;
-            let result = query()?;
+            let result = local(raft, &query)??;
             // Check after the read: the process may have been paused, and another server may lead by now.
             if permission.is_valid() {
                 let read_by = if permission.is_by_lease() { ReadBy::Lease } else { ReadBy::ReadIndex };
@@ -63,7 +82,7 @@ pub async fn read<T>(
         Consistency::Consistent => {}
     }
     raft.linearizable_read().await?;
-    Ok((query()?, ReadBy::ReadIndex))
+    Ok((local(raft, query)??, ReadBy::ReadIndex))
 }
 
 /// Adds headers for the requested consistency and how the read was served.

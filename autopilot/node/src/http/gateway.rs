@@ -72,12 +72,11 @@ impl NodeGateway {
                 config.datacenter
             )));
         }
-        // A quarantined server's state differs from the majority's, so it serves not even stale reads.
         let serves_locally = match endpoint.place {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere => {
                 call.params.consistency()? == Consistency::Stale
-                    && !raft.current_metrics().quarantined
+                    && crate::read::check_sound(raft).is_ok()
                     && call.params.max_stale()?.is_none_or(|limit| staleness(raft) <= limit)
             }
             _ => false,

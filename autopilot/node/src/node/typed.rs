@@ -77,10 +77,19 @@ impl<S: Replicated> Node<S> {
     /// As [`Node::linearizable_read`].
     pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        Ok(self.read_stale(query))
+        self.try_read_stale(query)
     }
 
     /// Reads the state as this server has it, which may be out of date.
+    ///
+    /// # Errors
+    /// The state has diverged, or the cluster was recovered without this server. Ask another one.
+    pub fn try_read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
+        crate::read::local(self.raft(), || query(&self.state.read()))
+    }
+
+    /// Like [`Node::try_read_stale`], but also returns a state that is known to be wrong.
+    #[deprecated = "use `try_read_stale`, which fails on a quarantined server"]
     pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
         query(&self.state.read())
     }
@@ -102,10 +111,10 @@ impl<S: Replicated> Node<S> {
     /// `tokio::time::timeout`.
     ///
     /// # Errors
-    /// The server has stopped or failed, or has had no contact with a leader for 15 s. A retry is safe.
+    /// The server has stopped or failed, or has been quarantined or without a leader for 15 s. A retry is safe.
     pub async fn wait_for<T>(&self, mut query: impl FnMut(&S) -> Option<T>) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.wait(|| self.read_stale(&mut query)).await
+        self.wait(|| query(&self.state.read())).await
     }
 }
 

@@ -77,12 +77,13 @@ impl<S> Node<S> {
             loop {
                 let mut changed = pin!(membership.progress.changed.notified());
                 changed.as_mut().enable();
-                if let Some(value) = check() {
+                if let Ok(Some(value)) = crate::read::local(self.raft(), &mut check) {
                     return Ok(value);
                 }
-                // Without this, a partitioned server would wait as if nothing had changed.
-                if tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err()
-                    && readiness::not_ready(membership).is_some()
+                // Without this, a partitioned or quarantined server would wait as if nothing had changed.
+                let is_idle = tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err();
+                if (is_idle && readiness::not_ready(membership).is_some())
+                    || crate::read::check_sound(self.raft()).is_err()
                 {
                     self.linearizable_read().await?;
                 }

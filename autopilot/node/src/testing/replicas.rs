@@ -30,7 +30,7 @@ pub(super) trait Replica: Send + Sync {
 
 impl<S: Replicated> Replica for Node<S> {
     fn encode(&self) -> Vec<u8> {
-        self.read_stale(codec::encode).expect("the state can be encoded")
+        codec::encode(&*self.state.read()).expect("the state can be encoded")
     }
 
     fn difference(&self, own: &[u8], other: &[u8]) -> Option<String> {
@@ -42,10 +42,11 @@ impl<S: Replicated> Replica for Node<S> {
 
     fn replay(&self) -> Option<String> {
         let recording = self.server.membership.progress.recording.as_ref().expect("a test cluster records");
-        let mut recording = self.read_stale(|state| {
+        let mut recording = {
+            let state = &*self.state.read();
             let recording = recording.lock().clone();
             Recording { after: recording.after.or_else(|| codec::encode(state).ok()), ..recording }
-        });
+        };
         let last = recording.commands.last()?.1.time;
         std::thread::sleep(
             REPLAY_DELAY.saturating_sub(SystemTime::now().duration_since(last).unwrap_or_default()),
@@ -66,6 +67,7 @@ fn difference<T: serde::Serialize>(one: &T, other: &T) -> Option<String> {
 
 fn replay<S: Replicated>(recording: &Recording, after: &S) -> Option<String> {
     let mut state: S = decode(&recording.before);
+    state.after_load();
     for (command, context, response) in &recording.commands {
         let replayed = state.apply_with(decode(command), context);
         if let Some(path) = decode_response(response).ok().and_then(|first| difference(&first, &replayed)) {

@@ -27,7 +27,9 @@ async fn commands_apply_exactly_once_across_leader_crashes() {
                 values
             });
         }
-        while cluster.node(leader).read_stale(|counter| counter.0) < responses.len() as u64 + 50 {
+        while cluster.node(leader).try_read_stale(|counter| counter.0).expect("a read")
+            < responses.len() as u64 + 50
+        {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         cluster.crash(leader).await;

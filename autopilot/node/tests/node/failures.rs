@@ -169,7 +169,9 @@ async fn leader_with_locked_state_transfers_leadership() {
     let index = cluster.leader().await;
     let (leader, follower) = (cluster.node(index).clone(), cluster.node((index + 1) % 3));
     let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || leader.read_stale(|_| (hold.send(()), released.recv())));
+    let reader = std::thread::spawn(move || {
+        leader.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
+    });
     held.recv().expect("the read has begun");
     wait_until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
     assert_ne!(cluster.leader().await, index);
@@ -194,7 +196,9 @@ async fn follower_with_locked_state_is_not_counted() {
     let has_tolerance = async |count| leader.health().await.is_ok_and(|it| it.failure_tolerance == count);
     wait_until("one server may fail", async || has_tolerance(1).await).await;
     let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || follower.read_stale(|_| (hold.send(()), released.recv())));
+    let reader = std::thread::spawn(move || {
+        follower.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
+    });
     held.recv().expect("the read has begun");
     leader.propose(&Command::Add).await.expect("a quorum replicates");
     let request = format!("GET /v1/operator/autopilot/restart?server=n{}", (index + 1) % 3);
@@ -220,7 +224,9 @@ async fn step_down_of_a_hung_leader_reaches_the_next_leaders_audit_log() {
     let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
     let hung = follower.raft().id().clone();
     let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || follower.read_stale(|_| (hold.send(()), released.recv())));
+    let reader = std::thread::spawn(move || {
+        follower.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
+    });
     held.recv().expect("the read has begun");
     leader.propose(&Command::Add).await.expect("a quorum replicates");
     wait_until("the hung server takes over", async || {
@@ -296,5 +302,21 @@ async fn idle_server_stays_ready() {
     assert_eq!(cluster.node(0).propose(&Command::Add).await, Ok(1));
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(http(cluster.node(0).addresses().http, "GET /readyz", b"").await.0, 200);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_apply_fails_only_the_proposal() {
+    #[derive(Serialize, Deserialize)]
+    struct Empty(u8);
+
+    impl Replicated for Empty {
+        type Command = u8;
+        type Response = ();
+    }
+
+    let cluster = TestCluster::start(1, || Node::builder("empty", Empty(7))).await;
+    assert_error(cluster.node(0).propose(&1).await, "must implement `apply`");
+    assert_eq!(cluster.node(0).read(|state| state.0).await, Ok(7));
     cluster.shutdown().await;
 }

@@ -40,7 +40,10 @@ async fn context_has_index_term_and_leader_time() {
         assert!(index == returned.get() && term > 0 && (before..=SystemTime::now()).contains(&time));
         let other = cluster.node((server + 1) % 3);
         other.wait_for_index(returned).await.expect("the command is applied");
-        assert_eq!(other.read_stale(|contexts| contexts.0.last().copied()), Some((index, term, time)));
+        assert_eq!(
+            other.try_read_stale(|contexts| contexts.0.last().copied()).expect("a read"),
+            Some((index, term, time))
+        );
     }
     // Simulate a leader whose clock is behind: the time must not go backwards. The restart makes one server load the
     // time of the last command from a snapshot.
@@ -92,7 +95,7 @@ async fn long_poll_ends_on_condition_or_partition() {
     assert_eq!(cluster.node((leader + 2) % 3).propose(&Command::Add).await, Ok(2));
     assert_eq!(second.await.expect("the poll finishes"), Ok(2));
     assert!(isolated.await.expect("the poll finishes").is_err_and(|error| error.may_be_retried()));
-    assert_eq!(cluster.node(leader).read_stale(|counter| counter.0), 1);
+    assert_eq!(cluster.node(leader).try_read_stale(|counter| counter.0).expect("a read"), 1);
     cluster.heal();
     cluster.ready().await;
     cluster.assert_replicas_agree().await;
@@ -108,7 +111,9 @@ async fn leader_task_is_cancelled_and_fenced_after_its_term() {
             let started = started.clone();
             async move {
                 let (_running, cancelled) = tokio::sync::oneshot::channel::<()>();
-                let _ = started.send((node.read_stale(|counter| counter.0), node, cancelled)).await;
+                let _ = started
+                    .send((node.try_read_stale(|counter| counter.0).expect("a read"), node, cancelled))
+                    .await;
                 std::future::pending().await
             }
         })
@@ -138,7 +143,10 @@ async fn leader_task_restarts_after_panic() {
         Ok(())
     };
     let cluster = TestCluster::start(1, move || counter().leader_task(task)).await;
-    wait_until("the task has run twice", async || cluster.node(0).read_stale(|counter| counter.0) == 2).await;
+    wait_until("the task has run twice", async || {
+        cluster.node(0).try_read_stale(|counter| counter.0).expect("a read") == 2
+    })
+    .await;
     cluster.shutdown().await;
 }
 
@@ -249,4 +257,24 @@ async fn test_cluster_detects_disagreeing_versions() {
         tokio::spawn(async move { cluster.assert_replicas_agree().await }).await,
         "n0 and n1 differ",
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_task_starts_again_after_a_restore() {
+    let (started, mut starts) = mpsc::channel(16);
+    let builder = move || {
+        let started = started.clone();
+        counter().leader_task(move |node| {
+            let _ = started.try_send(node);
+            std::future::pending()
+        })
+    };
+    let cluster = TestCluster::start(1, builder).await;
+    let before: Node<Counter> = starts.recv().await.expect("a task");
+    let (_, backup) = http(before.addresses().http, "GET /v1/snapshot", b"").await;
+    assert_eq!(before.propose(&Command::Add).await, Ok(1));
+    assert_eq!(http(before.addresses().http, "PUT /v1/snapshot", &backup).await.0, 200);
+    assert_error(before.propose(&Command::Add).await, "was not applied");
+    assert_eq!(starts.recv().await.expect("a task").propose(&Command::Add).await, Ok(1));
+    cluster.shutdown().await;
 }

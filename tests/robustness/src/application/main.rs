@@ -41,7 +41,7 @@ impl Server {
 
     async fn read<T>(&self, stale: bool, query: impl FnOnce(&State) -> T) -> Result<T, Error> {
         match self {
-            Self::Typed(node) if stale => Ok(node.read_stale(query)),
+            Self::Typed(node) if stale => node.try_read_stale(query),
             Self::Typed(node) => node.read(query).await,
             Self::Durable(node) => {
                 if !stale {
