@@ -24,7 +24,7 @@ pub(crate) fn newest_snapshot(raft: &Raft) -> EntryId {
 }
 
 /// Returns the last entry of a stored snapshot that includes everything applied so far.
-pub(super) async fn take_snapshot(raft: &Raft) -> Result<EntryId, ApiError> {
+pub(crate) async fn take_snapshot(raft: &Raft) -> Result<EntryId, ApiError> {
     match raft.snapshot().await {
         Ok(meta) => Ok(meta.last),
         Err(SnapshotError::NothingNew) => Ok(newest_snapshot(raft)),

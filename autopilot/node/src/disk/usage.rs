@@ -103,6 +103,27 @@ impl ReserveAction {
     }
 }
 
+pub(crate) fn free(data_dir: &Path) -> io::Result<u64> {
+    Ok(Usage::measure(data_dir, 0)?.free)
+}
+
+/// Estimates the size of the next snapshot. A state machine on disk may have taken none, so its files count instead.
+pub(crate) fn next_snapshot(data_dir: &Path, metrics: &raft::Metrics) -> io::Result<u64> {
+    fn size(path: &Path) -> u64 {
+        let entries = fs::read_dir(path).into_iter().flatten().flatten();
+        let others = entries.filter(|entry| {
+            !["log", "snapshots", RESERVE_FILE].iter().any(|name| entry.file_name() == *name)
+        });
+        others
+            .map(|entry| {
+                entry.metadata().map_or(0, |it| if it.is_dir() { size(&entry.path()) } else { it.len() })
+            })
+            .sum()
+    }
+    let database = if metrics.checkpoint_index.0 > 0 { size(data_dir) } else { 0 };
+    Ok(Usage::measure(data_dir, metrics.bytes_since_snapshot as u64)?.snapshot.max(database))
+}
+
 /// Releases the reserve if the disk is full: a server needs some space to start.
 pub(crate) fn release_reserve_if_full(data_dir: &Path) {
     if let Ok(usage) = Usage::measure(data_dir, 0)

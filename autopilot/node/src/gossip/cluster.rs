@@ -87,6 +87,19 @@ impl fmt::Display for ClusterMismatch {
     }
 }
 
+/// A server of a cluster that has an ancestor in common with this one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Relative {
+    pub(crate) http: SocketAddr,
+    /// Whether this server looks for its own cluster there. If not, it may be a copy that was recovered for a test.
+    pub(crate) is_at_known_address: bool,
+}
+
+pub(crate) const RELATIVES_MAX: usize = 16;
+
+/// The relatives that have sent a datagram since this map was last emptied, by id.
+pub(super) type Relatives = std::sync::Arc<parking_lot::Mutex<BTreeMap<String, Relative>>>;
+
 /// The cluster ids of servers seen from other clusters, by address.
 #[derive(Debug, Default)]
 pub(super) struct ForeignPeers(BTreeMap<SocketAddr, ClusterId>);

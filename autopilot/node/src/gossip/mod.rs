@@ -36,7 +36,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub use identity::{DATAGRAM_BYTES_MAX, IDENTITY_BYTES_MAX, Identity, Profile};
 pub use member::{Liveness, MemberList, MemberView};
 
-pub(crate) use cluster::ClusterMismatch;
+pub(crate) use cluster::{ClusterMismatch, RELATIVES_MAX, Relative};
 use driver::Driver;
 pub(crate) use encryption::{Key, KeyError, Keyring, PlaintextMode};
 use peer_file::KnownPeer;
@@ -305,6 +305,11 @@ impl Members {
     /// Returns the last known addresses of this Raft server, possibly from a previous run.
     pub(crate) fn known_peer(&self, id: &str) -> Option<KnownPeer> {
         self.published.peers.borrow().iter().find(|peer| peer.id == id).cloned()
+    }
+
+    /// Returns the relatives that have been heard since the last call, by id.
+    pub(crate) fn take_relatives(&self) -> std::collections::BTreeMap<String, Relative> {
+        std::mem::take(&mut self.published.relatives.lock())
     }
 
     /// Watches for another live member with this server's id.

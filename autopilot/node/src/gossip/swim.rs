@@ -129,6 +129,7 @@ pub(super) struct Gossip {
     cluster: Option<ClusterId>,
     /// The servers known to belong to other clusters.
     foreign_peers: ForeignPeers,
+    relatives: cluster::Relatives,
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
     /// The ids and Raft addresses of the members of the Raft configuration.
@@ -150,6 +151,7 @@ pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 /// The watch channels that the gossip task publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Subscriptions {
+    pub(super) relatives: cluster::Relatives,
     pub(super) list: watch::Receiver<MemberList>,
     pub(super) clusters: watch::Receiver<Arc<Clusters>>,
     pub(super) peers: watch::Receiver<Arc<[KnownPeer]>>,
@@ -183,6 +185,7 @@ impl Gossip {
             joining: Vec::new(),
             cluster,
             foreign_peers: ForeignPeers::default(),
+            relatives: Arc::default(),
             logged_addresses: BTreeSet::new(),
             raft: BTreeMap::new(),
             book,
@@ -196,6 +199,7 @@ impl Gossip {
 
     pub(super) fn published(&self) -> Subscriptions {
         Subscriptions {
+            relatives: Arc::clone(&self.relatives),
             list: self.publish.subscribe(),
             clusters: self.clusters.subscribe(),
             duplicate: self.duplicate.subscribe(),

@@ -19,6 +19,9 @@ impl Membership {
 
 /// Returns the cause and the remedy; `None` if the client can only wait.
 pub(crate) fn cause(membership: &Membership) -> Option<String> {
+    if let Some(successor) = membership.raft.current_metrics().superseded_by {
+        return Some(crate::read::superseded(successor));
+    }
     let (members, expect) = (membership.members.list(), membership.config.bootstrap_expect);
     let configuration = membership.raft.configuration().configuration;
     if configuration.is_empty() {

@@ -43,6 +43,8 @@ pub(crate) fn fault(membership: &Membership) -> Option<&'static str> {
     let faults = [
         (membership.progress.failure.get().is_some(), "the state machine has failed"),
         (metrics.storage_failed, "storage has failed"),
+        (metrics.superseded_by.is_some(), "its cluster was replaced in a recovery"),
+        (metrics.conflict.is_some(), "its committed entries conflict with the leader's"),
         (metrics.quarantined, QUARANTINED),
     ];
     let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));

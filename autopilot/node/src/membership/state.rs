@@ -72,6 +72,10 @@ pub(crate) struct Diagnostics {
     pub(crate) missing_voters: Mutex<Option<String>>,
     /// Why this server cannot serve proposals.
     pub(crate) stall_reason: Mutex<Option<&'static str>>,
+    /// The newest file that a repair has set aside.
+    pub(crate) newest_evidence: Mutex<Option<std::path::PathBuf>>,
+    /// The warning about running servers from the other side of a recovery.
+    pub(crate) relatives: Mutex<Option<String>>,
 }
 
 impl Membership {
@@ -122,6 +126,12 @@ impl Membership {
             }
             None => "this server has stopped".to_owned(),
         })
+    }
+
+    /// Returns the build id, even if it was not needed at startup.
+    pub(crate) async fn build_id(&self) -> u32 {
+        let application = self.application.clone();
+        tokio::task::spawn_blocking(move || application.compute_build_id()).await.unwrap_or_default()
     }
 
     /// Returns a server's name, or else its id.

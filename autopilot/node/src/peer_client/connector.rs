@@ -36,6 +36,12 @@ pub(crate) struct Peer {
     pub(crate) http: SocketAddr,
 }
 
+impl std::fmt::Display for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} at {}", self.id.as_deref().unwrap_or("the server"), self.http)
+    }
+}
+
 /// Returns a peer's base URL. Its user part holds the server id in hex, and is never sent.
 pub(super) fn base_url(peer: &Peer, tls: bool) -> String {
     match &peer.id {

@@ -1,14 +1,8 @@
-//! Recovery from quorum loss.
-//!
-//! The server that gets the operator's request collects a `report` from each survivor, and `plan` decides from them.
-//! `endpoints` runs the plan: the survivor with the most complete log bootstraps a new cluster, and the others copy its
-//! snapshot. No step stores its progress. A repeated request finds in the reports what remains to be done.
+//! Recovery from quorum loss. `raft::repair::plan` makes the decisions.
 
 pub(crate) mod endpoints;
-// Keeps a manual recovery with a `peers.json` file from dropping log entries that another server still holds.
 pub(crate) mod peers_file;
+pub(crate) mod relatives;
 
-mod plan;
 mod report;
-#[cfg(test)]
-mod tests;
+mod summary;

@@ -18,13 +18,19 @@ pub(crate) fn needs_check(data_dir: &Path) -> bool {
     data_dir.join(raft::recovery::PEERS_FILE).exists() && !data_dir.join(FORCE_FILE).exists()
 }
 
-/// Returns the name and the last entry of the reachable server of this cluster that is furthest ahead of `last`.
-pub(crate) async fn survivor_ahead(
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Survivor {
+    pub(crate) leads: bool,
+    pub(crate) last: EntryId,
+    pub(crate) name: String,
+}
+
+/// Returns the leader among the reachable servers of this cluster, or else the one with the most complete log.
+pub(crate) async fn furthest_survivor(
     config: &AgentConfig,
     peers: &PeerClient,
-    last: EntryId,
     configuration: &Configuration,
-) -> Option<(String, EntryId)> {
+) -> Option<Survivor> {
     let addresses: Vec<String> =
         configuration.all_servers().map(|server| server.address.to_string()).collect();
     let requests = known_peers::peers(config, &addresses).await.into_iter().map(async |peer| {
@@ -32,15 +38,11 @@ pub(crate) async fn survivor_ahead(
         let body = peers.get_ok(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
         let description: Value = serde_json::from_slice(&body).ok()?;
         let number = |key: &str| description["Stats"]["raft"][key].as_str()?.parse().ok();
-        Some((
-            description["Config"]["NodeName"].as_str()?.to_owned(),
-            EntryId::new(number("last_log_term")?, number("last_log_index")?),
-        ))
+        Some(Survivor {
+            leads: description["Stats"]["raft"]["state"] == "Leader",
+            last: EntryId::new(number("last_log_term")?, number("last_log_index")?),
+            name: description["Config"]["NodeName"].as_str()?.to_owned(),
+        })
     });
-    join_all(requests)
-        .await
-        .into_iter()
-        .flatten()
-        .filter(|(_, peer_last)| *peer_last > last)
-        .max_by_key(|(_, peer_last)| *peer_last)
+    join_all(requests).await.into_iter().flatten().max()
 }

@@ -1,15 +1,13 @@
 //! Asks the servers that survived a quorum loss for their last log entry and configuration.
-//!
-//! `Membership` holds this server's parts, such as Raft, the gossip member list (`members`) and an HTTP client for
-//! other servers (`peers`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::join_all;
-use raft::{Configuration, EntryId, Incarnation, ServerAddress, ServerId};
-use serde::{Deserialize, Serialize};
+use raft::repair::plan::{Report, Response};
+use raft::{ServerAddress, ServerId};
+use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::gossip::Liveness;
@@ -18,40 +16,6 @@ use crate::peer_client::Peer;
 
 pub(super) const PATH: &str = "/v1/agent/recovery";
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Report {
-    pub(super) id: ServerId,
-    pub(super) address: ServerAddress,
-    pub(super) last: EntryId,
-    pub(super) configuration: Configuration,
-    /// A random number that identifies the server's disk.
-    pub(super) incarnation: Incarnation,
-    pub(super) leader: Option<ServerId>,
-    /// Whether its state has diverged from the majority's, so that it serves no requests.
-    pub(super) is_quarantined: bool,
-    /// The names of this server and of its configuration's members.
-    pub(super) names: BTreeMap<ServerId, String>,
-}
-
-/// A server's response to the request for its report.
-#[derive(Clone, Debug)]
-pub(super) enum Response {
-    Report(Box<Report>),
-    /// It runs but sent no report, for this reason.
-    Running(&'static str),
-    Unreachable,
-}
-
-impl Response {
-    pub(super) fn report(&self) -> Option<&Report> {
-        match self {
-            Self::Report(report) => Some(report),
-            Self::Running(_) | Self::Unreachable => None,
-        }
-    }
-}
 
 pub(super) fn own(membership: &Membership) -> Report {
     let metrics = membership.raft.current_metrics();
@@ -64,6 +28,7 @@ pub(super) fn own(membership: &Membership) -> Report {
         incarnation: metrics.incarnation,
         leader: metrics.leader.as_ref().map(|leader| leader.id.clone()),
         is_quarantined: metrics.quarantined,
+        is_superseded: metrics.superseded_by.is_some(),
         names: ids.map(|id| (id.clone(), membership.name(id))).collect(),
     }
 }
@@ -91,39 +56,46 @@ pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&
         return Response::Report(own(membership).into());
     }
     let response = match peer(membership, id, raft) {
-        Some(peer) => membership.peers.get(None, &peer, PATH, TIMEOUT).await,
-        None => None,
+        Some(peer) => fetch_from(membership, &peer).await,
+        None => Response::Unreachable,
     };
-    let other = match response {
-        Some((StatusCode::OK, body)) => match serde_json::from_slice::<Report>(&body) {
-            Ok(report) if report.id == *id => return Response::Report(report.into()),
-            report => report.ok(),
-        },
-        Some((StatusCode::NOT_FOUND, _)) => {
-            return Response::Running("it runs an earlier version; upgrade it, or use peers.json");
-        }
-        Some(_) => {
-            return Response::Running("it refuses the request; compare the servers' tokens and certificates");
-        }
-        None => None,
-    };
-    // If another server responded and uses this Raft address, it has replaced the one that was asked.
-    let Some(raft) = raft.filter(|raft| other.is_none_or(|other| other.address != **raft)) else {
+    let (Response::Unreachable, Some(raft)) = (&response, raft) else { return response };
+    let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect(raft.as_str())).await;
+    if matches!(connected, Ok(Ok(_))) { Response::Unidentified } else { response }
+}
+
+/// Only a response that shows the peer's id counts, because another server may have taken its address.
+pub(super) async fn fetch_from(Membership { peers, .. }: &Membership, peer: &Peer) -> Response {
+    let Some((status, body)) = peers.get(None, peer, PATH, TIMEOUT).await else {
         return Response::Unreachable;
     };
-    match tokio::time::timeout(TIMEOUT, TcpStream::connect(raft.as_str())).await {
-        Ok(Ok(_)) => Response::Running(
-            "its Raft port accepts connections, but its HTTP port does not respond; stop or restart it",
-        ),
-        _ => Response::Unreachable,
+    if status == StatusCode::OK {
+        let report = serde_json::from_slice::<Box<Report>>(&body).ok();
+        return report
+            .filter(|it| Some(it.id.as_str()) == peer.id.as_deref())
+            .map_or(Response::Unreachable, Response::Report);
+    }
+    let description = peers.get_ok(None, peer, "/v1/agent/self", TIMEOUT).await;
+    let description = description.and_then(|body| serde_json::from_slice::<Value>(&body).ok());
+    let is_identified = peers.uses_tls()
+        || description.is_some_and(|it| it["Config"]["NodeID"].as_str() == peer.id.as_deref());
+    match status {
+        _ if !is_identified => Response::Unidentified,
+        StatusCode::NOT_FOUND => {
+            Response::Running("it runs an earlier version; upgrade it, or use peers.json")
+        }
+        _ => Response::Running("it refuses the request; compare the servers' tokens and certificates"),
     }
 }
 
-/// Asks every server that gossip or the configuration of a survivor lists.
+/// Asks every server that gossip or the configuration of a survivor lists, unless an operator has removed it.
 pub(super) async fn collect(membership: &Membership) -> BTreeMap<ServerId, Response> {
     let mut responses = BTreeMap::from([(membership.id.clone(), Response::Report(own(membership).into()))]);
     let members = membership.members.list();
-    let alive = members.iter().filter(|member| member.liveness == Liveness::Alive);
+    let removed = membership.control.state().kept_out;
+    let alive = members
+        .iter()
+        .filter(|it| it.liveness == Liveness::Alive && removed.get(&it.profile.id) != Some(&it.generation()));
     let mut next: BTreeMap<ServerId, Option<ServerAddress>> =
         alive.map(|member| (member.profile.id.as_str().into(), None)).collect();
     loop {

@@ -1,14 +1,15 @@
-//! The warnings and metrics about backups and about this server's quarantine.
+//! The warnings and metrics about backups and about this server's data.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::Finding;
 use autopilot_operator::api::repair::Backup;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::duration;
 use futures_util::future::join_all;
 
-use super::rebuild::Rebuilder;
+use super::handle::Repairer;
 use crate::backup::schedule::Schedule;
 use crate::backup::status::BackupStatus;
 use crate::membership::Membership;
@@ -16,7 +17,7 @@ use crate::reports::fetch::fetch;
 
 pub(crate) struct Conditions {
     pub(crate) membership: Arc<Membership>,
-    pub(crate) rebuilder: Arc<Rebuilder>,
+    pub(crate) repairer: Repairer,
     pub(crate) schedule: Arc<Schedule>,
 }
 
@@ -53,14 +54,43 @@ impl Conditions {
         Some(format!("no backup has succeeded for {age}, and one is due every {interval}"))
     }
 
+    /// Returns the findings about this server's data, apart from its quarantine.
+    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
+        let Membership { raft, diagnostics, config, .. } = &*self.membership;
+        let name = &config.node_name;
+        let conflict = raft.current_metrics().conflict.map(|index| format!(
+            "acknowledged writes are lost: the leader lacks the committed entry {index} of {name}, which keeps its data; save \
+             that with `snapshot save --stale` on {name}, then clear its data directory"
+        ));
+        let evidence = diagnostics.newest_evidence.lock().clone().map(|path| {
+            format!(
+                "{name} keeps data from before a repair, such as {}; check the machine, then delete it",
+                path.display()
+            )
+        });
+        let findings = [
+            ("log-conflict", conflict),
+            ("old-data", evidence),
+            ("related-cluster", diagnostics.relatives.lock().clone()),
+        ];
+        findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))
+    }
+
     /// Returns the name, the help text and the value of each gauge.
     pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, f64)> {
         let (backup, now) = (self.schedule.status(), unix_ms());
-        let mut gauges = vec![(
-            "autopilot_quarantined",
-            "1 if this server's state differs from the majority's, else 0",
-            self.rebuilder.quarantine().is_some().into(),
-        )];
+        let mut gauges = vec![
+            (
+                "autopilot_quarantined",
+                "1 if this server's state differs from the majority's, else 0",
+                self.repairer.quarantine().is_some().into(),
+            ),
+            (
+                "autopilot_log_conflict",
+                "1 if the leader lacks entries that are committed on this server, else 0",
+                self.membership.raft.current_metrics().conflict.is_some().into(),
+            ),
+        ];
         if backup.interval_ms > 0 {
             gauges.extend([
                 (

@@ -48,7 +48,7 @@ impl IdentityCopy {
         }
     }
 
-    /// Rewrites the files that differ from this copy, and describes each repair. A file with a higher format version is
+    /// Rewrites the files that are missing or differ from this copy, and describes each repair. A file with a higher format version is
     /// left alone, since a later release may have written it, unless this server `is_running`, which rules that out.
     pub(crate) fn restore(&self, data_dir: &Path, is_running: bool) -> io::Result<Vec<String>> {
         let format =
@@ -56,8 +56,14 @@ impl IdentityCopy {
         let mut repairs = Vec::new();
         for (name, text) in &self.files {
             let path = data_dir.join(name);
-            let Some(actual) = fs::read(&path).ok().filter(|actual| actual != text.as_bytes()) else {
-                continue;
+            let actual = match fs::read(&path) {
+                Ok(actual) if actual != text.as_bytes() => actual,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    files::replace(&path, text.as_bytes())?;
+                    repairs.push(format!("{} was missing, and is restored from a copy", path.display()));
+                    continue;
+                }
+                _ => continue,
             };
             if !is_running && format(&actual) > format(text.as_bytes()) {
                 continue;

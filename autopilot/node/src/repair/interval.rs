@@ -13,8 +13,7 @@ pub(super) fn long(config: &AgentConfig) -> Duration {
     base(config) * 30
 }
 
-/// The time between two checks of the files on disk, and from an election or a restart to the next comparison: 30 s by
-/// default.
+/// The time between two checks of the files on disk: 30 s by default.
 pub(super) fn short(config: &AgentConfig) -> Duration {
     base(config) * 3
 }

@@ -1,78 +1,136 @@
-//! Replaces data that is found damaged at startup with a snapshot from the cluster. The server gets a new incarnation
-//! (disk identity), and does not vote until a leader admits it.
+//! Repairs data that is found damaged at startup, with a snapshot from the cluster.
 
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use raft::ServerId;
 use raft::core::SnapshotMeta;
-use raft::storage::{DataDirectory, StorageError};
-use raft::{ClusterId, ServerId};
+use raft::repair::{Failure, PATIENCE_MAX, Rejoin, Sources};
+use raft::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore, StorageError};
 use tokio::time::Instant;
 
+use super::download::{Download, StateReader};
 use super::identity::IdentityCopy;
-use super::old_data;
-use super::transfer::{self, SnapshotKind};
+use super::transfer::SnapshotKind;
+use super::{old_data, record};
 use crate::config::AgentConfig;
 use crate::files;
-use crate::peer_client::{Peer, PeerClient, known_peers};
+use crate::peer_client::{PeerClient, known_peers};
 
-/// How long startup waits for a leader. After that it fails, and a process supervisor has to restart the server.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long startup waits for a source. After that it fails, and a process supervisor has to restart the server.
+const TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the repaired directory and a description of the repair, or the reason why the data was left unchanged.
 pub(crate) async fn run(
     config: &AgentConfig,
     peers: &PeerClient,
-    (mut directory, id): (DataDirectory, &ServerId),
-    damage: &StorageError,
-) -> Result<(DataDirectory, String), String> {
-    // A separate file holds a copy of the cluster id.
+    mut directory: DataDirectory,
+    id: &ServerId,
+) -> Result<(DataDirectory, String), Failure> {
+    let mut log = directory.log(LogOptions::default())?;
+    let log_base = match files::unblock(move || Ok(log.recover_lazily(0).map(|log| log.base()))).await? {
+        Err(error) if error.is_damage() => None,
+        base => Some(base?),
+    };
     let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
-    let (deadline, damage) = (Instant::now() + LEADER_TIMEOUT, describe(damage));
-    let (meta, mut state) = 'found: loop {
-        let known = known_peers::peers(config, &[]).await;
-        if known.is_empty() && config.join.is_empty() {
-            return Err("it knows no other server to copy the data from: restore a backup".to_owned());
+    let (directory, mut sources) = (Arc::new(Mutex::new(directory)), Sources::default());
+    let (mut deadline, mut errors) = (Instant::now() + TIMEOUT, BTreeSet::new());
+    while Instant::now() < deadline {
+        let candidates = known_peers::peers(config, &[]).await;
+        if candidates.is_empty() && config.join.is_empty() {
+            return Err("it knows no other server to copy the data from: restore a backup".into());
         }
-        let mut errors = Vec::new();
-        for peer in &known {
-            match transfer::fetch(peers, cluster, peer, SnapshotKind::Current, &config.data_dir).await {
-                Ok(snapshot) if is_own_cluster(&snapshot.0, cluster, id, &known) => break 'found snapshot,
-                Ok(_) => errors.push(format!("{} belongs to another cluster", peer.http)),
-                Err(error) if !errors.contains(&error) => errors.push(error),
-                Err(_) => {}
+        let known = candidates.iter().filter_map(|peer| peer.id.as_deref().map(ServerId::from));
+        let rejoin = Rejoin { log_base, cluster, known: known.chain([id.clone()]).collect() };
+        if let Some((from, patience)) = sources.next(&candidates) {
+            let download = Download { peers: peers.clone(), cluster, from: from.clone(), patience };
+            let failure = match attempt(config, &download, rejoin, Arc::clone(&directory)).await {
+                Ok(text) => {
+                    return Ok((
+                        Arc::into_inner(directory).expect("the attempt has ended").into_inner(),
+                        text,
+                    ));
+                }
+                Err(failure) => failure,
+            };
+            if failure.timed_out && patience < PATIENCE_MAX {
+                deadline = Instant::now() + TIMEOUT;
             }
-        }
-        if Instant::now() >= deadline {
-            return Err(format!(
-                "to repair it, start it again once its cluster has a leader with a quorum ({})",
-                errors.join("; ")
-            ));
+            sources.failed(from, &failure);
+            errors.insert(failure.text);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    let needed = if log_base.is_some() {
+        "a server with an intact state runs"
+    } else {
+        "its cluster has a leader with a quorum"
     };
-    let suffix = old_data::damaged_suffix();
-    let text = format!(
-        "{damage}; the server continues from the cluster's snapshot at index {} with a new incarnation; the old files are in {}/*.{suffix}",
-        meta.last.index,
-        config.data_dir.display()
-    );
-    let replace = move || {
-        directory.replace_damaged(&meta, &mut state, &suffix).map_err(std::io::Error::other)?;
-        old_data::prune(directory.path());
-        Ok((directory, text))
-    };
-    files::unblock(replace).await.map_err(|error| format!("the repair failed: {error}"))
+    Err(format!(
+        "to repair it, start it again once {needed}; if too few are intact, run `autopilot operator raft recover` on one, or \
+         restore a backup into a new cluster ({})",
+        Vec::from_iter(errors).join("; ")
+    ).into())
 }
 
-/// Whether the snapshot is from this server's cluster. A directory from an earlier release does not record its cluster
-/// id; the snapshot must then list this server or a known peer.
-fn is_own_cluster(meta: &SnapshotMeta, cluster: Option<ClusterId>, id: &ServerId, known: &[Peer]) -> bool {
-    let mut ids = known.iter().filter_map(|peer| peer.id.as_deref()).chain([id.as_str()]);
-    match cluster {
-        Some(_) => meta.configuration.cluster() == cluster,
-        None => ids.any(|id| meta.configuration.server(&id.into()).is_some()),
-    }
+async fn attempt(
+    config: &AgentConfig,
+    download: &Download,
+    rejoin: Rejoin,
+    directory: Arc<Mutex<DataDirectory>>,
+) -> Result<String, Failure> {
+    let (keeps_log, retained) = (rejoin.keeps_log(), config.raft.snapshots_retained);
+    let store = async |meta: SnapshotMeta, mut state: StateReader| {
+        rejoin.check(&meta)?;
+        files::unblock(move || {
+            let mut directory = directory.lock();
+            let mut stored = record::load(directory.path());
+            stored.forget_origin();
+            record::store(directory.path(), &stored)?;
+            let text = if keeps_log {
+                add_snapshot(&directory, retained, &meta, &mut state)
+            } else {
+                replace_all(&mut directory, &meta, &mut state)
+            };
+            Ok(text.map(|text| {
+                format!(
+                    "the server continues from the cluster's snapshot at index {} {text}",
+                    meta.last.index
+                )
+            }))
+        })
+        .await?
+    };
+    download
+        .run(if keeps_log { SnapshotKind::Applied } else { SnapshotKind::Current }, &config.data_dir, store)
+        .await
+}
+
+fn add_snapshot(
+    directory: &DataDirectory,
+    retained: usize,
+    meta: &SnapshotMeta,
+    state: &mut StateReader,
+) -> Result<String, Failure> {
+    let mut sink = directory.snapshots(retained)?.create(meta)?;
+    io::copy(state, &mut sink)?;
+    sink.finish()?;
+    Ok("with its own log and vote".to_owned())
+}
+
+fn replace_all(
+    directory: &mut DataDirectory,
+    meta: &SnapshotMeta,
+    state: &mut StateReader,
+) -> Result<String, Failure> {
+    let suffix = old_data::damaged_suffix();
+    directory.replace_damaged(meta, state, &suffix)?;
+    old_data::prune(directory.path());
+    Ok(format!("with a new incarnation; the old files are in {}/*.{suffix}", directory.path().display()))
 }
 
 /// Describes damage without the advice to repair it manually.

@@ -4,7 +4,7 @@
 //! It covers the log segments, the snapshots, the checkpoint (the log position of a durable state machine), and the
 //! identity files, which say whose data the directory holds.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -43,6 +43,9 @@ pub(crate) async fn run(
                 Ok(repairs) => repairs.iter().for_each(|text| events.report(Repair::Rewritten, text)),
                 Err(error) => tracing::warn!(%error, "cannot check the identity files"),
             }
+            let data_dir = membership.config.data_dir.clone();
+            let evidence = files::unblock(move || Ok(old_data::list(&data_dir).pop())).await;
+            *membership.diagnostics.newest_evidence.lock() = evidence.unwrap_or_default();
             let changed = async {
                 if metrics
                     .wait_for(|metrics| metrics.configuration.cluster() != identity.cluster)
@@ -94,6 +97,7 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
         if is_log && is_log_damaged {
             continue;
         }
+        #[cfg(target_os = "linux")]
         evict(&file);
         if let Err(error) = scrubber.check(&file, pace) {
             is_log_damaged |= is_log && error.is_damage();
@@ -104,17 +108,14 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
     damaged
 }
 
-/// Drops a file from the page cache, so that the check reads the disk. The active segment stays, because appends would
-/// have to read it first.
+/// Drops a file from the page cache, so that the check reads the disk. The end of the active segment stays, because an
+/// append would have to read it first.
+#[cfg(target_os = "linux")]
 fn evict(file: &StoredFile) {
-    let path = match file.kind {
-        StoredKind::SealedSegment => file.path.clone(),
-        StoredKind::Snapshot => file.path.join("state.bin"),
-        _ => return,
-    };
-    #[cfg(target_os = "linux")]
-    if let Ok(file) = File::open(path) {
-        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    let length = std::num::NonZero::new(file.synced_bytes).filter(|_| file.kind == StoredKind::ActiveSegment);
+    let parts = fs::read_dir(&file.path).into_iter().flatten().flatten().map(|entry| entry.path());
+    for file in parts.chain([file.path.clone()]).filter_map(|path| fs::File::open(path).ok()) {
+        let _ = rustix::fs::fadvise(file, 0, length, rustix::fs::Advice::DontNeed);
     }
 }
 
@@ -135,6 +136,11 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
     let (file, saved_path) = files::unblock(link).await?;
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
+            if old_data::make_room_for_own(membership).await.is_err() {
+                // The damaged snapshot is of no use to a restart.
+                let path = path.clone();
+                files::unblock(move || remove_snapshot(&path)).await?;
+            }
             raft.retake_snapshot().await.map_err(io::Error::other)?;
             files::unblock(move || remove_snapshot(&path)).await?;
         }
@@ -149,6 +155,7 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         _ => raft.rewrite_log().await.map_err(io::Error::other)?,
     }
     let saved_path = saved_path
+        .filter(|path| path.exists())
         .map_or_else(String::new, |saved_path| format!("; the old {name} is {}", saved_path.display()));
     Ok(format!("the server wrote its {what} again from its state{saved_path}"))
 }
@@ -158,10 +165,9 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_file() {
         return fs::hard_link(from, to);
     }
+    let entries = fs::read_dir(from)?;
     fs::create_dir(to)?;
-    fs::read_dir(from)?
-        .flatten()
-        .try_for_each(|entry| fs::hard_link(entry.path(), to.join(entry.file_name())))
+    entries.flatten().try_for_each(|entry| fs::hard_link(entry.path(), to.join(entry.file_name())))
 }
 
 /// The store ignores a directory that ends in `.tmp`, and deletes it at the next start.

@@ -1,9 +1,6 @@
-//! The leader compares the members' digests, the hashes of their states at one log index.
-//!
-//! A member that differs from a majority is instructed to rebuild: to replace its state with a snapshot from that
-//! majority. Until then it is quarantined, and neither leads nor serves requests.
+//! The leader collects the members' digests, and delivers the verdicts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,16 +10,15 @@ use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Repl
 use axum::http::Method;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::digest::{self, Digest, Verdict};
-use raft::{Configuration, DigestError, LogIndex, Role, ServerId};
+use raft::digest::{Digest, Verdict};
+use raft::repair::{self, Comparison};
+use raft::{DigestError, LogIndex, Role, ServerId, Term};
 use tokio::time::Instant;
 
-use super::rebuild::Rebuilder;
-use super::{interval, rebuild};
-use crate::files;
+use super::handle::{Repairer, Request, VERDICT_PATH};
 use crate::membership::Membership;
 use crate::peer_client::cluster_of;
-use autopilot::overrides::Actor;
+use crate::reports::fetch::fetch;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
@@ -34,86 +30,66 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
     membership: Arc<Membership>,
-    /// Acts on a verdict about this server's own state.
-    rebuilder: Arc<Rebuilder>,
+    repairer: Repairer,
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
-    /// The warning about a difference that no rebuild resolves.
-    warning: Mutex<Option<String>>,
+    warnings: Mutex<Warnings>,
+}
+
+/// What this server has found as the leader of one term.
+#[derive(Clone, Default)]
+struct Warnings {
+    term: Term,
+    /// A difference that no rebuild resolves.
+    difference: Option<String>,
     /// The members whose state machine failed to compute its digest.
-    failures: Mutex<Vec<String>>,
+    failures: Vec<String>,
 }
 
 type Digests = BTreeMap<ServerId, Result<Digest, String>>;
 
 impl Verifier {
-    pub(crate) fn new(membership: Arc<Membership>, rebuilder: Arc<Rebuilder>) -> Self {
-        Self {
-            membership,
-            rebuilder,
-            requested: tokio::sync::Mutex::default(),
-            warning: Mutex::default(),
-            failures: Mutex::default(),
-        }
+    pub(crate) fn new(membership: Arc<Membership>, repairer: Repairer) -> Self {
+        Self { membership, repairer, requested: tokio::sync::Mutex::default(), warnings: Mutex::default() }
+    }
+
+    fn current_warnings(&self) -> Warnings {
+        let metrics = self.membership.raft.current_metrics();
+        Some(self.warnings.lock().clone())
+            .filter(|it| metrics.role == Role::Leader && it.term == metrics.term)
+            .unwrap_or_default()
     }
 
     pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
-        let failures = self.failures.lock().clone().into_iter().map(|text| ("digest-fails", text));
-        self.warning
-            .lock()
-            .clone()
-            .map(|text| ("replicas-differ", text))
-            .into_iter()
-            .chain(failures)
-            .collect()
+        let Warnings { difference, failures, .. } = self.current_warnings();
+        let failures = failures.into_iter().map(|text| ("digest-fails", text));
+        difference.map(|text| ("replicas-differ", text)).into_iter().chain(failures).collect()
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {
-        self.warning.lock().is_some()
+        self.current_warnings().difference.is_some()
     }
 
-    /// Runs until the server stops, or turns out to have a state machine without a digest.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let Membership { raft, members, config, .. } = &*self.membership;
-        // `long` is the regular interval between verifications, and `short` the delay after a restart or an error.
-        let (long, short) = (interval::long(config), interval::short(config));
-        let (mut due, mut last_processes) = (Instant::now() + long, None);
-        loop {
-            tokio::time::sleep(short / 12).await;
-            let metrics = raft.current_metrics();
-            if metrics.role != Role::Leader {
-                (*self.warning.lock(), *self.failures.lock()) = Default::default();
-                (due, last_processes) = (Instant::now() + long, None);
-                continue;
-            }
-            // Each start of a member's process raises its generation.
-            let process = |id: &ServerId| {
-                members.member(id.as_str()).map(|member| {
-                    (member.generation(), self.membership.reports.get(id).is_some_and(|it| it.is_quarantined))
-                })
-            };
-            let processes: BTreeSet<_> =
-                metrics.configuration.all_servers().map(|server| process(&server.id)).collect();
-            // A restart may have been an upgrade, and a rebuild needs confirmation.
-            if last_processes.replace(processes.clone()) != Some(processes) {
-                due = due.min(Instant::now() + short);
-            }
-            if Instant::now() >= due && self.requested.try_lock().is_ok() {
-                due = match self.verify(TIMEOUT).await {
-                    Ok(_) => Instant::now() + long,
-                    Err(ApiError::NotImplemented(_)) => return,
-                    Err(_) => Instant::now() + short,
-                };
-            }
+    /// Returns whether the verification took place, or `None` if no further one should be scheduled.
+    pub(super) async fn run_scheduled(&self) -> Option<bool> {
+        // Only a test cluster records commands. There, a rebuild would hide the bug that the test looks for.
+        if self.membership.progress.recording.is_some() {
+            return None;
+        }
+        drop(self.requested.lock().await);
+        match self.verify(TIMEOUT, None).await {
+            Err(ApiError::NotImplemented(_)) => None,
+            result => Some(result.is_ok()),
         }
     }
 
-    async fn verify(&self, timeout: Duration) -> Result<Verification, ApiError> {
+    /// `keep` is the member whose state an operator has declared sound.
+    async fn verify(&self, timeout: Duration, keep: Option<&ServerId>) -> Result<Verification, ApiError> {
         let raft = &self.membership.raft;
         let deadline = Instant::now() + timeout;
         let requested = tokio::time::timeout_at(deadline, raft.request_digests()).await;
         // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
-        let index = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?.index;
+        let raft::EntryId { term, index } = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?;
         if tokio::time::timeout(Duration::ZERO, raft.digest(index)).await == Ok(Err(DigestError::Unsupported))
         {
             return Err(ApiError::NotImplemented(
@@ -131,86 +107,86 @@ impl Verifier {
         let digests: Digests = join_all(requests).await.into_iter().collect();
         let known =
             digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
-        let verdict = digest::compare(&configuration, &known);
-        let verification = self.describe(index, &digests, &verdict);
-        match &verdict {
-            Verdict::Agree => self.send_verdicts(&configuration, index, &known, &[]).await,
-            Verdict::Diverged(ids) => self.send_verdicts(&configuration, index, &known, ids).await,
-            Verdict::Incomplete => {}
-            _ => {
-                if self.warning.lock().replace(verification.result.text.clone()).is_none() {
-                    tracing::error!("{}", verification.result.text);
-                }
-            }
+        let Comparison { result, verdicts } = Comparison::new(raft.id(), &configuration, index, &known, keep)
+            .map_err(|reason| {
+                ApiError::Conflict(format!(
+                    "nothing was changed: that server's state cannot be kept: {reason}"
+                ))
+            })?;
+        let verification = self.describe(index, &digests, &result);
+        self.record_warnings(term, &result, &verification);
+        // A member that misses its verdict gets one after the next verification.
+        join_all(
+            verdicts
+                .into_iter()
+                .map(|(id, verdict)| tokio::time::timeout(VERDICT_TIMEOUT, self.deliver(id, verdict))),
+        )
+        .await;
+        Ok(verification)
+    }
+
+    fn record_warnings(&self, term: Term, result: &Verdict, verification: &Verification) {
+        let previous = self.current_warnings().difference;
+        let difference = match result {
+            Verdict::Agree | Verdict::Diverged(_) => None,
+            Verdict::Incomplete => previous.clone(),
+            _ => Some(verification.result.text.clone()),
+        };
+        if let (None, Some(text)) = (previous, &difference) {
+            tracing::error!("{text}");
         }
         let failed = DigestError::Failed(String::new()).to_string();
         let failures = verification.servers.iter().filter(|server| server.error.contains(&failed));
-        *self.failures.lock() =
+        let failures =
             failures.map(|server| format!("{} cannot be verified: {}", server.node, server.error)).collect();
-        Ok(verification)
+        *self.warnings.lock() = Warnings { term, difference, failures };
     }
 
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
-        let (build_id, state) = if id == own {
-            self.own_digest(index).await.map_err(|error| error.to_string())?
-        } else {
-            let peer = self.membership.live_peer(id).ok_or("it is down")?;
-            let (path, id) = (format!("{DIGEST_PATH}?at={index}"), id.clone());
-            let (responder, digest): (ServerId, _) =
-                peers.call(cluster_of(raft), &peer, Method::GET, &path, &()).await?;
-            Some(digest).filter(|_| responder == id).ok_or("another server has its address")?
-        };
-        Ok(Digest::new(build_id, state))
+        if id == own {
+            let (build_id, state) = self.own_digest(index).await.map_err(|error| error.to_string())?;
+            return Ok(Digest::new(build_id, state).copied(self.repairer.is_copy()));
+        }
+        let peer = self.membership.live_peer(id).ok_or("it is down")?;
+        let (responder, (build_id, state)): (ServerId, _) = peers
+            .call(cluster_of(raft), &peer, Method::GET, &format!("{DIGEST_PATH}?at={index}"), &())
+            .await?;
+        if responder != *id {
+            return Err("another server has its address".to_owned());
+        }
+        // The report must be newer than the digest, because the state may just have been copied.
+        let is_independent = fetch(&self.membership, id).await.is_some_and(|report| report.is_independent);
+        Ok(Digest::new(build_id, state).copied(!is_independent))
     }
 
-    /// Returns the build id (the checksum of the executable) and the hash of the state.
+    /// Returns the build id and the hash of the state.
     async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
         let failed = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
         let state = tokio::time::timeout(TIMEOUT, self.membership.raft.digest(index)).await;
         let state = state.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        let application = self.membership.application.clone();
-        let build_id = files::unblock(move || Ok(application.compute_build_id()))
-            .await
-            .map_err(|error| failed(&error))?;
-        Ok((build_id.into(), state))
+        Ok((self.membership.build_id().await.into(), state))
     }
 
-    /// Notifies each member whether it has diverged and, if so, which servers to rebuild from. A member that misses
-    /// this is notified after the next verification.
-    async fn send_verdicts(
-        &self,
-        configuration: &Configuration,
-        index: LogIndex,
-        digests: &BTreeMap<ServerId, Digest>,
-        diverged: &[ServerId],
-    ) {
+    async fn deliver(&self, id: ServerId, verdict: repair::Verdict) {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
-        *self.warning.lock() = None;
-        let mut majority: Vec<ServerId> =
-            digests.keys().filter(|id| !diverged.contains(id)).cloned().collect();
-        // A snapshot slows its server down, which matters most on the leader.
-        majority.sort_by_key(|id| (id == own, configuration.is_voter(id)));
-        let sent = digests.iter().map(async |(id, digest)| {
-            let sources = if diverged.contains(id) { majority.clone() } else { Vec::new() };
-            let verdict = rebuild::Verdict { index, digest: digest.state, sources };
-            if id == own {
-                let rebuilder = Arc::clone(&self.rebuilder);
-                let _ = tokio::time::timeout(
-                    VERDICT_TIMEOUT,
-                    tokio::spawn(async move { rebuilder.accept(verdict).await }),
-                )
-                .await;
-            } else if let Some(peer) = self.membership.live_peer(id) {
-                let call = peers.call::<bool>(cluster_of(raft), &peer, Method::PUT, rebuild::PATH, &verdict);
-                let _ = tokio::time::timeout(VERDICT_TIMEOUT, call).await;
-            }
-        });
-        join_all(sent).await;
-        // Autopilot would do this within two rounds, but until then no request is served.
-        if let Some(autopilot) = self.membership.supervisor.current().filter(|_| diverged.contains(own)) {
-            let autopilot = autopilot.acting_as(Actor::named("verification"));
-            tokio::spawn(async move { autopilot.transfer_leadership(None).await });
+        if id == *own {
+            self.repairer.send(Request::Verdict(verdict)).await;
+        } else if let Some(peer) = self.membership.live_peer(&id) {
+            let _ = peers.call::<bool>(cluster_of(raft), &peer, Method::PUT, VERDICT_PATH, &verdict).await;
+        }
+    }
+
+    /// Finds a member by its id or name.
+    fn member(&self, text: &str) -> Result<ServerId, ApiError> {
+        let configuration = self.membership.raft.configuration().configuration;
+        let ids = configuration.all_servers().map(|server| &server.id);
+        match ids.filter(|id| id.as_str() == text || self.membership.name(id) == text).collect::<Vec<_>>()[..]
+        {
+            [id] => Ok(id.clone()),
+            _ => Err(ApiError::BadRequest(format!(
+                "nothing was changed: {text:?} is not the id or name of exactly one member"
+            ))),
         }
     }
 
@@ -251,7 +227,7 @@ impl Verifier {
             Verdict::Diverged(_) => (
                 "diverged",
                 format!(
-                    "quarantined for a state that differs from the majority's at index {index}: {diverged}"
+                    "quarantined for a state that differs from the sound one at index {index}: {diverged}"
                 ),
             ),
             Verdict::DifferIncomplete => {
@@ -264,7 +240,7 @@ impl Verifier {
             _ => (
                 "no-majority",
                 format!(
-                    "{differ}, because no majority agrees; fix apply, then save and restore a backup to give all the leader's state"
+                    "{differ}, because no majority agrees, not counting fresh copies; fix apply if it is not deterministic, then name the sound replica: autopilot operator raft verify --keep NAME"
                 ),
             ),
         };
@@ -272,12 +248,12 @@ impl Verifier {
         verification
     }
 
-    /// Returns the routes. `Place` selects the server that handles each request (`Call`).
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let verify = async |verifier: Arc<Self>, call: Arc<Call>| {
+            let keep = call.params.get("keep").map(|text| verifier.member(text)).transpose()?;
             let timeout = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));
             let _requested = verifier.requested.lock().await;
-            Ok(Reply::json(&call, &verifier.verify(timeout).await?))
+            Ok(Reply::json(&call, &verifier.verify(timeout, keep.as_ref()).await?))
         };
         let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
             let index =

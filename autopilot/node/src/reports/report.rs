@@ -24,6 +24,9 @@ pub(crate) struct Report {
     pub(crate) member: MemberReport,
     #[serde(default)]
     pub(crate) is_quarantined: bool,
+    /// Whether its state is known not to be [a copy](raft::digest::Digest::is_copy).
+    #[serde(default)]
+    pub(crate) is_independent: bool,
     #[serde(default)]
     pub(crate) backup: BackupStatus,
     /// `None` from earlier releases.
@@ -72,6 +75,6 @@ impl Report {
         member.findings =
             findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?))).collect();
         member.last_backup_unix_ms = backup.last.as_ref().map(|last| last.time_unix_ms);
-        Self { id, member, is_quarantined, backup, applied_index: None }
+        Self { id, member, is_quarantined, is_independent: false, backup, applied_index: None }
     }
 }

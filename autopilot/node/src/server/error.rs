@@ -111,6 +111,19 @@ pub enum StartError {
         /// Its last entry.
         theirs: EntryId,
     },
+    /// `peers.json` would replace a cluster that works. The file is kept.
+    #[error(
+        "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; nothing was changed. Remove \
+         the file, or stop that cluster first",
+        .path.display()
+    )]
+    #[non_exhaustive]
+    QuorumExists {
+        /// The directory.
+        path: PathBuf,
+        /// The leader's name.
+        leader: String,
+    },
 }
 
 /// The error for a port that cannot be opened.

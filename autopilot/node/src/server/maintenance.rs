@@ -18,10 +18,10 @@ use crate::membership::Membership;
 use crate::recovery;
 use crate::repair::conditions::Conditions;
 use crate::repair::events::{self, Event, Events};
+use crate::repair::handle::{Inbox, Repairer};
 use crate::repair::identity::IdentityCopy;
-use crate::repair::rebuild::Rebuilder;
 use crate::repair::verify::Verifier;
-use crate::repair::{scrub, transfer};
+use crate::repair::{rebuild, scrub, task, transfer};
 
 /// What startup hands to these tasks.
 pub(super) struct StartupParts {
@@ -42,7 +42,7 @@ pub(super) struct Maintenance {
     pub(super) verifier: Arc<Verifier>,
     events: Events,
     /// Consumed by [`Maintenance::tasks`].
-    startup_parts: Mutex<Option<StartupParts>>,
+    startup_parts: Mutex<Option<(StartupParts, Inbox)>>,
 }
 
 impl Maintenance {
@@ -52,50 +52,55 @@ impl Maintenance {
         backup: Option<BackupConfig>,
     ) -> Self {
         let (membership, events) = (Arc::clone(membership), startup_parts.events.clone());
-        let rebuilder = Arc::new(Rebuilder::new(Arc::clone(&membership), events.clone()));
+        let (repairer, inbox) = Repairer::new(&membership);
         let schedule = Arc::new(Schedule::new(Arc::clone(&membership), backup));
-        let conditions = Arc::new(Conditions { membership: Arc::clone(&membership), rebuilder, schedule });
-        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), Arc::clone(&conditions.rebuilder)));
-        Self { membership, conditions, verifier, events, startup_parts: Mutex::new(Some(startup_parts)) }
+        let conditions = Arc::new(Conditions { membership: Arc::clone(&membership), repairer, schedule });
+        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), conditions.repairer.clone()));
+        Self {
+            membership,
+            conditions,
+            verifier,
+            events,
+            startup_parts: Mutex::new(Some((startup_parts, inbox))),
+        }
     }
 
     pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
-        let rebuilder = &self.conditions.rebuilder;
+        let repairer = &self.conditions.repairer;
         [
             transfer::endpoints(&self.membership),
             events::endpoints(operator),
             self.conditions.schedule.endpoints(),
             self.verifier.endpoints(),
-            rebuilder.endpoints(),
-            recovery::endpoints::all(
-                Arc::clone(&self.membership),
-                Arc::clone(rebuilder),
-                self.events.clone(),
-            ),
+            repairer.endpoints(),
+            rebuild::endpoints(&self.membership),
+            recovery::endpoints::all(Arc::clone(&self.membership), repairer.clone(), self.events.clone()),
         ]
         .concat()
     }
 
     /// Returns the tasks to run until the server stops.
     pub(super) fn tasks(&self) -> Vec<BoxFuture<'static, ()>> {
-        let Some(StartupParts { scrubber, identity, events, queue }) = self.startup_parts.lock().take()
+        let Some((StartupParts { scrubber, identity, events, queue }, inbox)) =
+            self.startup_parts.lock().take()
         else {
             return Vec::new();
         };
         let (membership, conditions) = (&self.membership, Arc::clone(&self.conditions));
-        let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
+        vec![
             Box::pin(events::deliver(Arc::clone(membership), queue)),
             Box::pin(scrub::run(Arc::clone(membership), scrubber, identity, events)),
-            Box::pin(Arc::clone(&conditions.rebuilder).run()),
+            Box::pin(task::run(
+                Arc::clone(membership),
+                Arc::clone(&self.verifier),
+                self.events.clone(),
+                inbox,
+            )),
+            Box::pin(recovery::relatives::run(Arc::clone(membership))),
             Box::pin(events::report_step_downs(Arc::clone(membership), self.events.clone())),
             Box::pin(
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),
             ),
-        ];
-        // Only a test cluster records commands. There, a rebuild would hide the bug that the test looks for.
-        if membership.progress.recording.is_none() {
-            tasks.push(Box::pin(Arc::clone(&self.verifier).run()));
-        }
-        tasks
+        ]
     }
 }

@@ -35,12 +35,14 @@ impl Reporter {
         let problems =
             Problems { quarantine, snapshot_failure, certificate_expiry: self.monitor.security.expires() };
         let applied_index = Some(raft.current_metrics().applied_index.0);
-        Report { applied_index, ..Report::new(id.clone(), &config.node_name, member, backup, problems) }
+        let mut report = Report::new(id.clone(), &config.node_name, member, backup, problems);
+        report.member.findings.extend(self.conditions.findings());
+        Report { applied_index, is_independent: !self.conditions.repairer.is_copy(), ..report }
     }
 
     fn condition(&self) -> Condition {
         Condition {
-            quarantine: self.conditions.rebuilder.quarantine(),
+            quarantine: self.conditions.repairer.quarantine(),
             backup: self.conditions.schedule.status(),
         }
     }

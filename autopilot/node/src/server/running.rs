@@ -77,9 +77,6 @@ impl Server {
             self.stop_immediately().await;
             return Err(error);
         }
-        // If the state had diverged from the majority's before the restart, keep refusing requests until it is
-        // replaced.
-        self.maintenance.conditions.rebuilder.resume().await;
         let Self { membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
         let guard = StopOnDrop(Arc::clone(self));
@@ -204,6 +201,9 @@ impl Server {
         if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
             tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");
         }
+        let record =
+            crate::repair::task::store_final_record(&self.membership, &self.maintenance.conditions.repairer);
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, record).await;
     }
 
     async fn shut_down(&self) {

@@ -14,9 +14,9 @@ use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
 use crate::partition::Partition;
 use crate::peer_client::PeerClient;
-use crate::recovery::peers_file;
+use crate::recovery::peers_file::{self, Survivor};
 use crate::repair::events::{Events, Repair};
-use crate::repair::rejoin;
+use crate::repair::{record, rejoin};
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
@@ -36,6 +36,14 @@ type Machine = Box<dyn StateMachine>;
 
 impl RaftStart {
     pub(super) async fn run(self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
+        let raft = self.start(directory, machine).await?;
+        if record::load(&self.config.data_dir).diverged.is_some() {
+            raft.set_quarantined(true).await;
+        }
+        Ok(raft)
+    }
+
+    async fn start(&self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
         let directory = self.check_peers_file(directory).await?;
         let (mut directory, machine) = self.apply_peers_file(directory, machine).await?;
         let (damage, machine) = match self.builder(&mut directory, machine)?.try_start().await {
@@ -49,19 +57,23 @@ impl RaftStart {
         };
         let described = rejoin::describe(&damage);
         tracing::error!("{described}; asking the cluster for its data");
-        let repaired = rejoin::run(&self.config, &self.peers, (directory, &self.id), &damage).await;
+        let repaired = rejoin::run(&self.config, &self.peers, directory, &self.id).await;
         let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
-            damage: described,
-            obstacle: reason,
+            damage: described.clone(),
+            obstacle: reason.text,
         })?;
-        self.events.report(Repair::Rejoined, &text);
+        self.events.report(Repair::Rejoined, &format!("{described}; {text}"));
         Ok(self.builder(&mut directory, machine)?.start().await?)
     }
 
     fn builder(&self, directory: &mut DataDirectory, machine: Machine) -> Result<RaftBuilder, StartError> {
         let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
-        Ok(Raft::builder(self.id.clone(), machine)
+        let mut builder = Raft::builder(self.id.clone(), machine);
+        if let Some((cluster, successor)) = record::load(&self.config.data_dir).superseded {
+            builder = builder.superseded(cluster, successor);
+        }
+        Ok(builder
             .config(self.config.raft.clone())
             .log_store(directory.log(LogOptions::default()).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
@@ -73,7 +85,7 @@ impl RaftStart {
         StartError::Recovery { path: self.config.data_dir.clone(), cause }
     }
 
-    /// Refuses to apply `peers.json` if another surviving server has a more recent log, whose entries would be lost.
+    /// Refuses to apply `peers.json` if another surviving server leads, or has entries that would be lost.
     async fn check_peers_file(&self, mut directory: DataDirectory) -> Result<DataDirectory, StartError> {
         let (path, retained) = (self.config.data_dir.clone(), self.config.raft.snapshots_retained);
         if !peers_file::needs_check(&path) {
@@ -89,14 +101,16 @@ impl RaftStart {
         let read = tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic");
         let (directory, (own, configuration)) = read.map_err(|cause| self.not_recovered(cause))?;
         // A server without data has no cluster id by which to recognize its peers, and its recovery fails anyway.
-        if !configuration.is_empty()
-            && let Some((name, theirs)) =
-                peers_file::survivor_ahead(&self.config, &self.peers, own, &configuration).await
-        {
-            // `own` and `theirs` are the last log entries of this server and of the other one.
-            return Err(StartError::SurvivorAhead { path, own, name, theirs });
+        if configuration.is_empty() {
+            return Ok(directory);
         }
-        Ok(directory)
+        match peers_file::furthest_survivor(&self.config, &self.peers, &configuration).await {
+            Some(Survivor { name, last, .. }) if last > own => {
+                Err(StartError::SurvivorAhead { path, own, name, theirs: last })
+            }
+            Some(Survivor { name, leads: true, .. }) => Err(StartError::QuorumExists { path, leader: name }),
+            _ => Ok(directory),
+        }
     }
 
     async fn apply_peers_file(

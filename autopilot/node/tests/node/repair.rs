@@ -19,6 +19,9 @@ struct Tags {
     /// Makes this replica apply the next command wrongly.
     #[serde(skip)]
     is_faulty: AtomicBool,
+    /// Derived from `order`.
+    #[serde(skip)]
+    sum: u32,
 }
 
 impl Replicated for Tags {
@@ -29,6 +32,11 @@ impl Replicated for Tags {
         let is_faulty = std::mem::take(self.is_faulty.get_mut());
         self.tags.insert(if is_faulty { rand::random::<u32>() | 1 << 31 } else { tag });
         self.order.push(tag);
+        self.sum += tag;
+    }
+
+    fn after_load(&mut self) {
+        self.sum = self.order.iter().sum();
     }
 }
 
@@ -73,6 +81,7 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
     assert_eq!(verify(node).await, ("diverged".to_owned(), vec![format!("n{leader}")]));
 
     assert_eq!(node.read(|state| state.tags.contains(&100)).await, Ok(true), "no read sees the wrong state");
+    assert_eq!(node.try_read_stale(|state| state.sum), Ok(5050));
     let after = node.raft().current_metrics();
     // The incarnation identifies the server's disk; a new one would cost it its vote.
     assert!(after.term > before.term && after.incarnation == before.incarnation);
@@ -96,6 +105,9 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
         let node = cluster.node(faulty);
         assert_eq!(http(node.addresses().http, "GET /readyz", b"").await.0, 503);
         assert_eq!(node.raft().linearizable_read().await, Err(raft::ReadError::Quarantined));
+        assert!(node.try_read_stale(|_| ()).is_err());
+        let wait = tokio::time::timeout(std::time::Duration::ZERO, node.wait_for_index(0.into()));
+        assert_ne!(wait.await, Ok(Ok(())));
         wait_until("the cluster is unhealthy", async || {
             healthy.health().await.is_ok_and(|health| !health.healthy)
         })
@@ -111,25 +123,49 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ambiguous_divergence_is_reported_but_not_repaired() {
+async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
     let mut cluster = TestCluster::start(3, tags).await;
     let leader = cluster.leader().await;
     let (node, [second, third]) = (cluster.node(leader).clone(), [1, 2].map(|offset| (leader + offset) % 3));
     node.propose(&0).await.expect("a write");
     cluster.upgrade(third, || tags().version("2")).await;
-    diverge(&cluster, &[second], 1).await;
+    diverge(&cluster, &[third], 1).await;
     wait_for_verification(&node, "differ-across-versions").await;
+    diverge(&cluster, &[second], 2).await;
     cluster.stop(third).await;
     assert_eq!(verify(&node).await.0, "differ-incomplete");
     cluster.upgrade(third, tags).await;
-    diverge(&cluster, &[third], 2).await;
     wait_for_verification(&node, "no-majority").await;
     wait_for_note(&node, "replicas-differ", "no majority agrees").await;
     assert!(cluster.running().all(|node| !node.raft().current_metrics().quarantined));
+
+    let kept = cluster.node(second).read(|state| state.tags.clone()).await;
+    let keep = async |name: &str| {
+        http(node.addresses().http, &format!("POST /v1/operator/raft/verify?keep={name}"), b"").await.0
+    };
+    assert_eq!((keep("nobody").await, keep(&format!("n{second}")).await), (400, 200));
+    wait_for_verification(&node, "agree").await;
+    assert_eq!(node.read(|state| state.tags.clone()).await, kept);
     cluster.shutdown().await;
 }
 
-/// The same state, with a digest in which the order counts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_does_not_outvote_the_sound_replica() {
+    let mut cluster = TestCluster::start(3, tags).await;
+    let leader = cluster.leader().await;
+    let (node, lagging) = (cluster.node(leader).clone(), (leader + 1) % 3);
+    cluster.stop(lagging).await;
+    diverge(&cluster, &[leader], 1).await;
+    node.raft().snapshot().await.expect("a snapshot");
+    node.raft().compact_log().await;
+    for _ in 0..2 {
+        cluster.restart(lagging).await;
+        wait_for_verification(&node, "no-majority").await;
+    }
+    cluster.shutdown().await;
+}
+
+/// The same state, with a digest of its own.
 #[derive(Default, Serialize, Deserialize)]
 struct Queue(Tags);
 

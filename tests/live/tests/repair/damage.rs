@@ -12,7 +12,7 @@ use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 use raft::storage::DataDirectory;
 
-use super::{App, damage_log, files_matching, flip_bit, wait_for_event};
+use super::{App, cli, damage_log, files_matching, flip_bit, wait_for_event};
 
 fn take_snapshot(agent: &Agent) -> PathBuf {
     wait_for("a snapshot", || agent.request("GET", "/v1/snapshot?stale", b"")?.ok());
@@ -84,11 +84,16 @@ fn check_running_server_repairs_itself(app: App) {
     let damaged = cluster.leader();
     cluster.agents[(damaged + 1) % 3].kill();
     let (agent, mut writes) = (&cluster.agents[damaged], 0);
-    for (repairs, file) in ["log", "state.bin", "meta.json", "identity"].into_iter().enumerate() {
+    for (repairs, file) in
+        ["log", "state.bin", "meta.json", "identity", "no snapshots", "no log"].into_iter().enumerate()
+    {
         writes = app.write_up_to(agent, writes + 20);
         match file {
             "log" => damage_log(agent),
             "identity" => flip_middle_bit(&agent.data.join(file)),
+            "no snapshots" | "no log" => {
+                std::fs::remove_dir_all(agent.data.join(&file[3..])).expect("a directory")
+            }
             name => flip_middle_bit(&take_snapshot(agent).join(name)),
         }
         wait_for(&format!("the repair of {file}"), || {
@@ -116,6 +121,36 @@ fn running_agent_repairs_itself() {
 #[ignore = "slow"]
 fn running_counter_example_repairs_itself() {
     check_running_server_repairs_itself(App::Counter);
+}
+
+/// The first round needs only the logs. In the second they are compacted, and the third server has the only state.
+#[test]
+fn majority_with_damaged_snapshots_keeps_its_votes() {
+    let mut cluster = App::Agent.start(3);
+    for round in 1..=2 {
+        let writes = App::Agent.write_up_to(&cluster.agents[0], 5 * round);
+        if round == 2 {
+            let backup = cluster.agents[0].data.with_extension("backup");
+            for command in ["save", "restore"] {
+                wait_for(command, || {
+                    cli(&cluster.agents[0], &["snapshot", command, &backup.to_string_lossy()])
+                });
+            }
+        }
+        App::Agent.assert_write_count(&cluster, writes);
+        cluster.agents.iter().for_each(|agent| drop(take_snapshot(agent)));
+        cluster.agents.iter_mut().for_each(Agent::kill);
+        for snapshot in
+            cluster.agents[..2].iter().flat_map(|agent| files_matching(&agent.data.join("snapshots"), "-"))
+        {
+            let _ = live_tests::faults::files::flip_bit(&snapshot.join("state.bin"), round as u64);
+        }
+        (if round == 1 { [0, 1, 2] } else { [2, 0, 1] })
+            .into_iter()
+            .for_each(|server| cluster.restart(server));
+        App::Agent.assert_write_count(&cluster, writes);
+    }
+    assert!(cluster.agents[0].log().contains("with its own log and vote"));
 }
 
 /// Starts all servers concurrently, expecting each to fail, and returns their errors.

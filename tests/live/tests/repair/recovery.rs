@@ -26,7 +26,7 @@ fn one_of_three_recovers(app: App) {
     wait_for_refusal(&cluster.agents[0], &["--yes"], "has a quorum");
     cluster.agents[1].kill();
     cluster.agents[2].signal("STOP");
-    wait_for_refusal(&cluster.agents[0], &["--yes"], "n3 is still running");
+    wait_for_refusal(&cluster.agents[0], &[], "If it is n3");
     cluster.agents[2].kill();
     wait_for_refusal(&cluster.agents[0], &[], "was not confirmed");
     wait_for_refusal(&cluster.agents[0], &["--yes", "--lost=n2"], "n3 does not respond, and is not named");
@@ -39,9 +39,22 @@ fn one_of_three_recovers(app: App) {
     wait_for_event(&cluster, 0, "recovered", "quorum-lost");
     assert_eq!(cluster.agents[0].pid(), process);
 
-    // A lost server returns with its data, and can neither join nor recover.
-    cluster.restart(1);
+    // The lost servers return with their data, and neither serve nor recover, even once their successor is gone.
+    (1..3).for_each(|server| cluster.restart(server));
+    wait_for("the note", || {
+        let health =
+            cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json().to_string();
+        (health.matches("has stopped serving").count() == 2).then_some(()).ok_or(health)
+    });
     wait_for_refusal(&cluster.agents[1], &["--yes"], "recovered on n1 without this server");
+    cluster.agents[0].kill();
+    cluster.agents[1].kill();
+    cluster.agents[2].kill();
+    cluster.restart(1);
+    let readiness =
+        cluster.agents[1].request("GET", "/readyz", b"").and_then(|it| it.ok()).expect_err("not ready");
+    assert!(readiness.contains("replaced in a recovery"), "{readiness}");
+    cluster.restart(0);
     cluster.agents[1].kill();
     std::fs::remove_dir_all(&cluster.agents[1].data).expect("failed to remove");
     cluster.restart(1);

@@ -42,7 +42,13 @@ pub(crate) enum RaftCommand {
         common: CommonArgs,
     },
     /// Compare the states of all servers now; exit with 2 unless they all agree
-    Verify(CommonArgs),
+    Verify {
+        /// If no majority agrees, keep the state of this server (name or id) and rebuild those that differ
+        #[arg(long, value_name = "SERVER")]
+        keep: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Recover from a permanent loss of quorum, using the most complete log of the survivors
     Recover(RecoverArgs),
 }
@@ -66,7 +72,7 @@ pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, Co
         RaftCommand::RemovePeer { peer, force, by, common } => {
             remove(&common.client()?, peer, *force, by, common.format())
         }
-        RaftCommand::Verify(common) => verify::run(common, palette),
+        RaftCommand::Verify { keep, common } => verify::run(common, keep.as_deref(), palette),
         RaftCommand::Recover(args) => recover::run(args, palette),
         RaftCommand::TransferLeader { id, common } => {
             transfer(&common.client()?, id.as_deref(), common.format())

@@ -7,11 +7,17 @@ use crate::cli::client::{Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{Palette, Table, json};
 
-pub(super) fn run(common: &CommonArgs, palette: Palette) -> Result<Outcome, CommandError> {
+pub(super) fn run(
+    common: &CommonArgs,
+    keep: Option<&str>,
+    palette: Palette,
+) -> Result<Outcome, CommandError> {
     let client = common.client()?;
     // The report must arrive in time even if a server hangs.
     let wait = format!("{}ms", (common.timeout() / 2).as_millis());
-    let request = Request::new(Method::Post, "/operator/raft/verify").parameter("wait", Some(wait));
+    let request = Request::new(Method::Post, "/operator/raft/verify")
+        .parameter("wait", Some(wait))
+        .parameter("keep", keep);
     let body = client.fetch(&request)?;
     let verification: Verification = client.decode(&request, &body)?;
     let code = if verification.result.code == "agree" { 0 } else { 2 };

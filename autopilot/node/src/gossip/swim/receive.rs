@@ -99,6 +99,9 @@ impl Gossip {
             }
         }
         self.log_foreign(&header.src, from, mismatch);
+        if mismatch.remote.generations_after(mismatch.local).is_some() {
+            self.record_relative(&header.src);
+        }
         // It may have been admitted before it advertised a cluster id.
         let known = self.known(address).filter(|known| cluster::advertised_id(known).is_none()).cloned();
         if let Some(known) = known {
@@ -123,6 +126,15 @@ impl Gossip {
                 bytes.put_u16(0);
             }
             self.outbox.datagrams.push_back((to.address, bytes.into()));
+        }
+    }
+
+    fn record_relative(&self, Identity { address, profile, .. }: &Identity) {
+        let is_at_known_address =
+            self.join.contains(address) || self.book.expects(*address, &profile.id, &profile.name);
+        let mut relatives = self.relatives.lock();
+        if let Some(http) = profile.http.filter(|_| relatives.len() < cluster::RELATIVES_MAX) {
+            relatives.insert(profile.id.clone(), cluster::Relative { http, is_at_known_address });
         }
     }
 

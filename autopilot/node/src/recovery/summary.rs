@@ -1,0 +1,71 @@
+//! Describes a recovery plan to the operator.
+
+use std::collections::BTreeMap;
+
+use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
+use raft::ServerId;
+use raft::repair::plan::{self, Plan, Response};
+
+/// The id of the result stays the same for as long as the plan does. So it leaves out the logs of a cluster with a leader,
+/// and which of them is the longest.
+pub(super) fn of(plan: &Plan, responses: &BTreeMap<ServerId, Response>) -> RecoveryPlan {
+    let mut summary = RecoveryPlan::default();
+    let source = plan.survivors.iter().find(|it| plan.has_joined(it)).unwrap_or(&plan.source);
+    (summary.source, summary.resumes) = (source.id.to_string(), plan.resumes);
+    for report in &plan.survivors {
+        let mut entry = Survivor::default();
+        (entry.id, entry.node, entry.address) =
+            (report.id.to_string(), plan::name(responses, &report.id), report.address.to_string());
+        entry.voter = plan.members.is_voter(&report.id);
+        if !plan.has_joined(report) {
+            (entry.last_term, entry.last_index) = (report.last.term.0, report.last.index.0);
+        }
+        summary.survivors.push(entry);
+    }
+    for server in &plan.lost {
+        let mut entry = LostServer::default();
+        (entry.id, entry.node, entry.address) =
+            (server.id.to_string(), plan::name(responses, &server.id), server.address.to_string());
+        entry.voter = source.configuration.is_voter(&server.id);
+        summary.lost.push(entry);
+    }
+    summary.warnings = warnings(plan, responses);
+    summary.id =
+        format!("{:08x}", crc32fast::hash(&serde_json::to_vec(&summary).expect("serializable as JSON")));
+    summary
+}
+
+fn warnings(
+    Plan { source, survivors, lost, resumes, .. }: &Plan,
+    responses: &BTreeMap<ServerId, Response>,
+) -> Vec<String> {
+    if *resumes {
+        return vec!["The survivors that an earlier recovery did not reach discard their logs.".to_owned()];
+    }
+    let name = |id| plan::name(responses, id);
+    let mut warnings = vec![
+        format!(
+            "Acknowledged writes after index {}, which only the lost servers hold, are lost.",
+            source.last.index
+        ),
+        format!("Unacknowledged writes in the log of {} take effect.", name(&source.id)),
+        "A lost server can rejoin only with an empty data directory.".to_owned(),
+    ];
+    if source.is_quarantined {
+        warnings.push(format!("The state of {} had diverged, and becomes the cluster's.", name(&source.id)));
+    }
+    for ahead in survivors.iter().filter(|it| it.is_quarantined && it.last > source.last) {
+        warnings.push(format!(
+            "The later entries of {} are lost too, because its state has diverged.",
+            name(&ahead.id)
+        ));
+    }
+    for server in lost.iter().filter(|it| matches!(responses.get(&it.id), Some(Response::Unidentified))) {
+        warnings.push(format!(
+            "Something accepts connections at {}. If it is {}, restart that instead.",
+            server.address,
+            name(&server.id)
+        ));
+    }
+    warnings
+}

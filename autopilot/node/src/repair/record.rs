@@ -1,0 +1,18 @@
+//! The file in the data directory that stores the repair state across restarts. All calls block.
+
+use std::io;
+use std::path::Path;
+
+use raft::repair::Record;
+
+use crate::files;
+
+const FILE: &str = "rebuilds";
+
+pub(crate) fn load(data_dir: &Path) -> Record {
+    files::read_record(&data_dir.join(FILE)).unwrap_or_default()
+}
+
+pub(super) fn store(data_dir: &Path, record: &Record) -> io::Result<()> {
+    files::write_record(&data_dir.join(FILE), record)
+}

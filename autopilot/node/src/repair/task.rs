@@ -1,0 +1,174 @@
+//! Drives the repair core: feeds it what this server observes, and performs its effects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::overrides::Actor;
+use autopilot_operator::clock::unix_ms;
+use futures_util::FutureExt;
+use raft::repair::{Change, Effect, Failure, MemberCondition, Record, Repair, View};
+use raft::{EntryId, Role, ServerId};
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
+
+use super::events::{self, Events};
+use super::handle::{Inbox, Repairer, Request};
+use super::verify::Verifier;
+use super::{old_data, rebuild, record};
+use crate::files;
+use crate::membership::Membership;
+
+const TICK: Duration = Duration::from_millis(250);
+
+/// The result of work that runs beside the task.
+enum Done {
+    Verified(bool),
+    /// On success, the description for the audit log.
+    Rebuilt(Result<String, Failure>),
+}
+
+struct Task {
+    membership: Arc<Membership>,
+    verifier: Arc<Verifier>,
+    events: Events,
+    work: JoinSet<Option<Done>>,
+    /// Says where the diverged state is kept. It is saved once per quarantine.
+    evidence: Arc<OnceCell<String>>,
+}
+
+/// Runs until the server stops.
+pub(crate) async fn run(
+    membership: Arc<Membership>,
+    verifier: Arc<Verifier>,
+    events: Events,
+    mut inbox: Inbox,
+) {
+    let mut task = Task { membership, verifier, events, work: JoinSet::new(), evidence: Arc::default() };
+    let mut repair = inbox.published.borrow().clone();
+    loop {
+        let (request, done) = tokio::select! {
+            () = tokio::time::sleep(TICK) => (None, None),
+            Some(request) = inbox.requests.recv() => (Some(request), None),
+            Some(done) = task.work.join_next() => (None, done.ok().flatten()),
+        };
+        let mut effects = observe(&task.membership, &mut repair).await;
+        match done {
+            Some(Done::Verified(succeeded)) => repair.verified(succeeded),
+            Some(Done::Rebuilt(result)) => repair
+                .rebuilt(result.map(|text| task.events.report(events::Repair::Rebuilt, &text)), &mut effects),
+            None => {}
+        }
+        let response =
+            request.map(|(request, reply)| (task.accept(request, &mut repair, &mut effects), reply));
+        effects.extend(observe(&task.membership, &mut repair).await);
+        inbox.published.send_replace(repair.clone());
+        for effect in effects {
+            task.perform(effect).await;
+        }
+        if let Some((accepted, reply)) = response {
+            let _ = reply.send(accepted);
+        }
+    }
+}
+
+/// Records the snapshot that a stopping server has taken, so that the next start does not take it for a copy.
+pub(crate) async fn store_final_record(membership: &Membership, repairer: &Repairer) {
+    let mut repair = repairer.state.borrow().clone();
+    if let Some(Effect::Store(record)) = observe(membership, &mut repair).await.into_iter().next() {
+        store(membership, record).await;
+    }
+}
+
+async fn observe(membership: &Membership, repair: &mut Repair) -> Vec<Effect> {
+    let Membership { raft, members, reports, .. } = membership;
+    let build = if repair.quarantine().is_some() { membership.build_id().await } else { 0 };
+    let condition = |id: &ServerId| {
+        let (is_quarantined, is_copy) =
+            reports.get(id).map_or((false, false), |it| (it.is_quarantined, !it.is_independent));
+        let process = members.member(id.as_str()).map_or(0, |member| member.generation());
+        (id.clone(), MemberCondition { process, is_quarantined, is_copy })
+    };
+    let (metrics, mut effects) = (raft.current_metrics(), Vec::new());
+    let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
+    let view = View {
+        now: raft.now(),
+        unix_ms: unix_ms(),
+        build,
+        snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
+        restored: metrics.restored_index,
+        superseded: metrics.configuration.cluster().zip(metrics.superseded_by),
+        members: (metrics.role == Role::Leader).then(|| conditions.collect()),
+    };
+    repair.observe(view, &mut effects);
+    effects
+}
+
+async fn store(membership: &Membership, record: Record) {
+    let data_dir = membership.config.data_dir.clone();
+    if let Err(error) = files::unblock(move || record::store(&data_dir, &record)).await {
+        tracing::warn!(%error, "cannot store the repair state; after a restart, the next verification decides");
+    }
+}
+
+impl Task {
+    fn accept(&self, request: Request, repair: &mut Repair, effects: &mut Vec<Effect>) -> bool {
+        let Request::Verdict(verdict) = request else {
+            repair.recovered(effects);
+            return true;
+        };
+        let digest = self.membership.raft.digest(verdict.index).now_or_never().and_then(Result::ok);
+        repair.judged(verdict, digest, effects)
+    }
+
+    async fn perform(&mut self, effect: Effect) {
+        let membership = Arc::clone(&self.membership);
+        match effect {
+            Effect::Quarantine(quarantined) => {
+                self.evidence = Arc::default();
+                membership.raft.set_quarantined(quarantined).await;
+                membership.progress.changed.notify_waiters();
+            }
+            Effect::Store(record) => store(&membership, record).await,
+            Effect::Verify => {
+                let verifier = Arc::clone(&self.verifier);
+                self.work.spawn(async move { verifier.run_scheduled().await.map(Done::Verified) });
+            }
+            // Autopilot would do this within two rounds, but until then no request is served.
+            Effect::TransferLeadership => {
+                self.work.spawn(async move {
+                    let autopilot = membership.supervisor.current()?.acting_as(Actor::named("verification"));
+                    let _ = autopilot.transfer_leadership(None).await;
+                    None
+                });
+            }
+            Effect::Rebuild { source, patience } => {
+                let evidence = Arc::clone(&self.evidence);
+                self.work.spawn(async move {
+                    let evidence = evidence.get_or_init(|| old_data::save_state(&membership)).await;
+                    let describe = |index| {
+                        format!(
+                            "it took the state of {} at index {index}; {evidence}",
+                            membership.name(&source)
+                        )
+                    };
+                    Some(Done::Rebuilt(rebuild::run(&membership, &source, patience).await.map(describe)))
+                });
+            }
+            Effect::Report(Change::Quarantined(verdict)) => {
+                let names: Vec<String> = verdict.sources.iter().map(|id| membership.name(id)).collect();
+                let text =
+                    format!("its state at index {} differs from that of {}", verdict.index, names.join(", "));
+                self.events.report(events::Repair::Quarantined, &text);
+            }
+            Effect::Report(Change::Released(index)) => {
+                self.events.report(
+                    events::Repair::Released,
+                    &format!("its state agrees with the majority at index {index}"),
+                );
+            }
+            Effect::Report(Change::Stalled(obstacle)) => {
+                tracing::error!("this server is quarantined: {obstacle}")
+            }
+        }
+    }
+}
