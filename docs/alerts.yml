@@ -80,7 +80,7 @@ groups:
           summary: '{{ $labels.instance }} cannot take a snapshot, so its log grows until writes stop'
           action: Read the reason in its log, or in the output of autopilot info.
       - alert: StateDiverged
-        expr: autopilot_quarantined == 1 or autopilot_replicas_differ == 1
+        expr: autopilot_quarantined == 1 or autopilot_replicas_differ == 1 or autopilot_log_conflict == 1
         for: 10m
         labels: { severity: critical }
         annotations:
