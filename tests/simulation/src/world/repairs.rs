@@ -132,7 +132,7 @@ impl World {
                 Effect::Store(record) => self.servers[node].repair_record = record,
                 Effect::Verify => {
                     self.verify(node);
-                    self.drive_repair(node, |repair, _| repair.verified(true));
+                    self.servers[node].repair.iter_mut().for_each(|repair| repair.verified(true));
                 }
                 Effect::Rebuild { source, .. } => {
                     let Some(source) = self.node_of(&source) else { continue };
