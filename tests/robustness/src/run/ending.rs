@@ -120,6 +120,12 @@ impl Executor {
     fn repair_divergence(&mut self) -> Result<Result<(), String>> {
         let command = self.commands.spawn(&self.cluster, self.cluster.serving(), VERIFY, None)?;
         let (Ok(verdict) | Err(verdict)) = self.join(command)?;
+        let sound = self.cluster.roles.views.iter().find(|(_, view)| !view.diverged).map(|(it, _)| *it);
+        if let Some(sound) = sound.filter(|_| verdict.contains("[no-majority]")) {
+            let keep = format!("{VERIFY} --keep {}", self.cluster.names(&[sound]));
+            let command = self.commands.spawn(&self.cluster, self.cluster.serving(), &keep, None)?;
+            let _ = self.join(command)?;
+        }
         self.wait(8.0)?;
         let views = self.cluster.roles.views.iter();
         let diverged =
