@@ -36,6 +36,9 @@ pub(crate) async fn run(
         Err(error) if error.is_damage() => None,
         base => Some(base?),
     };
+    // An interrupted repair leaves its download there, which would take the space for this one.
+    let leftover = config.data_dir.join("snapshots.new");
+    let _ = files::unblock(|| std::fs::remove_dir_all(leftover)).await;
     let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
     let (directory, mut sources) = (Arc::new(Mutex::new(directory)), Sources::default());
     let (mut deadline, mut errors) = (Instant::now() + TIMEOUT, BTreeSet::new());
