@@ -346,7 +346,11 @@ impl<'a> PolicyView<'a> {
         let fail = |message: String| Err(format!("{message}: {}", self.summary()));
         let replica =
             self.state.servers.values().find(|server| server.is_voter() && self.is_read_replica(server));
-        if let Some(replica) = replica.filter(|_| self.state.voters.len() > self.min_quorum.max(2)) {
+        // It keeps its vote while too few servers are eligible for the number of voters that the policy asks for.
+        let needed = self.size().filter(|size| eligible.len() < *size).unwrap_or(0);
+        if let Some(replica) =
+            replica.filter(|_| self.state.voters.len() > self.min_quorum.max(2).max(needed))
+        {
             return fail(format!("{} is a read replica, but votes", replica.id));
         }
         if self.is_upgrading(UpgradeMode::BlueGreen) {
