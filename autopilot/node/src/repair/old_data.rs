@@ -44,7 +44,7 @@ fn remove(path: &Path) {
     match fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)) {
         Ok(()) => tracing::info!(path = %path.display(), "deleted the evidence of a repair"),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "cannot delete the evidence of a repair")
+            tracing::warn!(path = %path.display(), %error, "cannot delete the evidence of a repair");
         }
     }
 }

@@ -167,7 +167,7 @@ impl Task {
                 );
             }
             Effect::Report(Change::Stalled(obstacle)) => {
-                tracing::error!("this server is quarantined: {obstacle}")
+                tracing::error!("this server is quarantined: {obstacle}");
             }
         }
     }

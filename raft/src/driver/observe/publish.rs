@@ -38,10 +38,10 @@ impl Actor {
         self.metrics_changed = true;
         match current {
             (Some(successor), _) => {
-                tracing::error!(%successor, "the cluster was recovered, so this server no longer takes part in the old one")
+                tracing::error!(%successor, "the cluster was recovered, so this server no longer takes part in the old one");
             }
             (_, Some(index)) => {
-                tracing::error!(%index, "the leader lacks entries that are committed here, so a majority has lost data; this server keeps its own")
+                tracing::error!(%index, "the leader lacks entries that are committed here, so a majority has lost data; this server keeps its own");
             }
             _ => {}
         }

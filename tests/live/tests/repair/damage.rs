@@ -92,7 +92,7 @@ fn check_running_server_repairs_itself(app: App) {
             "log" => damage_log(agent),
             "identity" => flip_middle_bit(&agent.data.join(file)),
             "no snapshots" | "no log" => {
-                std::fs::remove_dir_all(agent.data.join(&file[3..])).expect("a directory")
+                std::fs::remove_dir_all(agent.data.join(&file[3..])).expect("a directory");
             }
             name => flip_middle_bit(&take_snapshot(agent).join(name)),
         }

@@ -88,7 +88,7 @@ impl World {
                     Event::Repair(Repair::Rebuild { node, source, attempts: attempts - 1 }),
                 ),
                 result => self.drive_repair(node, |repair, effects| {
-                    repair.rebuilt(result.map_err(Into::into), effects)
+                    repair.rebuilt(result.map_err(Into::into), effects);
                 }),
             },
         }
