@@ -39,6 +39,7 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
         .and_then(|()| log.fs.sync_dir(parent))
         .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
     (active.path, log.poisoned) = (path, false);
+    log.advance_watermark(&active, sequence);
     // Record that the new segment is durable. If that fails, the next write reports it.
     log.seal_deferring_error(active);
     for old in recovery::sequences(&*log.fs, &log.directory)?.into_iter().filter(|old| *old < sequence) {
