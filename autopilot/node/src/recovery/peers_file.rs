@@ -1,6 +1,6 @@
-//! Keeps a manual recovery with `peers.json` from dropping log entries that another running server still holds.
+//! Keeps a manual recovery with `peers.json` from replacing a working cluster, or dropping entries that a running
+//! server holds.
 
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,13 +10,9 @@ use serde_json::Value;
 use crate::config::AgentConfig;
 use crate::peer_client::{PeerClient, known_peers};
 
-/// An empty file beside `peers.json` that skips the check, and is removed with it.
+/// An empty file beside `peers.json` that allows it to drop entries, and is removed with it.
 pub(crate) const FORCE_FILE: &str = "peers.force";
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(crate) fn needs_check(data_dir: &Path) -> bool {
-    data_dir.join(raft::recovery::PEERS_FILE).exists() && !data_dir.join(FORCE_FILE).exists()
-}
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Survivor {

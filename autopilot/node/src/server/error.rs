@@ -114,7 +114,7 @@ pub enum StartError {
     /// `peers.json` would replace a cluster that works. The file is kept.
     #[error(
         "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; nothing was changed. Remove \
-         the file, or stop that cluster first",
+         the file, or stop that cluster first; to copy a cluster, restore a backup",
         .path.display()
     )]
     #[non_exhaustive]

@@ -88,7 +88,7 @@ impl RaftStart {
     /// Refuses to apply `peers.json` if another surviving server leads, or has entries that would be lost.
     async fn check_peers_file(&self, mut directory: DataDirectory) -> Result<DataDirectory, StartError> {
         let (path, retained) = (self.config.data_dir.clone(), self.config.raft.snapshots_retained);
-        if !peers_file::needs_check(&path) {
+        if !path.join(recovery::PEERS_FILE).exists() {
             return Ok(directory);
         }
         let read = move || {
@@ -105,10 +105,15 @@ impl RaftStart {
             return Ok(directory);
         }
         match peers_file::furthest_survivor(&self.config, &self.peers, &configuration).await {
-            Some(Survivor { name, last, .. }) if last > own => {
+            // Without a cluster id, the leader may be a survivor that has been recovered already.
+            Some(Survivor { name, leads: true, .. }) if configuration.cluster().is_some() => {
+                Err(StartError::QuorumExists { path, leader: name })
+            }
+            Some(Survivor { name, last, .. })
+                if last > own && !path.join(peers_file::FORCE_FILE).exists() =>
+            {
                 Err(StartError::SurvivorAhead { path, own, name, theirs: last })
             }
-            Some(Survivor { name, leads: true, .. }) => Err(StartError::QuorumExists { path, leader: name }),
             _ => Ok(directory),
         }
     }
@@ -127,7 +132,7 @@ impl RaftStart {
                 retained,
                 &mut machine,
             )?;
-            // This file skips the check above. Remove it, so that it does not affect a later recovery.
+            // It must not affect a later recovery.
             let _ = std::fs::remove_file(directory.path().join(peers_file::FORCE_FILE));
             Ok((directory, machine, recovery))
         };

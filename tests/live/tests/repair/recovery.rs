@@ -150,3 +150,19 @@ fn peers_json_drops_a_survivors_writes_only_if_forced() {
     assert!(wait_for("a read", || App::Agent.try_count_writes(&cluster.agents[0])) < writes);
     assert!(!cluster.agents[0].data.join("peers.force").exists());
 }
+
+#[test]
+fn peers_json_never_replaces_a_working_cluster() {
+    let mut cluster = App::Agent.start(3);
+    cluster.agents[0].kill();
+    App::Agent.write_up_to(&cluster.agents[1], 1);
+    let stopped = &cluster.agents[0];
+    for (name, text) in [
+        ("peers.json", json!([{"id": stopped.name, "address": stopped.raft}]).to_string()),
+        ("peers.force", String::new()),
+    ] {
+        std::fs::write(stopped.data.join(name), text).expect("failed to write the file");
+    }
+    let error = String::from_utf8_lossy(&run(&mut stopped.command()).stderr).into_owned();
+    assert!(error.contains("would replace a cluster that has a quorum"), "{error}");
+}
