@@ -51,6 +51,12 @@ fn warnings(
         format!("Unacknowledged writes in the log of {} take effect.", name(&source.id)),
         "A lost server can rejoin only with an empty data directory.".to_owned(),
     ];
+    if !source.records_ancestor {
+        warnings.push(format!(
+            "Upgrade {} first, or lost servers that return will form a second cluster.",
+            name(&source.id)
+        ));
+    }
     if source.is_quarantined {
         warnings.push(format!("The state of {} had diverged, and becomes the cluster's.", name(&source.id)));
     }

@@ -99,7 +99,13 @@ pub fn decide(
     let related = || view.related.iter().copied();
     let newest = related().max_by_key(|it| (it.recoveries(), it.leader.is_some(), it.last)).unwrap_or(own);
     let rank = |it: &&Report| {
-        (!it.is_quarantined, it.last, it.configuration.is_voter(&it.id), Reverse(it.id.clone()))
+        (
+            !it.is_quarantined,
+            it.last,
+            it.records_ancestor,
+            it.configuration.is_voter(&it.id),
+            Reverse(it.id.clone()),
+        )
     };
     let source = related().filter(|it| it.is_same_cluster(newest)).max_by_key(rank).unwrap_or(newest);
     // A running server that was removed as unresponsive is a survivor too, but one that was given up as lost is not.

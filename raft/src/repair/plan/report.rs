@@ -19,6 +19,9 @@ pub struct Report {
     pub is_quarantined: bool,
     #[serde(default)]
     pub is_superseded: bool,
+    /// Whether the id of a cluster that it recovers shows the ancestor. False in release 0.1.1.
+    #[serde(default)]
+    pub records_ancestor: bool,
     /// The names of this server and of its configuration's members.
     pub names: BTreeMap<ServerId, String>,
 }

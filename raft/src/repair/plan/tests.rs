@@ -21,6 +21,7 @@ fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
         leader: None,
         is_quarantined: false,
         is_superseded: false,
+        records_ancestor: true,
         names: BTreeMap::new(),
     }
 }
@@ -133,4 +134,10 @@ fn separately_recovered_clusters_recognize_each_other() {
     assert_eq!(serving.yields_to(&interrupted), None);
     interrupted.leader = Some("a".into());
     assert_eq!((serving.yields_to(&interrupted), interrupted.yields_to(&serving)), (Some(high), None));
+}
+
+#[test]
+fn current_release_is_preferred_among_equal_logs() {
+    let earlier = Report { records_ancestor: false, ..report('a', "ABCDE", 1, (2, 9)) };
+    assert_eq!(plan(&[earlier, report('b', "ABCDE", 1, (2, 9))], &[]).unwrap().source.id.as_str(), "b");
 }
