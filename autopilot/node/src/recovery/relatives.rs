@@ -38,7 +38,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         let texts: Vec<String>;
         (texts, watched) = join_all(checks).await.into_iter().flatten().unzip();
         *membership.diagnostics.relatives.lock() = (!texts.is_empty()).then(|| {
-            format!("servers from the other side of a recovery are running ({}); stop them, and clear their data directories to let them rejoin", texts.join(", "))
+            format!("{} meets servers from the other side of a recovery ({}); shut down the side that you no longer use", membership.config.node_name, texts.join(", "))
         });
     }
 }

@@ -59,8 +59,8 @@ impl Conditions {
         let Membership { raft, diagnostics, config, .. } = &*self.membership;
         let name = &config.node_name;
         let conflict = raft.current_metrics().conflict.map(|index| format!(
-            "acknowledged writes are lost: the leader lacks the committed entry {index} of {name}, which keeps its data; save \
-             that with `snapshot save --stale` on {name}, then clear its data directory"
+            "acknowledged writes are lost: the leader lacks the committed entry {index} of {name}, which keeps its data; to \
+             continue with that, stop the others and run `operator raft recover` on {name}; otherwise move its data directory aside"
         ));
         let evidence = diagnostics.newest_evidence.lock().clone().map(|path| {
             format!(

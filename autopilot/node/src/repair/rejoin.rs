@@ -74,8 +74,8 @@ pub(crate) async fn run(
         "its cluster has a leader with a quorum"
     };
     Err(format!(
-        "to repair it, start it again once {needed}; if too few are intact, run `autopilot operator raft recover` on one, or \
-         restore a backup into a new cluster ({})",
+        "the repair failed ({}); start it again once that is fixed and {needed}; if too few servers are intact, run \
+         `autopilot operator raft recover` on one, or restore a backup into a new cluster",
         Vec::from_iter(errors).join("; ")
     ).into())
 }

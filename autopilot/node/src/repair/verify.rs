@@ -227,7 +227,7 @@ impl Verifier {
             Verdict::Diverged(_) => (
                 "diverged",
                 format!(
-                    "quarantined for a state that differs from the sound one at index {index}: {diverged}"
+                    "quarantined until they are rebuilt, for a state that differs from the sound one at index {index}: {diverged}"
                 ),
             ),
             Verdict::DifferIncomplete => {
