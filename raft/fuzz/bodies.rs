@@ -302,6 +302,8 @@ pub fn base_log() -> MemoryFileSystem {
     for write in writes {
         log.write(&[write]).expect("a valid write");
     }
+    // With the watermark, every shorter input would be rejected before the repair of a torn tail runs.
+    fs.remove_file(&Path::new(LOG).join("synced")).expect("the watermark exists");
     assert_eq!(segments(&fs), 3, "the targets assume three segments");
     fs
 }
