@@ -418,6 +418,9 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
     world.run_for(seconds(1) / 100);
     assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
     assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
+    // The follower accepts snapshots again once the leader's log is seen to match.
+    commit(&mut world, leader, 1);
+    world.wait_for("the conflict ends", |world| world.core(follower).conflict().is_none());
     world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: own });
     assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
     world.assert_converges();
