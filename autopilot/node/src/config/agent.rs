@@ -156,7 +156,8 @@ impl AgentConfig {
     ///
     /// # Errors
     /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
-    /// file sets a policy, gossip keys, `[tls]` or tokens, which require [`Setup`](crate::Setup).
+    /// file sets a policy, gossip keys, `[backup]`, `cluster_name`, `[tls]` or tokens, which require
+    /// [`Setup`](crate::Setup).
     pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
         let (file, extra) = args.config.as_deref().map(settings::read_file).transpose()?.unwrap_or_default();
         let mut config = Self::default();
@@ -166,8 +167,13 @@ impl AgentConfig {
             let message = "is not supported by AgentConfig; use Setup, or set it over HTTP";
             invalid("autopilot.policy", message.to_owned())?;
         }
-        if extra.gossip != Keyring::default() {
-            invalid("gossip", "is not supported by AgentConfig; use Setup".to_owned())?;
+        let unsupported = [
+            ("gossip", extra.gossip != Keyring::default()),
+            ("backup", extra.backup.is_some()),
+            ("cluster_name", extra.cluster_name.is_some()),
+        ];
+        if let Some((key, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
+            invalid(key, "is not supported by AgentConfig; use Setup".to_owned())?;
         }
         if extra.security.tls.is_some() || extra.security.tokens.is_enabled() {
             invalid("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
@@ -451,6 +457,15 @@ mod tests {
         let cli = Cli::try_parse_from(["agent", "--config", path].iter().chain(flags))
             .map_err(|error| error.to_string())?;
         AgentConfig::load(&cli.args).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn backup_settings_and_cluster_name_are_never_ignored() {
+        let error = |dir| load(&format!("[backup]\ninterval = '1h'\ndir = '{dir}'"), &[]).unwrap_err();
+        assert!(error("backups").contains("use Setup"));
+        assert!(error("s3://bucket").contains("set backup.command"));
+        assert!(error("~/backups").contains("write the full path"));
+        assert!(load("cluster_name = 'a'", &[]).unwrap_err().contains("use Setup"));
     }
 
     #[test]

@@ -65,6 +65,13 @@ impl BackupSection {
             Self { command: Some(command), .. } if command.trim().is_empty() => {
                 invalid("backup.command", "is empty")
             }
+            Self { dir: Some(dir), .. } if dir.to_string_lossy().contains("://") => invalid(
+                "backup.dir",
+                "must be a local directory; to upload each backup, set backup.command, which gets its path in $1",
+            ),
+            Self { dir: Some(dir), .. } if dir.to_string_lossy().starts_with(['~', '$']) => {
+                invalid("backup.dir", "is not expanded by a shell; write the full path")
+            }
             Self { interval: Some(Span(interval)), dir: Some(dir), retain, command }
                 if !dir.as_os_str().is_empty() =>
             {
