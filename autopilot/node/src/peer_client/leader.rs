@@ -344,6 +344,7 @@ impl LeaderClient {
                 return Err(ApiError::OutcomeUnknown(text.into_owned()));
             }
         }
+        let body = missing_route(parts.status, &body, call, peer).unwrap_or(body);
         let mut reply = Reply::empty().with_status(parts.status);
         for name in FORWARDED_HEADERS {
             if let Some(value) = parts.headers.get(name).and_then(|value| value.to_str().ok()) {
@@ -356,6 +357,17 @@ impl LeaderClient {
             None => reply,
         })
     }
+}
+
+/// Explains the response of a leader that lacks a route which this server has. All releases word it alike.
+fn missing_route(status: StatusCode, body: &[u8], call: &Call, leader: &Peer) -> Option<Bytes> {
+    (status == StatusCode::NOT_FOUND && body.starts_with(b"there is no endpoint ")).then(|| {
+        Bytes::from(format!(
+            "there is no endpoint {} on the leader at {}, which runs another release; nothing was changed: retry once \
+             the leader is upgraded",
+            call.path, leader.http
+        ))
+    })
 }
 
 fn internal_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
