@@ -99,6 +99,11 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
+    /// Returns the oldest release that can read the cluster's data.
+    fn oldest_release(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the servers that a request may name in addition to those in autopilot's state.
     fn names(&self) -> Vec<ServerName> {
         Vec::new()

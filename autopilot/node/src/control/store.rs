@@ -16,6 +16,17 @@ pub trait ControlStore: Send + Sync + 'static {
         0
     }
 
+    /// Returns the oldest release of the application that can read this state, which `health` shows.
+    fn oldest_release(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns about how large a snapshot of this state would be, if that is cheap to tell. The server then needs less
+    /// free disk space, and reclaims the space of deleted data without further writes.
+    fn snapshot_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Checks the snapshot in a backup and copies everything but the control state to `out`. Blocks.
     ///
     /// # Errors

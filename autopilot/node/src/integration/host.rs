@@ -139,6 +139,10 @@ impl Host for NodeHost {
         self.conditions.last_backup()
     }
 
+    fn oldest_release(&self) -> Option<String> {
+        self.membership.control.store.oldest_release().map(str::to_owned)
+    }
+
     fn names(&self) -> Vec<ServerName> {
         let (members, configuration) =
             (&self.membership.members, self.membership.raft.configuration().configuration);

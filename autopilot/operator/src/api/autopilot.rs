@@ -27,6 +27,9 @@ pub struct Health {
     /// Notes for operators. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
+    /// The oldest release that can read the cluster's data, and so the limit of a rollback. Omitted if unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_release: Option<String>,
 }
 
 /// A running server that was refused membership.

@@ -179,6 +179,7 @@ pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<
         // Running servers that were refused membership.
         locked_out: context.host.locked_out(),
         notes: notes(&context, &autopilot, &state),
+        oldest_release: context.host.oldest_release(),
     };
     let alarm = threshold.map_or(!state.healthy, |threshold| state.severity >= threshold);
     let status = if alarm { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };

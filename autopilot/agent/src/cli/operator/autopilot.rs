@@ -350,9 +350,13 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     let text = match format {
         Format::Json => json(&response.body),
         Format::Pretty => format!(
-            "Healthy:            {}\nFailure Tolerance:  {}\n\n{}{}{}",
+            "Healthy:            {}\nFailure Tolerance:  {}\n{}\n{}{}{}",
             health.healthy,
             health.failure_tolerance,
+            health
+                .oldest_release
+                .as_ref()
+                .map_or_else(String::new, |it| format!("Oldest Release:     {}\n", sanitize(it))),
             health_table(&health).text(palette),
             locked_out_text(&health),
             notes(&health)
