@@ -8,6 +8,7 @@ use autopilot_operator::http::ApiError;
 use raft::core::SnapshotMeta;
 use raft::transport::SnapshotState;
 use raft::{EntryId, Raft, SnapshotError};
+use tokio_util::sync::CancellationToken;
 
 use super::meta::Meta;
 use super::pack::Packer;
@@ -41,6 +42,7 @@ pub(crate) fn write(
     path: &Path,
     (meta, state): (SnapshotMeta, SnapshotState),
     application: &Application,
+    cancelled: &CancellationToken,
 ) -> io::Result<u64> {
     /// The file is synced in steps of this size, so that it delays an fsync of the Raft log only briefly.
     const SYNC_BYTES: usize = 1 << 20;
@@ -49,6 +51,9 @@ pub(crate) fn write(
         let mut packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)?;
         let (mut file, mut buffer, mut has_more) = (files::create(path)?, Vec::new(), true);
         while has_more {
+            if cancelled.is_cancelled() {
+                return Err(io::Error::other("it was cancelled"));
+            }
             has_more = packer.write(&mut buffer)?;
             if buffer.len() >= SYNC_BYTES || !has_more {
                 file.write_all(&buffer)?;

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -28,13 +28,8 @@ impl Drop for KillOnDrop {
 }
 
 /// Runs `command` in a shell, with the backup on standard input and its path as an argument, so that the shell does not
-/// interpret the path. `scratch_dir` is a directory for the command's standard error.
-pub(super) async fn run(
-    command: &str,
-    backup: &Path,
-    scratch_dir: &Path,
-    timeout: Duration,
-) -> io::Result<()> {
+/// interpret the path. `scratch_dir` is a directory for the command's standard error. Dropping the future kills it.
+pub(super) async fn run(command: &str, backup: &Path, scratch_dir: &Path) -> io::Result<()> {
     let (mut shell, backup, scratch_dir) =
         (Command::new("/bin/sh"), backup.to_owned(), scratch_dir.to_owned());
     shell.args(["-c", command, "backup"]).arg(&backup).process_group(0).stdout(Stdio::null());
@@ -43,14 +38,10 @@ pub(super) async fn run(
         Ok((KillOnDrop(Some(shell.stdin(File::open(backup)?).stderr(stderr.try_clone()?).spawn()?)), stderr))
     })
     .await?;
-    let started = Instant::now();
     let status = loop {
         if let Some(status) = running.0.as_mut().map(Child::try_wait).transpose()?.flatten() {
             running.0 = None;
             break status;
-        }
-        if started.elapsed() > timeout {
-            return Err(io::Error::other(format!("it did not finish within {} s", timeout.as_secs())));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };

@@ -12,7 +12,6 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,7 +33,7 @@ use tokio::sync::Semaphore;
 use super::pack::Packer;
 use super::{ArchiveError, Meta, archive, unpack};
 use crate::application::Application;
-use crate::control::{ControlStore, StagedBackup, StateError};
+use crate::control::{StagedBackup, StateError};
 use crate::disk::DiskGuard;
 use crate::files;
 use crate::membership::{Membership, earlier_version, format};
@@ -123,11 +122,10 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         let busy = |_| ApiError::Busy("another snapshot is being restored; nothing was changed".to_owned());
         Arc::clone(restoring).try_acquire_owned().map_err(busy)
     });
-    let (store, name) = (Arc::clone(&membership.control.store), application.name.clone());
-    let path = membership.config.data_dir.clone();
+    let server = Arc::clone(membership);
     let mut upload = Upload { body, chunk: Bytes::new(), runtime: Handle::current() };
     let unpacked = tokio::task::spawn_blocking(move || {
-        let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &path, &*store, &name)?)));
+        let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &server)?)));
         if unpacked.is_err() {
             // Drain the upload, so that the client sees the error and not a broken pipe.
             let _ = io::copy(&mut upload.take(DRAIN_BYTES_MAX as u64), &mut io::sink());
@@ -217,15 +215,24 @@ fn restore_error(error: RestoreError) -> ApiError {
 }
 
 /// Verifies an archive and stages its snapshot in a file.
-fn receive(
-    upload: &mut Upload,
-    directory: &Path,
-    store: &dyn ControlStore,
-    application: &str,
-) -> Result<(Meta, StagedBackup, File), ApiError> {
-    let mut file = BufWriter::new(files::unlinked(directory).map_err(write_error)?);
+fn receive(upload: &mut Upload, membership: &Membership) -> Result<(Meta, StagedBackup, File), ApiError> {
+    let Membership { application: Application { name: application, .. }, budget, control, raft, .. } =
+        membership;
+    let mut file = BufWriter::new(files::unlinked(&budget.data_dir).map_err(write_error)?);
+    let make_room = async |bytes| {
+        if budget.make_room(bytes).await.is_err() {
+            // It frees the log.
+            let _ = raft.snapshot().await;
+        }
+        budget.make_room(bytes).await
+    };
     let stage = |meta: &Meta, state: &mut dyn Read| {
-        (meta.application() == application).then(|| store.stage_backup(state, &mut file)).transpose()
+        if meta.application() != application {
+            return Ok(None);
+        }
+        // Raft copies the staged file into a snapshot.
+        Handle::current().block_on(make_room(meta.size.saturating_mul(2))).map_err(StateError::Write)?;
+        control.store.stage_backup(state, &mut file).map(Some)
     };
     let (meta, staged) = unpack(upload, stage).map_err(archive_error)?;
     let staged = staged.ok_or_else(|| {

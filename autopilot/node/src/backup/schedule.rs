@@ -2,10 +2,7 @@
 //!
 //! The leader takes each one. Every other server that has backups configured waits up to half an interval longer, and
 //! steps in if the leader has not: the leader's disk may be full, or it may have no backup settings.
-//!
-//! A backup is then delivered: passed to the optional shell command `backup.command`, for example to upload it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +13,12 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::Role;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
+use super::attempt::Attempts;
+use super::directory::{Directory, cluster_name};
 use super::status::BackupStatus;
-use super::{archive, command, directory};
 use crate::config::BackupConfig;
 use crate::files;
 use crate::membership::Membership;
@@ -30,13 +30,18 @@ const FILE: &str = "last-backup";
 const PATH: &str = "/v1/agent/last-backup";
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(250);
-/// The longest pause after a failure, and the minimum timeout of `backup.command`.
+/// The longest pause after a failure, and the time after which the backup of a small state is slow.
 const MINUTE: Duration = Duration::from_secs(60);
+/// A backup is slow below this rate.
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// When a backup is overdue for all servers at once, each follower waits this much longer than the one before.
+const STAGGER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Schedule {
     /// This server's id, settings and Raft handle.
     membership: Arc<Membership>,
-    config: Mutex<Option<BackupConfig>>,
+    /// Each update cancels the current attempt.
+    config: watch::Sender<Option<BackupConfig>>,
     status: Mutex<BackupStatus>,
 }
 
@@ -51,22 +56,25 @@ impl Schedule {
         let last = files::read_record(&membership.config.data_dir.join(FILE));
         let schedule = Self {
             membership,
-            config: Mutex::default(),
+            config: watch::Sender::default(),
             status: Mutex::new(BackupStatus { last, ..BackupStatus::default() }),
         };
         schedule.configure(config);
         schedule
     }
 
-    /// Returns whether the settings changed.
+    /// Returns whether the settings changed. If they did not, only a slow or failed attempt starts again: the operator may
+    /// have fixed a script, but renewing a certificate must not interrupt an upload.
     pub(crate) fn configure(&self, config: Option<BackupConfig>) -> bool {
-        let (mut current, mut status) = (self.config.lock(), self.status.lock());
-        if *current == config {
+        let mut status = self.status.lock();
+        if *self.config.borrow() == config {
+            self.config.send_if_modified(|_| status.is_slow || status.failure.is_some());
             return false;
         }
         let interval = config.as_ref().map_or(0, |config| config.interval.as_millis());
         (status.interval_ms, status.since_unix_ms) = (u64::try_from(interval).unwrap_or(u64::MAX), unix_ms());
-        (status.failure, *current) = (None, config);
+        status.failure = None;
+        self.config.send_replace(config);
         true
     }
 
@@ -75,7 +83,7 @@ impl Schedule {
     }
 
     fn cluster(&self) -> String {
-        cluster_of(&self.membership.raft).map_or_else(|| "none".to_owned(), |cluster| cluster.to_string())
+        cluster_name(cluster_of(&self.membership.raft))
     }
 
     /// Remembers a backup if it is the latest.
@@ -113,114 +121,124 @@ impl Schedule {
             .finish()
     }
 
-    /// How much longer than the leader this server waits; `None` if it is not a member.
-    fn delay(&self, interval: Duration) -> Option<Duration> {
+    /// How much longer than the leader this server waits after the last backup, and after a quorum has formed; `None` if
+    /// it is not a member.
+    fn delays(&self, interval: Duration) -> Option<(Duration, Duration)> {
         let metrics = self.membership.raft.current_metrics();
         let servers = metrics.configuration.servers();
-        let position = servers.iter().position(|server| server.id == self.membership.id)?;
         let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        Some(match metrics.role {
+        let position = to_u32(servers.iter().position(|server| server.id == self.membership.id)?);
+        let delay = match metrics.role {
             Role::Leader => Duration::ZERO,
-            _ => interval / 4 + interval / 4 / to_u32(servers.len()) * to_u32(position),
-        })
+            _ => interval / 4 + interval / 4 / to_u32(servers.len()) * position,
+        };
+        Some((delay, delay.min(STAGGER * (position + 1))))
     }
 
     /// Runs until the server stops. `others` queries the other members for their backup status.
     pub(crate) async fn run<F: Future<Output = Vec<BackupStatus>>>(self: Arc<Self>, others: impl Fn() -> F) {
-        let mut undelivered = None;
+        let Membership { application, budget, raft, .. } = &*self.membership;
+        let (mut configs, mut previous) = (self.config.subscribe(), None);
         loop {
-            tokio::time::sleep(TICK).await;
-            let Some(config) = self.config.lock().clone() else { continue };
-            let Some(delay) = self.delay(config.interval) else { continue };
-            self.record_backup(None).await;
-            // Without a quorum the state may be out of date. The read also fails if the state differs from the
-            // majority's.
-            if !self.status().is_due(unix_ms(), delay)
-                || self.membership.raft.linearizable_read().await.is_err()
-            {
-                continue;
+            let (config, cluster) = (configs.borrow_and_update().clone(), cluster_of(raft));
+            let destination = config.as_ref().map(|config| (config.dir.clone(), config.command.clone()));
+            let is_moved = std::mem::replace(&mut previous, destination.clone())
+                .is_some_and(|old| Some(old) != destination);
+            let directory = config.map(|config| Directory::new(config, &application.name, cluster));
+            budget.set_backups(directory.clone());
+            let was_interrupted = self.status.lock().end_attempt();
+            let at_once = is_moved || was_interrupted || self.status().recent_failure(unix_ms()).is_some();
+            let take_backups = async {
+                let Some(directory) = directory else { return std::future::pending().await };
+                self.take_backups(Attempts::new(Arc::clone(&self.membership), directory), at_once, &others)
+                    .await;
+            };
+            tokio::select! {
+                () = take_backups => {}
+                _ = configs.changed() => {}
             }
-            let mut is_running_elsewhere = false;
-            for other in others().await {
-                is_running_elsewhere |= other.is_running;
-                self.record_backup(other.last).await;
-            }
-            let (status, now) = (self.status(), unix_ms());
-            if !status.is_due(now, delay) {
-                continue;
-            }
-            // Wait for the other server's backup, but not forever, because that server may hang.
-            if is_running_elsewhere && status.age(now) < config.interval * 7 / 4 {
-                tokio::time::sleep((config.interval / 16).min(MINUTE)).await;
-                continue;
-            }
-            self.attempt(&config, &mut undelivered).await;
         }
     }
 
-    async fn attempt(&self, config: &BackupConfig, undelivered: &mut Option<Backup>) {
+    /// Returns when the cluster id changes.
+    async fn take_backups<F: Future<Output = Vec<BackupStatus>>>(
+        &self,
+        mut attempts: Attempts,
+        mut at_once: bool,
+        others: impl Fn() -> F,
+    ) {
+        let (raft, interval) = (&self.membership.raft, attempts.directory.config.interval);
+        let mut quorum_since = Instant::now();
+        while attempts.directory.cluster == self.cluster() {
+            sleep(TICK).await;
+            let Some((delay, stagger)) = self.delays(interval) else { continue };
+            self.record_backup(None).await;
+            if !at_once && !self.status().is_due(unix_ms(), delay) {
+                continue;
+            }
+            // Without a quorum the state may be out of date. The read also fails in a quarantine.
+            if raft.linearizable_read().await.is_err() || attempts.directory.cluster != self.cluster() {
+                quorum_since = Instant::now();
+                continue;
+            }
+            if !std::mem::take(&mut at_once) {
+                if quorum_since.elapsed() < stagger {
+                    continue;
+                }
+                let mut is_running_elsewhere = false;
+                for other in others().await {
+                    is_running_elsewhere |= other.is_running;
+                    self.record_backup(other.last).await;
+                }
+                let (status, now) = (self.status(), unix_ms());
+                if !status.is_due(now, delay) {
+                    continue;
+                }
+                // Wait for the other server's backup, but not forever, because that server may hang.
+                if is_running_elsewhere
+                    && status.age(now).min(interval + quorum_since.elapsed()) < interval * 7 / 4
+                {
+                    sleep((interval / 16).min(MINUTE)).await;
+                    continue;
+                }
+            }
+            self.attempt(&mut attempts).await;
+        }
+    }
+
+    async fn attempt(&self, attempts: &mut Attempts) {
+        let interval = attempts.directory.config.interval;
         self.status.lock().is_running = true;
-        let result = self.take_and_deliver(config, undelivered).await;
+        let result = tokio::select! {
+            result = attempts.run(|what| self.status.lock().waits_for = what) => result,
+            error = self.deadline(interval) => Err(error),
+        };
         if let Ok(backup) = &result {
             tracing::info!(file = backup.file, bytes = backup.size, "took a backup");
             // The others learn of it first, so that a backup that this server reports is known after a failover.
             self.announce(backup).await;
             self.record_backup(Some(backup.clone())).await;
         }
-        {
-            let mut status = self.status.lock();
-            (status.is_running, status.failure) =
-                (false, result.as_ref().err().map(|text| (unix_ms(), text.clone())));
-        }
+        self.status.lock().failure = result.as_ref().err().map(|text| (unix_ms(), text.clone()));
+        self.status.lock().end_attempt();
         if let Err(error) = result {
             tracing::error!("the scheduled backup failed: {error}");
-            tokio::time::sleep((config.interval / 4).min(MINUTE)).await;
+            sleep((interval / 4).min(MINUTE)).await;
         }
     }
 
-    /// If `backup.command` fails, the backup is kept in `undelivered`. The next attempt passes the same file again, so
-    /// that retries do not push older backups out of the directory.
-    async fn take_and_deliver(
-        &self,
-        config: &BackupConfig,
-        undelivered: &mut Option<Backup>,
-    ) -> Result<Backup, String> {
-        let is_current = |backup: &Backup| {
-            let age = Duration::from_millis(unix_ms().saturating_sub(backup.time_unix_ms));
-            age < config.interval && PathBuf::from(&backup.file).exists()
-        };
-        let backup = match undelivered.take().filter(is_current) {
-            Some(backup) => backup,
-            None => self.take(config).await?,
-        };
-        if let Some(command) = &config.command
-            && let Err(error) = command::run(
-                command,
-                backup.file.as_ref(),
-                &self.membership.config.data_dir,
-                config.interval.max(MINUTE),
-            )
-            .await
-        {
-            let text = format!("backup.command failed for {}: {error}", backup.file);
-            *undelivered = Some(backup);
-            return Err(text);
-        }
-        Ok(backup)
-    }
-
-    async fn take(&self, config: &BackupConfig) -> Result<Backup, String> {
-        let mut backup = Backup::default();
-        (backup.time_unix_ms, backup.cluster) = (unix_ms(), self.cluster());
-        let snapshot =
-            archive::open_current(&self.membership.raft).await.map_err(|error| error.to_string())?;
-        (backup.index, backup.node) = (snapshot.0.last.index.0, self.membership.config.node_name.clone());
-        let (membership, settings, cluster, time) =
-            (Arc::clone(&self.membership), config.clone(), backup.cluster.clone(), backup.time_unix_ms);
-        let added =
-            files::unblock(move || directory::add(&membership, &settings, snapshot, &cluster, time)).await;
-        let (path, size) = added.map_err(|error| format!("{}: {error}", config.dir.display()))?;
-        (backup.file, backup.size) = (path.display().to_string(), size);
-        Ok(backup)
+    /// Marks an attempt as slow once it is, and returns its error once it has also outlasted the interval.
+    async fn deadline(&self, interval: Duration) -> String {
+        let (started, budget) = (Instant::now(), Arc::clone(&self.membership.budget));
+        sleep(MINUTE).await;
+        let bytes = files::unblock(move || budget.own_snapshot()).await.unwrap_or(0);
+        sleep(Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).await;
+        self.status.lock().is_slow = true;
+        sleep(interval.saturating_sub(started.elapsed())).await;
+        format!(
+            "it did not finish within {} s, waiting for {}",
+            started.elapsed().as_secs(),
+            self.status().waits_for
+        )
     }
 }

@@ -19,6 +19,12 @@ pub(crate) struct BackupStatus {
     pub(crate) last: Option<Backup>,
     /// Whether this server is taking a backup now.
     pub(crate) is_running: bool,
+    /// What that backup is waiting for.
+    #[serde(skip)]
+    pub(crate) waits_for: String,
+    /// Whether it takes much longer than its size explains.
+    #[serde(skip)]
+    pub(crate) is_slow: bool,
     /// The time and the error of its last attempt, if that failed.
     pub(crate) failure: Option<(u64, String)>,
 }
@@ -30,6 +36,12 @@ impl BackupStatus {
         let last =
             self.last.as_ref().map(|last| last.time_unix_ms).filter(|time| self.is_plausible(*time, now));
         Duration::from_millis(now.saturating_sub(last.unwrap_or(self.since_unix_ms)))
+    }
+
+    /// Returns whether an attempt was running.
+    pub(super) fn end_attempt(&mut self) -> bool {
+        self.is_slow = false;
+        std::mem::take(&mut self.is_running)
     }
 
     const fn is_plausible(&self, time: u64, now: u64) -> bool {

@@ -1,55 +1,42 @@
-//! The background tasks that measure disk space, and compact the log while it is low.
+//! The background tasks that measure the disk, and compact the log when that frees needed space.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft::RepairError;
-use raft::core::Role;
-use tokio::sync::Notify;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
-use super::DiskGuard;
-use super::usage::poll;
+use super::usage::Usage;
+use super::{DiskGuard, volume};
+use crate::files;
 
-/// How often to check the disk.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to snapshot to compact the log.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
+/// The disk is measured before writes at this rate could use up its headroom, within the limits below.
+const BYTES_PER_MILLISECOND: u64 = 2 << 20;
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a reason to reclaim space must last, so that a series of deletions costs few snapshots.
+const RECLAIM_DELAY: Duration = Duration::from_secs(5);
+/// A smaller deletion waits for the next regular snapshot.
+const SHRINK_BYTES_MIN: u64 = 16 << 20;
 
 /// Runs until the server stops.
 pub(crate) async fn run(guard: Arc<DiskGuard>) {
-    let compaction_due = Notify::new();
-    tokio::join!(
-        monitor_usage(&guard, &compaction_due),
-        reclaim_space(&guard),
-        compact_early(&guard, &compaction_due)
-    );
+    let (measured, usage) = watch::channel(Usage::default());
+    tokio::join!(monitor_usage(&guard, measured), reclaim_space(&guard, usage));
 }
 
-async fn compact_early(guard: &DiskGuard, compaction_due: &Notify) {
-    loop {
-        compaction_due.notified().await;
-        compact(guard).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Compacts the log up to what a durable state machine has persisted (its checkpoint), or else takes a snapshot.
-async fn compact(guard: &DiskGuard) {
-    if matches!(guard.raft.compact_to_checkpoint().await, Err(RepairError::Refused(_)))
-        && let Err(error) = guard.raft.snapshot().await
-    {
-        tracing::debug!(%error, "cannot take a snapshot to compact the log");
-    }
-}
-
-/// Measures the free space, and maintains the reserve: a placeholder file that is deleted when the disk fills up.
-async fn monitor_usage(guard: &DiskGuard, compaction_due: &Notify) {
+async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
     let mut warned_about_reserve = false;
     loop {
-        let (data_dir, was_low) = (guard.config.data_dir.clone(), guard.local_shortage().is_some());
-        let log_bytes = guard.raft.current_metrics().bytes_since_snapshot as u64;
-        let result = tokio::task::spawn_blocking(move || poll(&data_dir, log_bytes, was_low)).await;
-        match result.expect("the disk check does not panic") {
+        let (budget, was_low) = (Arc::clone(&guard.budget), guard.local_shortage().is_some());
+        let poll = move || {
+            let usage = budget.enforce()?;
+            let is_low = usage.is_low(was_low);
+            Ok((usage, is_low, volume::adjust_reserve(&budget.data_dir, usage.reserve_action(is_low))))
+        };
+        let mut pause = POLL_INTERVAL_MAX;
+        match files::unblock(poll).await {
             Ok((usage, is_low, reserve_result)) => {
                 if let Err(error) = reserve_result
                     && !std::mem::replace(&mut warned_about_reserve, true)
@@ -57,19 +44,25 @@ async fn monitor_usage(guard: &DiskGuard, compaction_due: &Notify) {
                     tracing::warn!(%error, "cannot reserve emergency disk space");
                 }
                 *guard.local_shortage.lock() = is_low.then(|| {
-                    let (name, free_mib) = (&guard.config.node_name, (usage.free + usage.reserved) >> 20);
+                    let (name, free_mib) = (&guard.config.node_name, usage.available() >> 20);
                     format!("{name} has {free_mib} MiB left for {}", guard.config.data_dir.display())
                 });
                 if is_low != was_low {
                     log_transition(guard, is_low);
                 }
-                if !is_low && usage.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64) {
-                    compaction_due.notify_waiters();
+                if guard.refusal().is_none() {
+                    pause = Duration::from_millis(usage.headroom() / BYTES_PER_MILLISECOND);
+                    // Disks of one size fill at the same time.
+                    if is_low {
+                        guard.reports.poll_now.notify_waiters();
+                        pause = 4 * POLL_INTERVAL_MIN;
+                    }
                 }
+                measured.send_replace(usage);
             }
             Err(error) => tracing::debug!(%error, "cannot determine the free disk space"),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }
 
@@ -83,20 +76,35 @@ fn log_transition(guard: &DiskGuard, is_low: bool) {
     }
 }
 
-/// While space is low, compacts the log.
-async fn reclaim_space(guard: &DiskGuard) {
-    loop {
-        tokio::time::sleep(RECLAIM_INTERVAL).await;
-        let low_servers = guard.low_space_servers();
-        if low_servers.is_empty() {
-            continue;
-        }
-        if guard.raft.current_metrics().role == Role::Leader {
-            // Old snapshots are deleted only when a new one is taken, and that needs a new log entry.
-            let _ = guard.raft.barrier().await;
-        }
-        if low_servers.contains_key(guard.raft.id()) {
+/// Compacts the log before it causes a shortage, during a shortage, and after the state has shrunk to half its size.
+async fn reclaim_space(guard: &DiskGuard, mut measured: watch::Receiver<Usage>) {
+    let (mut peak, mut due) = (0, None);
+    while measured.changed().await.is_ok() {
+        let (usage, is_low) = (*measured.borrow(), guard.local_shortage().is_some());
+        peak = usage.demand.state.map_or(0, |state| state.max(usage.largest_snapshot).max(peak));
+        let has_shrunk = usage.demand.state.is_some_and(|state| peak > state + state.max(SHRINK_BYTES_MIN));
+        let has_reason = if is_low { usage.may_reclaim() } else { has_shrunk };
+        due = has_reason.then(|| due.unwrap_or_else(|| Instant::now() + RECLAIM_DELAY));
+        if due.take_if(|due| *due <= Instant::now()).is_some()
+            || (!is_low && usage.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64))
+        {
             compact(guard).await;
+            if has_shrunk {
+                // The trailing entries hold deleted values, in memory too.
+                guard.raft.compact_log().await;
+                peak = 0;
+            }
+            tokio::time::sleep(POLL_INTERVAL_MAX).await;
+            measured.mark_unchanged();
         }
+    }
+}
+
+async fn compact(guard: &DiskGuard) {
+    // Even without a new entry, a snapshot displaces an older and larger one.
+    if matches!(guard.raft.compact_to_checkpoint().await, Err(RepairError::Refused(_)))
+        && let Err(error) = guard.raft.retake_snapshot().await
+    {
+        tracing::debug!(%error, "cannot take a snapshot to compact the log");
     }
 }

@@ -1,10 +1,11 @@
 //! The disk space guard. Writes that add data are refused while the running voters with enough space are not a
 //! quorum.
 
-// The background tasks that measure free space and react to a shortage.
+pub(crate) mod budget;
+pub(crate) mod evidence;
 pub(crate) mod guard;
-// Disk usage, and the reserve file that is deleted when the disk fills.
-pub(crate) mod usage;
+mod usage;
+pub(crate) mod volume;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use autopilot_operator::http::ApiError;
 use parking_lot::Mutex;
 use raft::{Raft, ServerId};
 
+use self::budget::Budget;
 use crate::config::AgentConfig;
 use crate::reports::report::Report;
 use crate::reports::store::Reports;
@@ -22,14 +24,20 @@ use crate::reports::store::Reports;
 pub(crate) struct DiskGuard {
     config: Arc<AgentConfig>,
     raft: Raft,
+    budget: Arc<Budget>,
     reports: Arc<Reports>,
     /// A description of this server's lack of disk space, if it is low.
     local_shortage: Mutex<Option<String>>,
 }
 
 impl DiskGuard {
-    pub(crate) fn new(config: Arc<AgentConfig>, raft: Raft, reports: Arc<Reports>) -> Self {
-        Self { config, raft, reports, local_shortage: Mutex::default() }
+    pub(crate) fn new(
+        config: Arc<AgentConfig>,
+        raft: Raft,
+        budget: Arc<Budget>,
+        reports: Arc<Reports>,
+    ) -> Self {
+        Self { config, raft, budget, reports, local_shortage: Mutex::default() }
     }
 
     /// Describes this server's shortage, if it has one.

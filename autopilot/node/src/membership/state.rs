@@ -19,6 +19,7 @@ use crate::address::Addresses;
 use crate::application::Application;
 use crate::config::AgentConfig;
 use crate::control::Control;
+use crate::disk::budget::Budget;
 use crate::gossip::{Liveness, Members};
 use crate::machine::progress::Progress;
 use crate::peer_client::{LeaderClient, Peer, PeerClient};
@@ -32,6 +33,7 @@ pub(crate) struct Membership {
     /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
     /// The rules for choosing voters, in a cluster that this server bootstraps.
@@ -97,6 +99,7 @@ impl Membership {
             progress: Arc::default(),
             initial_state: None,
             reports: Arc::default(),
+            budget: Arc::default(),
             statuses: Statuses::default(),
             halted: stopping.child_token(),
             config,

@@ -21,7 +21,7 @@ use crate::peer_client::Peer;
 use crate::repair::download::Download;
 use crate::repair::events::{Events, Repair};
 use crate::repair::handle::{Repairer, Request};
-use crate::repair::old_data;
+use crate::repair::old_state;
 use crate::repair::transfer::SnapshotKind;
 
 const PATH: &str = "/v1/operator/raft/recover";
@@ -169,7 +169,7 @@ impl Recoverer {
                 )
             }
             Action::Join { source, .. } => {
-                let saved_state = old_data::save_state(membership).await;
+                let saved_state = old_state::save(membership).await;
                 format!("it took the recovered state of {}; {saved_state}", membership.name(source))
             }
         };
@@ -187,23 +187,24 @@ impl Recoverer {
 
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.
     async fn prepare_bootstrap(&self) -> Result<(), Failure> {
-        let membership @ Membership { application, raft, .. } = &*self.membership;
+        let Membership { application, budget, raft, .. } = &*self.membership;
         // A state machine on disk needs a snapshot to return to after a crash. One also makes the estimate exact.
         let is_in_memory = application.has_serde_state() || application.is_builtin_kv_store();
-        if old_data::make_room_for_own(membership).await.is_err() || !is_in_memory {
+        if budget.make_room_for_own().await.is_err() || !is_in_memory {
             archive::take_snapshot(raft).await?;
         }
-        Ok(old_data::make_room_for_own(membership).await?)
+        Ok(budget.make_room_for_own().await?)
     }
 
     async fn attempt(&self, expected: EntryId, action: &Action) -> Result<Result<(), RepairError>, Failure> {
-        let Membership { raft, peers, config, .. } = &*self.membership;
+        let Membership { raft, peers, budget, .. } = &*self.membership;
         match action {
             Action::Bootstrap(members) => Ok(raft.recover(expected, members.clone()).await),
             Action::Join { source, address, is_initial_member } => {
                 let kind = if *is_initial_member { SnapshotKind::Stored } else { SnapshotKind::Current };
                 // There is no other source to turn to.
                 let download = Download {
+                    budget: Arc::clone(budget),
                     peers: peers.clone(),
                     cluster: None,
                     from: self.peer(source, address)?,
@@ -212,7 +213,7 @@ impl Recoverer {
                 let store = async |meta, state| {
                     Ok(raft.join_recovered(expected, meta, state, *is_initial_member).await)
                 };
-                download.run(kind, &config.data_dir, store).await
+                download.run(kind, store).await
             }
         }
     }

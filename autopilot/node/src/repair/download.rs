@@ -1,7 +1,6 @@
 //! Fetches another server's state, for a rebuild, a rejoin or a recovery. It streams straight into the snapshot store.
 
 use std::io::{self, Read};
-use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -14,8 +13,8 @@ use raft::repair::Failure;
 use raft::{ClusterId, EntryId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::old_data;
 use super::transfer::{Header, PATH, SnapshotKind};
+use crate::disk::budget::Budget;
 use crate::peer_client::{Peer, PeerClient};
 
 const HEADER_BYTES_MAX: u32 = 16 << 20;
@@ -25,6 +24,7 @@ const RESIDUE: u32 = 0x2144_df1c;
 
 pub(crate) struct Download {
     pub(crate) peers: PeerClient,
+    pub(crate) budget: Arc<Budget>,
     /// If set, a server of another cluster refuses.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) from: Peer,
@@ -58,17 +58,16 @@ pub(super) async fn within<T>(patience: Duration, progress: impl Future<Output =
 }
 
 impl Download {
-    /// Makes room for the snapshot in `data_dir`, and passes it to `store` while it arrives.
+    /// Makes room for the snapshot, and passes it to `store` while it arrives.
     pub(crate) async fn run<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         kind: SnapshotKind,
-        data_dir: &Path,
         store: impl FnOnce(SnapshotMeta, StateReader) -> F,
     ) -> Result<T, Failure> {
         let download = async {
             let mut response = Response::new(self, self.request(kind.query()).await?);
             let meta = response.header().await?;
-            old_data::make_room(data_dir, meta.size).await?;
+            self.budget.make_room(meta.size).await?;
             let ((sender, chunks), size) = (mpsc::sync_channel(CHUNKS_QUEUED_MAX), meta.size);
             let stored = store(meta, StateReader { chunks: Some(chunks), current: Bytes::new() });
             let (received, stored) = tokio::join!(response.forward(size, sender), stored);

@@ -9,7 +9,7 @@ use std::path::Path;
 use raft::ClusterId;
 use serde::{Deserialize, Serialize};
 
-use super::old_data;
+use crate::disk::evidence;
 use crate::{application, files};
 
 const FILE: &str = "identity-copy";
@@ -68,10 +68,10 @@ impl IdentityCopy {
             if !is_running && format(&actual) > format(text.as_bytes()) {
                 continue;
             }
-            let saved_path = path.with_extension(old_data::damaged_suffix());
+            let saved_path = path.with_extension(evidence::damaged_suffix());
             fs::write(&saved_path, actual)?;
             files::replace(&path, text.as_bytes())?;
-            old_data::prune(data_dir);
+            evidence::prune(data_dir);
             repairs.push(format!(
                 "{} was damaged, and is restored from a copy; the old file is {}",
                 path.display(),

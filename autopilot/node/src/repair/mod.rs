@@ -5,7 +5,7 @@ pub(crate) mod download;
 pub(crate) mod events;
 pub(crate) mod handle;
 pub(crate) mod identity;
-pub(crate) mod old_data;
+pub(crate) mod old_state;
 pub(crate) mod rebuild;
 pub(crate) mod record;
 pub(crate) mod rejoin;

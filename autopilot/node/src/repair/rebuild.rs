@@ -21,18 +21,24 @@ pub(super) async fn run(
     source: &ServerId,
     patience: Duration,
 ) -> Result<LogIndex, Failure> {
-    let Membership { raft, config, leader, peers, .. } = membership;
+    let Membership { raft, budget, leader, peers, .. } = membership;
     let from = membership.peer(source).ok_or_else(|| format!("{} is down", membership.name(source)))?;
     let rebuild = raft.begin_rebuild().await?;
     // The source's snapshot must be newer than this server's own.
     leader.call_ok(Method::PUT, BARRIER_PATH, "").await?;
-    let download = Download { peers: peers.clone(), cluster: cluster_of(raft), from, patience };
+    let download = Download {
+        budget: Arc::clone(budget),
+        peers: peers.clone(),
+        cluster: cluster_of(raft),
+        from,
+        patience,
+    };
     let store = async |meta: raft::core::SnapshotMeta, state| {
         let (mut metrics, last) = (raft.metrics(), meta.last);
         within(patience, metrics.wait_for(|it| it.commit_index >= last.index)).await??;
         Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
     };
-    download.run(SnapshotKind::Current, &config.data_dir, store).await
+    download.run(SnapshotKind::Current, store).await
 }
 
 pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {

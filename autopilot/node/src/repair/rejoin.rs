@@ -14,9 +14,11 @@ use tokio::time::Instant;
 
 use super::download::{Download, StateReader};
 use super::identity::IdentityCopy;
+use super::record;
 use super::transfer::SnapshotKind;
-use super::{old_data, record};
 use crate::config::AgentConfig;
+use crate::disk::budget::Budget;
+use crate::disk::evidence;
 use crate::files;
 use crate::peer_client::{PeerClient, known_peers};
 
@@ -28,6 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn run(
     config: &AgentConfig,
     peers: &PeerClient,
+    budget: &Arc<Budget>,
     mut directory: DataDirectory,
     id: &ServerId,
 ) -> Result<(DataDirectory, String), Failure> {
@@ -50,7 +53,13 @@ pub(crate) async fn run(
         let known = candidates.iter().filter_map(|peer| peer.id.as_deref().map(ServerId::from));
         let rejoin = Rejoin { log_base, cluster, known: known.chain([id.clone()]).collect() };
         if let Some((from, patience)) = sources.next(&candidates) {
-            let download = Download { peers: peers.clone(), cluster, from: from.clone(), patience };
+            let download = Download {
+                budget: Arc::clone(budget),
+                peers: peers.clone(),
+                cluster,
+                from: from.clone(),
+                patience,
+            };
             let failure = match attempt(config, &download, rejoin, Arc::clone(&directory)).await {
                 Ok(text) => {
                     return Ok((
@@ -108,9 +117,7 @@ async fn attempt(
         })
         .await?
     };
-    download
-        .run(if keeps_log { SnapshotKind::Applied } else { SnapshotKind::Current }, &config.data_dir, store)
-        .await
+    download.run(if keeps_log { SnapshotKind::Applied } else { SnapshotKind::Current }, store).await
 }
 
 fn add_snapshot(
@@ -130,9 +137,9 @@ fn replace_all(
     meta: &SnapshotMeta,
     state: &mut StateReader,
 ) -> Result<String, Failure> {
-    let suffix = old_data::damaged_suffix();
+    let suffix = evidence::damaged_suffix();
     directory.replace_damaged(meta, state, &suffix)?;
-    old_data::prune(directory.path());
+    evidence::prune(directory.path());
     Ok(format!("with a new incarnation; the old files are in {}/*.{suffix}", directory.path().display()))
 }
 

@@ -16,8 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::events::{Events, Repair};
 use super::identity::IdentityCopy;
+use super::interval;
 use super::rejoin::describe;
-use super::{interval, old_data};
+use crate::disk::evidence;
 use crate::files;
 use crate::membership::Membership;
 use crate::peer_client::cluster_of;
@@ -44,7 +45,7 @@ pub(crate) async fn run(
                 Err(error) => tracing::warn!(%error, "cannot check the identity files"),
             }
             let data_dir = membership.config.data_dir.clone();
-            let evidence = files::unblock(move || Ok(old_data::list(&data_dir).pop())).await;
+            let evidence = files::unblock(move || Ok(evidence::list(&data_dir).pop())).await;
             *membership.diagnostics.newest_evidence.lock() = evidence.unwrap_or_default();
             let changed = async {
                 if metrics
@@ -127,16 +128,16 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
         _ => ("segment", "log"),
     };
-    let saved_path = data_dir.join(format!("{name}.{}", old_data::damaged_suffix()));
+    let saved_path = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
     let link = move || {
         let linked = file.as_ref().map(|file| link_all(&file.path, &saved_path).map(|()| saved_path));
-        old_data::prune(&data_dir);
+        evidence::prune(&data_dir);
         Ok((file, linked.and_then(Result::ok)))
     };
     let (file, saved_path) = files::unblock(link).await?;
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
-            if old_data::make_room_for_own(membership).await.is_err() {
+            if membership.budget.make_room_for_own().await.is_err() {
                 // The damaged snapshot is of no use to a restart.
                 let path = path.clone();
                 files::unblock(move || remove_snapshot(&path)).await?;

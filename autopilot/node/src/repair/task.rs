@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::events::{self, Events};
 use super::handle::{Inbox, Repairer, Request};
 use super::verify::Verifier;
-use super::{old_data, rebuild, record};
+use super::{old_state, rebuild, record};
 use crate::files;
 use crate::membership::Membership;
 
@@ -144,7 +144,7 @@ impl Task {
             Effect::Rebuild { source, patience } => {
                 let evidence = Arc::clone(&self.evidence);
                 self.work.spawn(async move {
-                    let evidence = evidence.get_or_init(|| old_data::save_state(&membership)).await;
+                    let evidence = evidence.get_or_init(|| old_state::save(&membership)).await;
                     let describe = |index| {
                         format!(
                             "it took the state of {} at index {index}; {evidence}",

@@ -47,6 +47,7 @@ pub(crate) async fn run(
             }
             Some(id) = running.next() => drop(pending.remove(&id)),
             Some(_) = leadership.next() => ticks.reset_immediately(),
+            () = reports.poll_now.notified() => ticks.reset_immediately(),
             Ok(()) = gossip.changed() => {}
         }
         builds::update_all_same_build(&membership);

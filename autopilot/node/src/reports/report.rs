@@ -66,6 +66,15 @@ impl Report {
                     .map(|error| format!("the last backup on {name} failed: {error}")),
             ),
             (
+                "backup-slow",
+                backup.is_slow.then(|| {
+                    format!(
+                        "the backup on {name} is still waiting for {}; a reload starts it again",
+                        backup.waits_for
+                    )
+                }),
+            ),
+            (
                 "snapshots-fail",
                 snapshot_failure
                     .map(|error| format!("{name} cannot take a snapshot, so its log grows: {error}")),

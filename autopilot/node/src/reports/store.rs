@@ -15,6 +15,8 @@ pub(crate) type RoundTrips = BTreeMap<ServerId, Option<Duration>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
+    /// Makes the leader poll at once.
+    pub(crate) poll_now: tokio::sync::Notify,
     /// Includes this server. Empty unless it leads.
     members: Mutex<BTreeMap<ServerId, Polled>>,
     pub(crate) round_trips: Mutex<RoundTrips>,

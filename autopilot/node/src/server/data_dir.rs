@@ -9,7 +9,7 @@ use raft::transport::tls::MutualTls;
 use super::error::StartError;
 use crate::application::Application;
 use crate::config::{AgentConfig, SecurityConfig};
-use crate::disk::usage;
+use crate::disk::volume;
 use crate::security::Security;
 use crate::security::certificates::Certificates;
 
@@ -21,7 +21,7 @@ pub(super) fn open(
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
     // On a full disk, delete the placeholder file that reserves space for this case.
-    usage::release_reserve_if_full(&config.data_dir);
+    volume::release_reserve_if_full(&config.data_dir);
     let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
     let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };
     // The name of the application that has used this directory, if any.

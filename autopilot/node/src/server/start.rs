@@ -33,9 +33,11 @@ use super::runtime::{OwnedRuntime, Runtimes};
 use super::start_raft::RaftStart;
 use crate::address::Addresses;
 use crate::application::Application;
+use crate::backup::directory::Directory;
 use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
+use crate::disk::budget::Budget;
 use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, peer_file};
 use crate::integration::delegate::Integration;
 use crate::integration::host::NodeHost;
@@ -90,6 +92,7 @@ struct Ports {
 /// The parts that exist once Raft and gossip have started.
 struct Replica {
     control: Control,
+    budget: Arc<Budget>,
     initial_state: Option<Bytes>,
     security: Arc<Security>,
     transport: Arc<TcpTransport>,
@@ -136,6 +139,7 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     let ServerSpec { application, setup, promoter, logger, progress, .. } = spec;
     let Replica {
         control,
+        budget,
         initial_state,
         security,
         transport,
@@ -149,17 +153,16 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     let (reports, ledger_arrival, own_promoter) = (Arc::default(), Arc::default(), promoter.clone());
     let supervisor = start_autopilot(&config, &control, &members, promoter, &reports, &ledger_arrival);
     let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
-    let policy = setup.extra.policy;
     let membership = Arc::new(Membership {
         resolver: address_provider,
-        policy,
+        policy: setup.extra.policy,
         progress,
         initial_state,
         reports,
+        budget,
         ..membership
     });
-    let Membership { config, raft, reports, .. } = &*membership;
-    let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(reports)));
+    let (config, disk) = (&membership.config, Arc::new(disk_guard(&membership)));
     let monitor = Arc::new(monitor(&membership, security));
     let maintenance = Maintenance::new(&membership, startup_parts, setup.extra.backup);
     let reporter = Arc::new(Reporter {
@@ -215,7 +218,10 @@ async fn start_replica<T>(
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
     // The repairs to report, and the receiving end of their queue.
     let (events, queue) = Events::new();
-    if let Some(copy) = IdentityCopy::load(&config.data_dir).filter(|_| may_repair) {
+    let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
+    let cluster = identity.as_ref().and_then(|copy| copy.cluster);
+    budget.set_backups(extra.backup.clone().map(|backup| Directory::new(backup, &application.name, cluster)));
+    if let Some(copy) = identity.filter(|_| may_repair) {
         // After a failure, opening the directory reports what is wrong with it.
         let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
         repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
@@ -236,6 +242,7 @@ async fn start_replica<T>(
         peers: peers.clone(),
         metrics: metrics.clone(),
         events: events.clone(),
+        budget: Arc::clone(&budget),
         may_repair,
     };
     let raft = runtime.run(start.run(directory, machine)).await?;
@@ -252,9 +259,11 @@ async fn start_replica<T>(
     let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
     address_provider.follow(&members);
     let control = Control { raft, store, extensions, promoter: config.promoter };
+    budget.set_server(control.clone(), config.raft.snapshots_retained);
     Ok((
         Replica {
             control,
+            budget,
             initial_state,
             security,
             transport,
@@ -267,6 +276,10 @@ async fn start_replica<T>(
         http,
         state,
     ))
+}
+
+fn disk_guard(Membership { config, raft, budget, reports, .. }: &Membership) -> DiskGuard {
+    DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(budget), Arc::clone(reports))
 }
 
 fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor {

@@ -12,6 +12,7 @@ use raft::{Executor, Raft, RaftBuilder, ServerId, StartFailure, StateMachine};
 use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
+use crate::disk::budget::Budget;
 use crate::partition::Partition;
 use crate::peer_client::PeerClient;
 use crate::recovery::peers_file::{self, Survivor};
@@ -25,6 +26,7 @@ pub(super) struct RaftStart {
     /// The peers that a test has cut off from this server.
     pub(super) partition: Arc<Partition>,
     pub(super) peers: PeerClient,
+    pub(super) budget: Arc<Budget>,
     pub(super) metrics: Metrics,
     /// Reports repairs to the leader's audit log.
     pub(super) events: Events,
@@ -57,7 +59,7 @@ impl RaftStart {
         };
         let described = rejoin::describe(&damage);
         tracing::error!("{described}; asking the cluster for its data");
-        let repaired = rejoin::run(&self.config, &self.peers, directory, &self.id).await;
+        let repaired = rejoin::run(&self.config, &self.peers, &self.budget, directory, &self.id).await;
         let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
             damage: described.clone(),

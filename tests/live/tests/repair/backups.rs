@@ -118,3 +118,23 @@ fn failovers_and_restarts_keep_the_schedule() {
         assert_eq!(files_matching(dir.path(), ".snap"), std::slice::from_ref(&first));
     }
 }
+
+#[test]
+fn reload_cancels_a_hanging_command_and_tries_a_new_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [file, first, second, third] =
+        ["agent.toml", "first", "second", "third"].map(|name| dir.path().join(name));
+    let configure = |directory: &Path, command: &str| {
+        let text =
+            format!("[backup]\ninterval = '1h'\ndir = '{}'\ncommand = '{command}'", directory.display());
+        std::fs::write(&file, text).unwrap();
+    };
+    configure(&first, "sleep 600");
+    let cluster = Cluster::start_with(1, |_, agent| agent.flags.push(format!("--config={}", file.display())));
+    next_backup(&first, &[]);
+    for directory in [second, third] {
+        configure(&directory, "true");
+        cli(&cluster.agents[0], &["reload"]).unwrap();
+        wait_for_text(&cluster.agents[0], "/v1/operator/autopilot/state", directory.to_str().unwrap(), true);
+    }
+}

@@ -51,9 +51,9 @@ async fn download(
     let store = async |_, state: StateReader| {
         Ok(crate::files::unblock(|| io::BufReader::new(state).bytes().collect()).await?)
     };
-    let download = Download { peers, cluster: None, from, patience };
+    let download = Download { peers, budget: Budget::new(directory.path()), cluster: None, from, patience };
     tokio::select! {
-        stored = download.run(SnapshotKind::Current, directory.path(), store) => stored,
+        stored = download.run(SnapshotKind::Current, store) => stored,
         failed = serve => failed,
     }
 }

@@ -1,0 +1,154 @@
+//! Takes one scheduled backup and delivers it, that is, passes it to `backup.command`. Dropping the future cancels it.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::api::repair::Backup;
+use autopilot_operator::clock::unix_ms;
+use raft::core::SnapshotMeta;
+use raft::transport::SnapshotState;
+use tokio::sync::{Mutex, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use super::directory::{Directory, marker_of};
+use super::{archive, command, unpack};
+use crate::disk::volume;
+use crate::files;
+use crate::membership::Membership;
+
+/// The attempts under one set of settings.
+pub(super) struct Attempts {
+    membership: Arc<Membership>,
+    pub(super) directory: Arc<Directory>,
+    /// Held by the thread that uses the directory, so that a hung one blocks only one thread.
+    in_use: Arc<Mutex<()>>,
+    /// The next attempt within an interval passes this file to the command again.
+    undelivered: Option<Backup>,
+}
+
+impl Attempts {
+    pub(super) fn new(membership: Arc<Membership>, directory: Arc<Directory>) -> Self {
+        Self { membership, directory, in_use: Arc::default(), undelivered: None }
+    }
+
+    /// `waits_for` is told what the attempt is about to wait for.
+    pub(super) async fn run(&mut self, waits_for: impl Fn(String)) -> Result<Backup, String> {
+        let config = self.directory.config.clone();
+        waits_for(config.dir.display().to_string());
+        let age = |backup: &Backup| Duration::from_millis(unix_ms().saturating_sub(backup.time_unix_ms));
+        let recent = self.undelivered.take().filter(|backup| age(backup) < config.interval);
+        let backup = match self.in_directory(|_| Ok(recent.filter(|it| Path::new(&it.file).exists()))).await?
+        {
+            Some(backup) => backup,
+            None => self.take().await?,
+        };
+        let path = PathBuf::from(&backup.file);
+        if let Some(command) = &config.command {
+            waits_for("backup.command".to_owned());
+            if let Err(error) = command::run(command, &path, &self.membership.config.data_dir).await {
+                self.undelivered = Some(backup);
+                return Err(format!("backup.command failed for {}: {error}", path.display()));
+            }
+            waits_for(config.dir.display().to_string());
+        }
+        self.in_directory(move |directory| {
+            files::remove(&marker_of(&path)).and_then(|()| directory.prune(Some(&path)))
+        })
+        .await?;
+        Ok(backup)
+    }
+
+    /// Uses a thread outside the runtime, so that a hung directory does not keep the server from stopping.
+    async fn in_directory<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let (in_use, directory) = (Arc::clone(&self.in_use).lock_owned().await, Arc::clone(&self.directory));
+        let (done, result) = oneshot::channel();
+        let run = async {
+            std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+                let _in_use = in_use;
+                let _ = done.send(work(&directory));
+            })?;
+            result.await.map_err(io::Error::other)?
+        };
+        run.await.map_err(|error| {
+            let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+            let remedy =
+                if is_full { "; free some space, use another disk, or lower backup.retain" } else { "" };
+            format!("{}: {error}{remedy}", self.directory.config.dir.display())
+        })
+    }
+
+    async fn take(&self) -> Result<Backup, String> {
+        let (mut backup, membership) = (Backup::default(), Arc::clone(&self.membership));
+        (backup.time_unix_ms, backup.cluster) = (unix_ms(), self.directory.cluster.clone());
+        let snapshot = archive::open_current(&membership.raft).await.map_err(|error| error.to_string())?;
+        (backup.index, backup.node) = (snapshot.0.last.index.0, membership.config.node_name.clone());
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
+        self.in_directory(move |directory| {
+            let path = directory.path_of(backup.time_unix_ms, backup.index)?;
+            (backup.file, backup.size) =
+                (path.display().to_string(), write(&membership, directory, snapshot, &path, &cancelled)?);
+            Ok(backup)
+        })
+        .await
+    }
+}
+
+/// Writes a backup and reads it back. Returns its size.
+fn write(
+    membership: &Membership,
+    directory: &Directory,
+    snapshot: (SnapshotMeta, SnapshotState),
+    path: &Path,
+    cancelled: &CancellationToken,
+) -> io::Result<u64> {
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory.config.dir)?;
+    let temporary = directory.new_temporary(&membership.id)?;
+    make_room(membership, directory, snapshot.0.size)?;
+    let size = archive::write(&temporary, snapshot, &membership.application, cancelled)?;
+    let finish = || {
+        let file = File::open(&temporary)?;
+        // Read the disk, and not the page cache.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        unpack(file, |_, state| membership.control.store.stage_backup(state, &mut io::sink()))
+            .map_err(|error| io::Error::other(format!("the new backup failed verification: {error}")))?;
+        // A backup of the same second and index is the same backup, and may have been delivered.
+        if directory.config.command.is_some() && !path.exists() {
+            files::create(&marker_of(path))?;
+        }
+        files::rename(&temporary, path)
+    };
+    finish().inspect_err(|_| drop(files::remove(&temporary)))?;
+    Ok(size)
+}
+
+/// The new backup may fail, so it takes the place of undelivered backups only.
+fn make_room(Membership { budget, .. }: &Membership, directory: &Directory, bytes: u64) -> io::Result<()> {
+    // `retain` may have been lowered. A failure is reported after the backup, which it must not prevent.
+    let _ = directory.prune(None);
+    let is_on_data_disk = directory.locate(&budget.data_dir);
+    loop {
+        let free =
+            if is_on_data_disk { budget.for_backup(bytes) } else { volume::free(&directory.config.dir) }?;
+        if free >= bytes {
+            return Ok(());
+        }
+        if !directory.remove_undelivered()? {
+            let text = format!("the data disk has only {} MiB to spare", free >> 20);
+            // On another disk it does no harm to try: the archive is compressed.
+            return if is_on_data_disk {
+                Err(io::Error::new(io::ErrorKind::StorageFull, text))
+            } else {
+                Ok(())
+            };
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Measures files and file systems. All calls block.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+use super::usage::{Demand, ReserveAction, Usage};
+
+pub(super) const RESERVE_FILE: &str = "reserve";
+
+fn size_and_free(path: &Path) -> io::Result<(u64, u64)> {
+    let disk = statvfs(path)?;
+    Ok((disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize))
+}
+
+pub(crate) fn free(path: &Path) -> io::Result<u64> {
+    Ok(size_and_free(path)?.1)
+}
+
+/// Whether two directories draw on the same free space. Device numbers alone do not tell: overlay mounts, btrfs
+/// subvolumes and ZFS datasets have their own, while directories with separate quotas share one.
+pub(crate) fn share_space(one: &Path, other: &Path) -> io::Result<bool> {
+    /// Concurrent writes spoil some comparisons.
+    const ATTEMPTS: usize = 8;
+    let is_same_device = fs::metadata(one)?.dev() == fs::metadata(other)?.dev();
+    for _ in 0..ATTEMPTS {
+        let ((size, free), (other_size, other_free)) = (size_and_free(one)?, size_and_free(other)?);
+        if (is_same_device && size == other_size) || (free == other_free && (free > 0 || size == other_size))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Lists a directory, or nothing if that fails. Files come and go while the server runs.
+pub(crate) fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// The size of a file, or of all files below a directory.
+pub(crate) fn size_of(path: &Path) -> u64 {
+    let size = |it: fs::Metadata| {
+        if it.is_dir() { children(path).map(|child| size_of(&child)).sum() } else { it.len() }
+    };
+    fs::symlink_metadata(path).map_or(0, size)
+}
+
+pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
+    // Read first, so that a snapshot that grows meanwhile is not counted twice.
+    let (size, free) = size_and_free(data_dir)?;
+    let mut usage =
+        Usage { size, free, reserved: size_of(&data_dir.join(RESERVE_FILE)), demand, ..Usage::default() };
+    for path in children(&data_dir.join("snapshots")) {
+        let (bytes, name) =
+            (size_of(&path.join("state.bin")), path.file_name().unwrap_or_default().to_string_lossy());
+        let index = name.split('-').nth(1).and_then(|index| index.parse().ok());
+        if !name.ends_with(".tmp") {
+            usage.snapshots += bytes;
+            usage.largest_snapshot = usage.largest_snapshot.max(bytes);
+        } else if !name.ends_with(".part.tmp") || index > Some(demand.applied_index) {
+            // A partly received snapshot that the state has passed will not be finished.
+            usage.written = usage.written.max(bytes);
+        }
+    }
+    Ok(usage)
+}
+
+pub(super) fn adjust_reserve(data_dir: &Path, action: ReserveAction) -> io::Result<()> {
+    let path = data_dir.join(RESERVE_FILE);
+    match action {
+        ReserveAction::Keep => Ok(()),
+        ReserveAction::Release => fs::remove_file(path),
+        ReserveAction::Allocate(bytes) => {
+            let result =
+                File::create(&path).and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?));
+            if result.is_err() {
+                // An empty file reserves nothing.
+                fs::remove_file(path)?;
+            }
+            result
+        }
+    }
+}
+
+/// Releases the reserve if the disk is full: a server needs some space to start.
+pub(crate) fn release_reserve_if_full(data_dir: &Path) {
+    if let Ok(usage) = measure(data_dir, Demand::default())
+        && let Err(error) = adjust_reserve(data_dir, usage.reserve_action(true))
+    {
+        tracing::warn!(%error, "the disk is full, and the reserved space cannot be released");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unfinished_snapshot_counts_only_if_it_is_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, size) in [("1-5-0", 100), ("1-6-0.tmp", 30), ("1-7-50-0.part.tmp", 40)] {
+            let snapshot = dir.path().join("snapshots").join(name);
+            fs::create_dir_all(&snapshot).unwrap();
+            fs::write(snapshot.join("state.bin"), vec![0; size]).unwrap();
+        }
+        let at = |applied_index| measure(dir.path(), Demand { applied_index, ..Demand::default() }).unwrap();
+        assert_eq!((at(6).snapshots, at(6).written, at(7).written), (100, 40, 30));
+    }
+
+    #[test]
+    fn reserve_file_is_allocated_and_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        for (action, bytes) in [(ReserveAction::Allocate(1 << 20), 1 << 20), (ReserveAction::Release, 0)] {
+            adjust_reserve(dir.path(), action).unwrap();
+            assert_eq!(measure(dir.path(), Demand::default()).unwrap().reserved, bytes);
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Keeps the state that a rebuild or a recovery replaces.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::backup::archive;
+use crate::disk::evidence;
+use crate::files;
+use crate::membership::Membership;
+
+/// Saves this server's state as a backup archive, and returns a message that says where. A failure does not prevent the
+/// repair.
+pub(crate) async fn save(Membership { application, budget, raft, stopping, .. }: &Membership) -> String {
+    let (data_dir, application, stopping) = (budget.data_dir.clone(), application.clone(), stopping.clone());
+    let path = data_dir.join(format!("state.{}", evidence::replaced_suffix()));
+    let description = format!("its old state is in {}", path.display());
+    let save = async {
+        let budget = Arc::clone(budget);
+        if !files::unblock(move || budget.has_room_for_evidence()).await? {
+            return Err(io::Error::other("the repair needs the disk space"));
+        }
+        let snapshot = archive::open_current(raft).await.map_err(io::Error::other)?;
+        files::unblock(move || {
+            archive::write(&path, snapshot, &application, &stopping).map(|_| evidence::prune(&data_dir))
+        })
+        .await
+    };
+    save.await.map_or_else(|error| format!("its old state could not be kept: {error}"), |()| description)
+}
