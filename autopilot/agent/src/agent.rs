@@ -29,7 +29,7 @@ pub(crate) fn builder() -> Builder<Controlled<KvStore>> {
     let (machine, store) = KvMachine::new();
     let builder = Node::controlled_builder(Application::AGENT, machine, store)
         .version(env!("CARGO_PKG_VERSION"))
-        .format(crate::kv::limits::FORMAT_LATEST)
+        .format(crate::kv::format::LATEST)
         .describe("SessionTTLMin", crate::http::TTL_MIN.as_secs() * 1_000_000_000)
         .endpoints(crate::http::endpoints);
     LOG.get().cloned().into_iter().fold(builder, Builder::log)

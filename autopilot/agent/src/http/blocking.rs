@@ -18,10 +18,18 @@ pub(super) async fn read(
 ) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
     let consistency = call.params.consistency()?;
+    let query = || {
+        let result = query();
+        service.store.check_keys().map_err(|text| ApiError::Unavailable(text.to_owned())).and(result)
+    };
+    let read = || async {
+        service.store.wait_for_restore().await;
+        read::read(service.node.raft(), consistency, &query).await
+    };
     changed.borrow_and_update();
     // A snapshot restore can lower the indexes, so it always ends the wait.
     let restore_count = service.store.restore_count();
-    let ((reply, index), read_method) = read::read(service.node.raft(), consistency, &query).await?;
+    let ((reply, index), read_method) = read().await?;
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
         return Ok(with_consistency_headers(reply, consistency, read_method));
     };
@@ -34,6 +42,7 @@ pub(super) async fn read(
     loop {
         tokio::select! {
             change = changed.changed() => {
+                service.store.wait_for_restore().await;
                 // Anything applied after a fresh read has a higher index than that read.
                 let restored = service.store.restore_count() != restore_count;
                 if change.is_err() || restored || index_of()? > blocking.index {
@@ -42,7 +51,7 @@ pub(super) async fn read(
                 }
             }
             () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), read_method) = read::read(service.node.raft(), consistency, &query).await?;
+                let ((reply, _), read_method) = read().await?;
                 return Ok(with_consistency_headers(reply, consistency, read_method));
             }
             () = service.node.stopping() => {

@@ -6,6 +6,7 @@ mod blocking;
 pub(crate) mod entry;
 // The leader's task that expires sessions and lock delays when their `timers` are due.
 mod expiry;
+mod format_guard;
 mod kv;
 mod kv_list;
 // The state that the handlers share.
@@ -27,13 +28,14 @@ use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
 pub use autopilot_operator::duration;
 
-/// Returns the endpoints, and starts the task that expires sessions. A route's [`Place`] says which server responds:
+/// Returns the endpoints, and starts the background tasks. A route's [`Place`] says which server responds:
 /// the leader, or any server if the requested consistency allows it. `Controlled` means that the store also holds
 /// autopilot's replicated state.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::accessed_keys);
     let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });
     tokio::spawn(expiry::run(Arc::clone(&service)));
+    tokio::spawn(format_guard::run(Arc::clone(&service)));
     let mut routes = Routes::new(service)
         .route(Method::PUT, "/v1/session/create", Place::Leader, Permission::View, session::create)
         .route(Method::PUT, "/v1/session/renew/{id}", Place::Leader, Permission::View, session::renew)

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use autopilot_node::control::ControlStore;
-use autopilot_node::{Controlled, Node};
+use autopilot_node::{Controlled, Node, read};
 use autopilot_operator::http::ApiError;
+use autopilot_operator::http::params::Consistency;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::ProposeError;
 
 use super::timers::Timers;
 use crate::kv::command::DecodeError;
-use crate::kv::limits::{FORMAT_LONG_KEYS, SHORT_KEY_BYTES_MAX};
+use crate::kv::format;
 use crate::kv::session_command::SessionCommand;
 use crate::kv::{Command, KvStore, Outcome};
 
@@ -29,42 +30,68 @@ pub(super) struct Service {
 impl Service {
     /// Replicates a command and returns the state machine's response.
     pub(super) async fn propose(&self, command: &Command) -> Result<Bytes, ApiError> {
-        self.check_key_length(command.longest_key()).await?;
         let bytes = command.encode();
-        self.replicate(Command::decode(&bytes).err(), bytes, Bytes::new()).await
+        self.replicate(Command::decode(&bytes).map(|it| it.format()), bytes, Bytes::new()).await
     }
 
     pub(super) async fn propose_session(&self, command: &SessionCommand) -> Result<Bytes, ApiError> {
-        self.check_key_length(command.longest_key()).await?;
         let bytes = command.encode();
-        self.replicate(SessionCommand::decode(&bytes).err(), bytes, command.extensions()).await
+        self.replicate(SessionCommand::decode(&bytes).map(|_| command.format()), bytes, command.extensions())
+            .await
     }
 
-    /// Refuses a long key unless every server supports the data format (the version of the commands) that allows it. An
-    /// earlier version would halt on such a command.
-    async fn check_key_length(&self, bytes: usize) -> Result<(), ApiError> {
-        if bytes <= SHORT_KEY_BYTES_MAX || self.store.format_in_use() >= FORMAT_LONG_KEYS {
-            return Ok(());
-        }
-        self.node.check_support(FORMAT_LONG_KEYS).await.map_err(|hint| {
-            ApiError::Conflict(format!(
-                "nothing was changed: a key above {SHORT_KEY_BYTES_MAX} bytes needs support on every server; {hint}"
-            ))
-        })
-    }
-
-    /// Proposes an encoded command, unless it is `undecodable`. `extensions` is opaque metadata for its log entry.
+    /// Proposes an encoded command that `needs` a format, and raises the format for it if it changes something.
     async fn replicate(
         &self,
-        undecodable: Option<DecodeError>,
+        needs: Result<u32, DecodeError>,
         bytes: Bytes,
         extensions: Bytes,
     ) -> Result<Bytes, ApiError> {
         // An undecodable command in the log would stop every server.
-        if let Some(error) = undecodable {
-            tracing::error!(%error, "a command that cannot be decoded is not replicated");
+        let Ok(needs) = needs.inspect_err(
+            |error| tracing::error!(%error, "a command that cannot be decoded is not replicated"),
+        ) else {
             return Ok(Outcome::Unknown.encode());
+        };
+        if needs > 0 && needs > self.enforced_format() {
+            let dry_run = || Ok(self.store.dry_run(bytes.clone()));
+            if let (Some(response), _) =
+                read::read(self.node.raft(), Consistency::Consistent, dry_run).await?
+            {
+                return Ok(response);
+            }
+            self.raise_format(needs).await?;
         }
+        self.append(bytes, extensions).await
+    }
+
+    /// The format below which a release stops on this state. Release 0.1.1 stored details without raising it.
+    pub(super) fn enforced_format(&self) -> u32 {
+        if self.store.has_format_marker() {
+            format::DETAILS
+        } else {
+            self.store.format_in_use().min(format::SESSIONS)
+        }
+    }
+
+    pub(super) async fn raise_format(&self, to: u32) -> Result<(), ApiError> {
+        if to <= self.enforced_format() {
+            return Ok(());
+        }
+        self.node.check_support(to).await.map_err(|hint| {
+            let release = format::oldest_release(to);
+            ApiError::Conflict(format!(
+                "nothing was changed: this request needs release {release} or later on every server; {hint}"
+            ))
+        })?;
+        // The first session raises the format by itself.
+        if to == format::DETAILS {
+            self.append(format::raise_to_details().encode(), Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    async fn append(&self, bytes: Bytes, extensions: Bytes) -> Result<Bytes, ApiError> {
         let applied =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.node.raft().propose_with(bytes, extensions)).await;
         Ok(applied.map_err(|_| ProposeError::OutcomeUnknown)??.response)

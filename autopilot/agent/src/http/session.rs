@@ -12,7 +12,7 @@ use super::service::Service;
 use super::session_body::{self, SessionEntry};
 use super::{blocking, expiry};
 use crate::kv::Outcome;
-use crate::kv::limits::{FORMAT_SESSION_DETAILS, FORMAT_SESSIONS};
+use crate::kv::format;
 use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
 use crate::kv::session_command::{INVALID_SESSION, LockRequest, SessionCommand};
 
@@ -56,21 +56,10 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     session.owner = call.principal.clone().unwrap_or_default();
     bind_to_server(&service, &call, &mut session);
     service.node.check_disk_space()?;
-    let refusal = |feature: &str, hint| {
-        ApiError::Conflict(format!("no session was created: {feature} need support on every server; {hint}"))
-    };
-    // The first session needs every server to support a newer data format (version of the commands and snapshots).
-    if current(&service).await?.index == 0 {
-        service.node.check_support(FORMAT_SESSIONS).await.map_err(|hint| refusal("sessions", hint))?;
-    }
-    // Earlier data formats lack the fields in `details`, such as the part of a name beyond the old length limit.
-    // Replicas must agree, so these fields are stored only if every server supports them.
-    if session.details.as_ref().is_some_and(|details| !details.name_overflow.is_empty()) {
-        let supported = service.node.check_support(FORMAT_SESSION_DETAILS).await;
-        supported.map_err(|hint| refusal("long names", hint))?;
-    } else if service.node.advertised_format() < FORMAT_SESSION_DETAILS {
-        session.details = None;
-    }
+    // During an upgrade, clients get the older release's sessions rather than none. Only a long name cannot be dropped.
+    let (is_mixed, implied) =
+        (service.node.advertised_format() < format::DETAILS, session_body::implied_details(&session));
+    session.details.take_if(|details| *details == implied || (is_mixed && details.name_overflow.is_empty()));
     let id = new_id();
     match Outcome::decode(
         &service.propose_session(&SessionCommand::Create { id: id.clone(), session }).await?,

@@ -39,12 +39,15 @@ pub(super) struct SessionEntry {
     modify_index: u64,
 }
 
+/// The details of a session that has none stored.
+pub(super) fn implied_details(session: &Session) -> Details {
+    let ttl_text = if session.ttl.is_zero() { String::new() } else { duration::format(session.ttl) };
+    Details { ttl_text, ..Details::default() }
+}
+
 impl SessionEntry {
-    pub(super) fn new(id: &str, session: Session, index: u64) -> Self {
-        let details = session.details.unwrap_or_else(|| Details {
-            ttl_text: if session.ttl.is_zero() { String::new() } else { duration::format(session.ttl) },
-            ..Details::default()
-        });
+    pub(super) fn new(id: &str, mut session: Session, index: u64) -> Self {
+        let details = session.details.take().unwrap_or_else(|| implied_details(&session));
         Self {
             id: id.to_owned(),
             name: session.name + &details.name_overflow,

@@ -11,7 +11,6 @@ use std::io::{self, Read, Write};
 use autopilot_node::control::encoding::DecodeError;
 use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
-use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS};
 use super::session::{RECORD_SESSION, Sessions};
 use super::snapshot::{RecordWriter, invalid, out_of_order, read_records, restore_record};
 use super::state::State;
@@ -32,9 +31,8 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
     let mut format = 0;
     let end = read_records(state, |record| {
         let decoded = decode_record(record)?;
-        // `has_long_keys` is set by the record that says that a key has exceeded the length limit of earlier versions.
-        if decoded.has_long_keys || Sessions::is_record(record[0]) {
-            format = format.max(if decoded.has_long_keys { FORMAT_LONG_KEYS } else { FORMAT_SESSIONS });
+        if decoded.has_format_marker || Sessions::is_record(record[0]) {
+            format = format.max(decoded.format());
             return records.copy(record).map_err(StateError::Write);
         }
         let Some((key, _)) = decoded.entries.iter().next() else {
@@ -96,7 +94,7 @@ pub(crate) fn count(
                 }
                 "KVS"
             }
-            None if decoded.has_long_keys => "Format",
+            None if decoded.has_format_marker => "Format",
             None if record[0] == RECORD_SESSION => "Session",
             None if Sessions::is_record(record[0]) => "Lock",
             None if decoded.control.autopilot.is_some() => "Autopilot",

@@ -55,11 +55,17 @@ struct Node {
     left: Link,
     right: Link,
     count: usize,
+    /// The size of the keys and values in the subtree.
+    bytes: usize,
     max_index: u64,
 }
 
 fn count(link: &Link) -> usize {
     link.as_ref().map_or(0, |node| node.count)
+}
+
+fn bytes(link: &Link) -> usize {
+    link.as_ref().map_or(0, |node| node.bytes)
 }
 
 fn max_index(link: &Link) -> u64 {
@@ -70,6 +76,7 @@ impl Node {
     /// Recomputes the subtree's size and highest modify index.
     fn update_summary(&mut self) {
         self.count = count(&self.left) + count(&self.right) + 1;
+        self.bytes = bytes(&self.left) + bytes(&self.right) + self.key.len() + self.entry.value.len();
         self.max_index = self.entry.modify_index.max(max_index(&self.left)).max(max_index(&self.right));
     }
 
@@ -81,6 +88,7 @@ impl Node {
             left,
             right,
             count: 0,
+            bytes: 0,
             max_index: 0,
         };
         node.update_summary();
@@ -91,6 +99,11 @@ impl Node {
 impl Entries {
     pub(super) fn len(&self) -> usize {
         count(&self.root)
+    }
+
+    /// The size of all keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        bytes(&self.root)
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Entry> {
@@ -227,9 +240,16 @@ fn max_index_to(mut cursor: &Link, prefix: &str) -> u64 {
 
 fn insert(cursor: &mut Link, key: &str, entry: Entry) {
     let Some(link) = cursor else {
-        let max_index = entry.modify_index;
-        *cursor =
-            Some(Arc::new(Node { key: key.into(), entry, left: None, right: None, count: 1, max_index }));
+        let (max_index, bytes) = (entry.modify_index, key.len() + entry.value.len());
+        *cursor = Some(Arc::new(Node {
+            key: key.into(),
+            entry,
+            left: None,
+            right: None,
+            count: 1,
+            bytes,
+            max_index,
+        }));
         return;
     };
     let node = Arc::make_mut(link);

@@ -12,6 +12,7 @@ pub(crate) mod backup;
 pub mod command;
 mod deletions;
 mod entries;
+pub(crate) mod format;
 pub(crate) mod limits;
 mod locking;
 pub(crate) mod session;

@@ -30,11 +30,11 @@ pub(crate) struct Session {
     pub(crate) lock_delay: Duration,
     /// Whether its keys are deleted when it ends, instead of released.
     pub(crate) delete_keys: bool,
-    /// The fields that a later release added. `None` if a member ran an earlier version when the session was created.
+    /// `None` if they would add nothing, or if a member could not read them when the session was created.
     pub(crate) details: Option<Details>,
 }
 
-/// The session fields that were added after the release built from commit 17c2dac, which ignores them.
+/// The session fields that need [`DETAILS`](super::format::DETAILS).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// The part of the name beyond the length limit of [`Session::name`].
@@ -134,6 +134,8 @@ const RECORD_DELAY: u8 = 35;
 pub(crate) struct Sessions {
     /// The log index of the last change of a session; 0 until the first one is created.
     pub(crate) index: u64,
+    /// How many sessions have [`Details`].
+    pub(super) with_details: usize,
     /// By id. The value is the encoded session, and the flags are its TTL in nanoseconds.
     by_id: Entries,
     /// By id, the sessions that end when a server fails. The value is that server's id.
@@ -212,6 +214,7 @@ impl Sessions {
         if let Some(details) = session.details.as_ref().filter(|details| !details.server.is_empty()) {
             self.server_bound.insert(id, Entry { value: details.server.clone().into(), ..Entry::NONE });
         }
+        self.with_details += usize::from(session.details.is_some());
         self.by_id.insert(id, entry);
     }
 
@@ -230,6 +233,7 @@ impl Sessions {
                 );
             }
         }
+        self.with_details -= usize::from(session.details.is_some());
         self.by_id.remove(id);
         self.server_bound.remove(id);
         self.index = index;
@@ -274,12 +278,15 @@ impl Sessions {
         if self.index > 0 {
             write(RECORD_INDEX, "", &Entry { modify_index: self.index, ..Entry::NONE })?;
         }
-        for (tag, table) in
-            [(RECORD_SESSION, &self.by_id), (RECORD_LOCK, &self.locks), (RECORD_DELAY, &self.delays)]
-        {
+        for (tag, table) in self.tables() {
             table.iter().try_for_each(|(key, entry)| write(tag, key, entry))?;
         }
         Ok(())
+    }
+
+    /// The tables that a snapshot holds, with the tags of their records.
+    pub(super) const fn tables(&self) -> [(u8, &Entries); 3] {
+        [(RECORD_SESSION, &self.by_id), (RECORD_LOCK, &self.locks), (RECORD_DELAY, &self.delays)]
     }
 
     pub(super) const fn is_record(tag: u8) -> bool {

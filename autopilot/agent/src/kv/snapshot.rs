@@ -20,8 +20,8 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
-/// A marker without fields. It is written once any command has used a key that is too long for earlier versions.
-const RECORD_LONG_KEYS: u8 = 36;
+/// Has no fields, and marks a snapshot of format 2.
+const RECORD_FORMAT_MARKER: u8 = 36;
 // All other tags belong to the records of sessions and of autopilot's replicated state (`ControlState`).
 const RECORD_END: u8 = 3;
 
@@ -106,12 +106,20 @@ pub(super) fn write(state: State, out: &mut dyn Write) -> io::Result<()> {
     let mut records = RecordWriter::begin(out)?;
     let keys = state.entries.len() as u64;
     state.entries.consume(&mut |key, entry| records.entry(RECORD_ENTRY, key, entry))?;
-    if state.has_long_keys {
-        records.copy(&[RECORD_LONG_KEYS])?;
+    if state.has_format_marker {
+        records.copy(&[RECORD_FORMAT_MARKER])?;
     }
     state.sessions.records(|tag, key, entry| records.entry(tag, key, entry))?;
     records.control(&state.control)?;
     records.end(keys, state.kv_index).map(drop)
+}
+
+/// Returns about how many bytes `write` would write.
+pub(super) fn size(state: &State) -> u64 {
+    /// Three lengths, a tag and three integers.
+    const RECORD_OVERHEAD: usize = 3 * 4 + 1 + 3 * 8;
+    let tables = state.sessions.tables().into_iter().map(|(_, table)| table).chain([&state.entries]);
+    tables.map(|table| (table.bytes() + table.len() * RECORD_OVERHEAD) as u64).sum()
 }
 
 pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
@@ -228,8 +236,8 @@ pub(super) fn restore_record(state: &mut State, record: &[u8]) -> Result<(), Dec
         let (key, entry) = read_entry(fields)?;
         return state.sessions.restore_record(tag, key, entry);
     }
-    if record == [RECORD_LONG_KEYS] {
-        state.has_long_keys = true;
+    if record == [RECORD_FORMAT_MARKER] {
+        state.has_format_marker = true;
         return Ok(());
     }
     state.control.restore_record(record)

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::command::{Command, Outcome};
 use super::deletions::Deletions;
 use super::entries::{Entries, Entry};
+use super::format;
 use super::session::{Lock, Sessions};
 use super::session_command::{OutcomeWithLocks, TxnOp};
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
@@ -23,8 +24,8 @@ pub(super) struct State {
     pub(super) kv_index: u64,
     /// The indexes of deletions, which blocking queries need.
     pub(super) deletions: Deletions,
-    /// Whether a command has had a key that earlier versions cannot decode.
-    pub(super) has_long_keys: bool,
+    /// Whether a command has raised the format to [`format::DETAILS`].
+    pub(super) has_format_marker: bool,
 }
 
 /// Prepares a value from a command or record of `size` bytes for long-term storage, so that it does not keep a much
@@ -34,6 +35,15 @@ pub(super) fn compact_value(value: Bytes, size: usize) -> Bytes {
 }
 
 impl State {
+    /// The format that a server must support to read this state.
+    pub(super) const fn format(&self) -> u32 {
+        match (self.has_format_marker || self.sessions.with_details > 0, self.sessions.index > 0) {
+            (true, _) => format::DETAILS,
+            (false, true) => format::SESSIONS,
+            (false, false) => 0,
+        }
+    }
+
     /// Applies a command of `size` encoded bytes, and returns the response. `budget` is the number of response bytes
     /// left for this batch. A response that exceeds it is shortened, but the change stands: the state must not depend
     /// on how commands are batched. `policy` is the voter selection policy that accompanies `SetAutopilot`.

@@ -7,18 +7,21 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 pub use autopilot_node::control::KeptLedger;
 use autopilot_node::control::{ControlState, ControlStore, StagedBackup, StateError};
 pub use autopilot_operator::settings::Versioned;
 use bytes::Bytes;
-use parking_lot::RwLock;
-use raft::{Digester, SnapshotWriter, StateMachine};
+use parking_lot::{RwLock, RwLockReadGuard};
+use raft::core::EntryKind;
+use raft::{Digester, EntryId, SnapshotWriter, StateMachine};
 use tokio::sync::watch;
 
 use super::command::{AutopilotSettings, Command, DecodeError};
+use super::entries::Entries;
 pub use super::entries::Entry;
-use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS, SHORT_KEY_BYTES_MAX};
+use super::format::{self, SHORT_KEY_BYTES_MAX};
 use super::session::{Lock, Sessions};
 use super::session_command::SessionCommand;
 use super::snapshot;
@@ -27,6 +30,9 @@ use super::view::View;
 
 /// Maximum total bytes of the responses to one batch of commands. All are built before the first is delivered.
 pub(super) const RESPONSES_BYTES_MAX: usize = 64 << 20;
+/// A restore drops a larger state before it loads the new one, so that memory never holds both.
+const KEPT_DURING_RESTORE_BYTES: usize = 8 << 20;
+const KEYS_LOST: &str = "this server has no state, because it failed to restore a snapshot";
 
 /// A read result with its index for blocking queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,15 +44,51 @@ pub struct Reading<T> {
 }
 
 /// Reads the replicated state of this server. Cheap to clone.
+///
+/// A read of keys blocks while a snapshot replaces a large state. If that fails, the server stops and has no keys.
 #[derive(Clone, Debug)]
 pub struct KvStore {
     published: Arc<RwLock<State>>,
+    /// Locked while a restore has dropped the old keys, and false if that restore has failed.
+    has_keys: Arc<RwLock<bool>>,
     restore_count: Arc<AtomicU64>,
     changed: watch::Receiver<u64>,
     sessions_changed: watch::Receiver<u64>,
 }
 
 impl KvStore {
+    fn with_keys(&self) -> RwLockReadGuard<'_, State> {
+        let _no_restore = self.has_keys.read();
+        self.published.read()
+    }
+
+    /// Waits until a read of keys would not block.
+    pub(crate) async fn wait_for_restore(&self) {
+        while self.has_keys.is_locked_exclusive() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Fails if the preceding read has found no keys because of a failed restore.
+    pub(crate) fn check_keys(&self) -> Result<(), &'static str> {
+        self.has_keys.read().then_some(()).ok_or(KEYS_LOST)
+    }
+
+    /// Whether a release that cannot read [`format::DETAILS`] would stop on this state.
+    pub(crate) fn has_format_marker(&self) -> bool {
+        self.published.read().has_format_marker
+    }
+
+    /// Returns the response to an encoded command on keys or sessions, if it would change none of them.
+    pub(crate) fn dry_run(&self, command: Bytes) -> Option<Bytes> {
+        let mut state = self.with_keys().clone();
+        let (before, mut budget) = ((state.kv_index, state.sessions.index), RESPONSES_BYTES_MAX);
+        let entry = raft::core::Entry::new(EntryId::new(0, u64::MAX), EntryKind::Command, command);
+        apply_one(&mut state, &entry, &mut budget)
+            .ok()
+            .filter(|_| (state.kv_index, state.sessions.index) == before)
+    }
+
     /// Returns one key. The index is its modify index or, if it is absent, an index no lower than that of its deletion.
     #[must_use]
     pub fn get(&self, key: &str) -> Reading<Option<Entry>> {
@@ -54,7 +96,7 @@ impl KvStore {
     }
 
     pub(crate) fn get_with_lock(&self, key: &str) -> (Reading<Option<Entry>>, Lock) {
-        let state = self.published.read();
+        let state = self.with_keys();
         let value = state.entries.get(key).cloned();
         let index = value.as_ref().map_or_else(|| state.deletions.key_index(key), |entry| entry.modify_index);
         (Reading { value, index: index.max(1) }, state.sessions.lock(key))
@@ -73,12 +115,12 @@ impl KvStore {
     /// Returns the blocking-query index of a prefix: the index of the last change to any key under it.
     #[must_use]
     pub fn index_below(&self, prefix: &str) -> u64 {
-        self.published.read().prefix_index(prefix)
+        self.with_keys().prefix_index(prefix)
     }
 
     /// Returns a point-in-time view of a prefix, which can be iterated without a lock.
     pub(crate) fn view(&self, prefix: &str) -> Reading<View> {
-        let state = self.published.read();
+        let state = self.with_keys();
         Reading {
             value: View::new(state.entries.clone(), state.sessions.clone(), prefix),
             index: state.prefix_index(prefix),
@@ -154,14 +196,17 @@ impl ControlStore for KvStore {
         self.published.read().control.clone()
     }
 
-    /// Returns the data format (version of the commands and snapshots) that a server needs to read this state.
     fn format_in_use(&self) -> u32 {
-        let state = self.published.read();
-        match (state.has_long_keys, state.sessions.index > 0) {
-            (true, _) => FORMAT_LONG_KEYS,
-            (false, true) => FORMAT_SESSIONS,
-            (false, false) => 0,
-        }
+        self.published.read().format()
+    }
+
+    fn oldest_release(&self) -> Option<&'static str> {
+        Some(format::oldest_release(self.format_in_use()))
+    }
+
+    fn snapshot_bytes(&self) -> Option<u64> {
+        let _present = self.has_keys.try_read().filter(|has_keys| **has_keys)?;
+        Some(snapshot::size(&self.published.read()))
     }
 
     /// Validates a backup and prepares it for a restore.
@@ -179,6 +224,7 @@ impl ControlStore for KvStore {
 pub struct KvMachine {
     state: State,
     published: Arc<RwLock<State>>,
+    has_keys: Arc<RwLock<bool>>,
     restore_count: Arc<AtomicU64>,
     changed: watch::Sender<u64>,
     sessions_changed: watch::Sender<u64>,
@@ -191,9 +237,10 @@ impl KvMachine {
         let published = Arc::new(RwLock::new(State::default()));
         let (sender, changed) = watch::channel(0);
         let (sessions_sender, sessions_changed) = watch::channel(0);
-        let restore_count = Arc::default();
+        let (restore_count, has_keys) = (Arc::default(), Arc::new(RwLock::new(true)));
         let store = KvStore {
             published: Arc::clone(&published),
+            has_keys: Arc::clone(&has_keys),
             restore_count: Arc::clone(&restore_count),
             changed,
             sessions_changed,
@@ -202,6 +249,7 @@ impl KvMachine {
             Self {
                 state: State::default(),
                 published,
+                has_keys,
                 restore_count,
                 changed: sender,
                 sessions_changed: sessions_sender,
@@ -221,31 +269,30 @@ impl KvMachine {
             sender.send_if_modified(|current| std::mem::replace(current, index) != index);
         }
     }
+}
 
-    /// Applies one command. `budget` is the number of response bytes that remain for this batch. The entry's
-    /// `extensions` are metadata that Raft stores beside the command, and `policy` is the voter selection policy that a
-    /// change of autopilot's configuration may carry.
-    fn apply_one(&mut self, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
-        let (data, state) = (&entry.data, &mut self.state);
-        if SessionCommand::matches(data) {
-            let command = SessionCommand::decode(data)?.with_extensions(&entry.extensions)?;
-            state.has_long_keys |= command.longest_key() > SHORT_KEY_BYTES_MAX;
-            return Ok(state.apply_session(entry.id, command, data.len(), budget));
-        }
-        let (command, policy) = Command::decode_with_policy(data)?;
-        state.has_long_keys |= command.longest_key() > SHORT_KEY_BYTES_MAX;
-        Ok(state.apply(entry.id.index.0, (command, policy), data.len(), budget))
+/// `budget` is the number of response bytes that remain for this batch.
+fn apply_one(state: &mut State, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
+    let data = &entry.data;
+    if SessionCommand::matches(data) {
+        let command = SessionCommand::decode(data)?.with_extensions(&entry.extensions)?;
+        state.has_format_marker |= command.longest_key() > SHORT_KEY_BYTES_MAX;
+        return Ok(state.apply_session(entry.id, command, data.len(), budget));
     }
+    let (command, policy) = Command::decode_with_policy(data)?;
+    state.has_format_marker |= command.longest_key() > SHORT_KEY_BYTES_MAX;
+    Ok(state.apply(entry.id.index.0, (command, policy), data.len(), budget))
 }
 
 impl StateMachine for KvMachine {
     /// # Panics
-    /// If this version cannot decode a command.
+    /// If this version cannot decode a command, or a failed restore has left no state.
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
+        assert!(*self.has_keys.read(), "{KEYS_LOST}");
         let mut budget = RESPONSES_BYTES_MAX;
         let responses = commands
             .iter()
-            .map(|entry| match self.apply_one(entry, &mut budget) {
+            .map(|entry| match apply_one(&mut self.state, entry, &mut budget) {
                 Ok(response) => response,
                 // Skipping the command would make this state diverge permanently, and a snapshot would hide the gap.
                 // The server stops participating until it is upgraded.
@@ -260,8 +307,8 @@ impl StateMachine for KvMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let state = self.state.clone();
-        Box::new(move |out| snapshot::write(state, out))
+        let state = self.has_keys.read().then(|| self.state.clone());
+        Box::new(move |out| snapshot::write(state.ok_or_else(|| io::Error::other(KEYS_LOST))?, out))
     }
 
     fn digest(&self) -> Option<Digester> {
@@ -269,8 +316,17 @@ impl StateMachine for KvMachine {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        let is_exclusive = self.state.entries.bytes() > KEPT_DURING_RESTORE_BYTES || !*self.has_keys.read();
+        let mut has_keys = is_exclusive.then(|| self.has_keys.write());
+        if let Some(has_keys) = &mut has_keys {
+            (**has_keys, self.state.entries) = (false, Entries::default());
+            self.publish();
+        }
         self.state = snapshot::read(state)?;
         self.publish();
+        if let Some(mut has_keys) = has_keys {
+            *has_keys = true;
+        }
         self.restore_count.fetch_add(1, Ordering::Release);
         // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
         self.changed.send_modify(|_| {});
@@ -369,7 +425,66 @@ mod tests {
         run(&mut machine, 3, &Command::DeletePrefix { prefix: String::new() });
         let (mut copy, store) = KvMachine::new();
         copy.restore(&mut snapshot_bytes(&machine).as_slice()).expect("a valid snapshot");
-        assert_eq!(store.format_in_use(), FORMAT_LONG_KEYS);
+        assert_eq!(store.format_in_use(), format::DETAILS);
+    }
+
+    #[test]
+    fn dry_run_answers_only_commands_that_change_nothing() {
+        let ((_machine, store), key) = (KvMachine::new(), "k".repeat(SHORT_KEY_BYTES_MAX + 1));
+        let outcome = |command: Command| store.dry_run(command.encode()).map(|it| Outcome::decode(&it));
+        assert_eq!(outcome(put(&key, "1", Some(7))), Some(Outcome::Refused));
+        assert_eq!(outcome(put(&key, "1", None)), None);
+        assert_eq!(outcome(Command::Delete { key, cas: None }), Some(Outcome::Applied));
+        assert_eq!(store.format_in_use(), 0);
+    }
+
+    fn large_state() -> (KvMachine, KvStore) {
+        let ((mut machine, store), value) = (KvMachine::new(), Bytes::from(vec![7; 100_000]));
+        for index in 1..=100 {
+            run(
+                &mut machine,
+                index,
+                &Command::Put { key: index.to_string(), value: value.clone(), flags: 0, cas: None },
+            );
+        }
+        (machine, store)
+    }
+
+    #[test]
+    fn size_follows_overwrites_deletions_and_restores() {
+        let (mut machine, store) = large_state();
+        run(&mut machine, 101, &put("5", "short", None));
+        run(&mut machine, 102, &Command::DeletePrefix { prefix: "1".to_owned() });
+        let (estimate, snapshot) = (store.snapshot_bytes().unwrap(), snapshot_bytes(&machine));
+        assert!(estimate.abs_diff(snapshot.len() as u64) < 64, "{estimate} of {}", snapshot.len());
+        machine.restore(&mut snapshot.as_slice()).unwrap();
+        assert_eq!(store.snapshot_bytes(), Some(estimate));
+    }
+
+    #[test]
+    fn restore_frees_a_large_state_first_and_readers_wait() {
+        let (mut machine, store) = large_state();
+        let (snapshot, old) = (snapshot_bytes(&machine), store.get("1").value.unwrap().value);
+        let (mut input, mut output) = io::pipe().unwrap();
+        let restore = std::thread::spawn(move || machine.restore(&mut input));
+        let (first, rest) = snapshot.split_at(snapshot.len() / 2);
+        io::Write::write_all(&mut output, first).unwrap();
+        assert!(old.is_unique());
+        let read = std::thread::spawn(move || store.get("1").value);
+        io::Write::write_all(&mut output, rest).unwrap();
+        drop(output);
+        restore.join().unwrap().unwrap();
+        assert_eq!(read.join().unwrap().unwrap().value, old);
+    }
+
+    #[test]
+    fn failed_restore_of_a_large_state_is_not_taken_for_an_empty_one() {
+        let (mut machine, store) = large_state();
+        let snapshot = snapshot_bytes(&machine);
+        machine.restore(&mut &snapshot[..100]).unwrap_err();
+        assert!(store.check_keys().is_err() && machine.snapshot()(&mut io::sink()).is_err());
+        machine.restore(&mut snapshot.as_slice()).unwrap();
+        assert_eq!(store.check_keys(), Ok(()));
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod cert_expiry;
 mod dead_voters;
 mod embedded; // A server embedded in another program, through the public API.
 mod fixtures;
+mod format;
 mod http_api;
 mod leaving; // Servers that leave gracefully.
 mod many_voters; // The warning that too many voters slow down writes.

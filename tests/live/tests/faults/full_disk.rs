@@ -1,5 +1,11 @@
 //! Disks that fill up, first with client data and then completely with an unrelated file.
 
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
 use live_tests::faults::disk::Disk;
 use live_tests::http::{get, put, request};
 use live_tests::{Cluster, wait_for};
@@ -68,4 +74,82 @@ fn dead_voter_does_not_count_as_having_space() {
         status => Err(format!("status {status}")),
     });
     wait_for("a deletion", || request("DELETE", &url, b"")?.ok());
+}
+
+/// Starts one server, and stores 2 MiB that do not compress.
+fn start_with_backups(data: &Path, backups: &Path) -> Cluster {
+    let cluster = Cluster::start_with(1, |_, agent| {
+        agent.data = data.to_owned();
+        agent
+            .flags
+            .extend([format!("--backup-dir={}", backups.display()), "--backup-interval=1s".to_owned()]);
+    });
+    store_random(&cluster, 0..8);
+    cluster
+}
+
+fn store_random(cluster: &Cluster, keys: Range<u32>) {
+    let mut value = vec![0; 256 << 10];
+    for key in keys {
+        File::open("/dev/urandom").unwrap().read_exact(&mut value).unwrap();
+        wait_for("a write", || put(&cluster.agents[0].url(&format!("/v1/kv/data/{key}")), &value)?.ok());
+    }
+}
+
+fn backups_in(directory: &Path) -> BTreeSet<PathBuf> {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).collect()
+}
+
+#[test]
+#[ignore = "needs root and loop devices"]
+fn backups_on_the_data_disk_give_way_except_the_newest() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::mount(&dir.path().join("disk"), 256 << 20).unwrap();
+    let backups = disk.path().join("backups");
+    let cluster = start_with_backups(&disk.path().join("data"), &backups);
+    let wait_for_count = |range: Range<usize>| {
+        wait_for("the backups", || {
+            Some(backups_in(&backups)).filter(|it| range.contains(&it.len())).ok_or(String::new())
+        })
+    };
+    wait_for_count(10..31);
+    disk.fill(1 << 20).unwrap();
+    wait_for_count(1..3);
+    store_random(&cluster, 8..9);
+    assert!(!backups_in(&backups).is_empty());
+}
+
+#[test]
+#[ignore = "needs root and loop devices"]
+fn lower_retention_frees_a_full_backup_volume() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::mount(&dir.path().join("disk"), 16 << 20).unwrap();
+    let mut cluster = start_with_backups(&dir.path().join("data"), disk.path());
+    wait_for("a full volume", || {
+        let body = get(&cluster.agents[0].url("/v1/operator/autopilot/health"))?.body;
+        if body.contains("lower backup.retain") { Ok(()) } else { Err(body) }
+    });
+    cluster.agents[0].kill();
+    let before = backups_in(disk.path());
+    cluster.agents[0].flags.push("--backup-retain=1".to_owned());
+    cluster.restart(0);
+    wait_for("a new backup", || {
+        backups_in(disk.path()).difference(&before).next().cloned().ok_or(String::new())
+    });
+}
+
+#[test]
+#[ignore = "needs root and loop devices"]
+fn deleted_keys_free_their_space_without_further_writes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::mount(&dir.path().join("disk"), 1 << 30).unwrap();
+    let cluster = Cluster::start_with(1, |_, agent| agent.data = disk.path().join("data"));
+    let empty = disk.free().unwrap();
+    store_random(&cluster, 0..600);
+    wait_for("a deletion", || request("DELETE", &cluster.agents[0].url("/v1/kv/data/?recurse"), b"")?.ok());
+    wait_for("the space", || {
+        let used = empty.saturating_sub(disk.free().unwrap());
+        if used < 70 << 20 { Ok(()) } else { Err(format!("{used} bytes are used")) }
+    });
 }

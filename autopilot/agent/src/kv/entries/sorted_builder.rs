@@ -25,8 +25,8 @@ impl SortedBuilder {
             full = Some(Arc::new(node));
             height += 1;
         }
-        // `update_summary` fills in `count` and `max_index` later: the subtree's size and its highest modify index.
-        let node = Node { key: key.into(), entry, left: full, right: None, count: 0, max_index: 0 };
+        // `update_summary` fills in the summary later.
+        let node = Node { key: key.into(), entry, left: full, right: None, count: 0, bytes: 0, max_index: 0 };
         self.stack.push((node, height));
         true
     }

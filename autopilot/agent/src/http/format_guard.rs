@@ -1,0 +1,37 @@
+//! Makes an older release refuse to start on data that it would misread.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_node::control::ControlStore;
+use raft::Role;
+
+use super::service::Service;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the server stops.
+pub(super) async fn run(service: Arc<Service>) {
+    let (raft, mut stored) = (service.node.raft(), service.enforced_format());
+    let work = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let in_use = service.store.format_in_use();
+            // Release 0.1.1, or its backup, may have left data without the marker.
+            if in_use > service.enforced_format()
+                && raft.current_metrics().role == Role::Leader
+                && service.node.advertised_format() >= in_use
+            {
+                let _ = service.raise_format(in_use).await;
+            }
+            // With the marker only in the log, that release would start, and stop once it reaches the entry.
+            if std::mem::replace(&mut stored, service.enforced_format()) < stored {
+                let _ = raft.snapshot().await;
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = service.node.stopping() => {}
+    }
+}
