@@ -85,7 +85,7 @@ impl Site {
                 grant(&self.root.join(file));
             }
         }
-        // The size in docs/operations/disks.md. The small keys add up to 2 MB.
+        // The size in docs/operations/sizing.md. The small keys add up to 2 MB.
         Server::create(&self.root, logs, name, (self.shape.state_mb + 2) * 4_250_000 + 600_000_000)
     }
 
