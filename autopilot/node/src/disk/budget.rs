@@ -24,6 +24,8 @@ use crate::files;
 const MARGIN_BYTES: u64 = 1 << 20;
 /// ZFS and btrfs may take this long to show the space of a deleted file.
 const FREEING_DELAY: Duration = Duration::from_secs(30);
+/// How long after a snapshot the space of the files that it replaces is still expected.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Budget {
@@ -31,6 +33,8 @@ pub(crate) struct Budget {
     /// Absent during a repair at startup. With it comes the number of snapshots retained.
     server: OnceLock<(Control, usize)>,
     backups: Mutex<Option<Arc<Directory>>>,
+    /// The last measurement while a snapshot was written.
+    during_snapshot: Mutex<Option<(Instant, Usage)>>,
     /// The lock also keeps two callers from deleting files for the same shortage.
     last_eviction: Mutex<Option<Instant>>,
 }
@@ -81,7 +85,16 @@ impl Budget {
                 has_checkpoint: metrics.checkpoint_index.0 > 0,
             }
         });
-        volume::measure(&self.data_dir, demand.unwrap_or_default())
+        let mut during_snapshot = self.during_snapshot.lock();
+        let mut usage = volume::measure(&self.data_dir, demand.unwrap_or_default())?;
+        during_snapshot
+            .take_if(|(at, before)| at.elapsed() > RELEASE_TIMEOUT || usage.unreleased_since(before) == 0);
+        let unreleased = during_snapshot.map_or(0, |(_, before)| usage.unreleased_since(&before));
+        if usage.written >= unreleased {
+            *during_snapshot = Some((Instant::now(), usage));
+        }
+        usage.written = usage.written.max(unreleased);
+        Ok(usage)
     }
 
     /// The files that may be deleted, least valuable first.

@@ -67,6 +67,12 @@ impl Usage {
         (self.next_snapshot() + growth).saturating_sub(self.written) + self.reserve() * 3 / 2
     }
 
+    /// How much of the space of the snapshot that was being written `before` has yet to come back. The oldest snapshot
+    /// and the log are deleted only after it is finished, and that moment is no shortage.
+    pub(super) const fn unreleased_since(&self, before: &Self) -> u64 {
+        before.written.saturating_sub(self.free.saturating_sub(before.free))
+    }
+
     /// The space that is left before writes are refused.
     pub(super) fn headroom(&self) -> u64 {
         self.available().saturating_sub(self.needed())
@@ -168,6 +174,12 @@ mod tests {
     fn state_must_fit_the_snapshot_after_the_next() {
         assert!(disk(1100, [100, 200], 200, Some(400)).is_low(false));
         assert!(!disk(1300, [100, 200], 200, Some(400)).is_low(false));
+    }
+
+    #[test]
+    fn finished_snapshot_is_credited_until_its_space_returns() {
+        let before = Usage { written: 300, ..usage(100, 0, 300) };
+        assert_eq!([90, 250, 700].map(|free| usage(free, 0, 300).unreleased_since(&before)), [300, 150, 0]);
     }
 
     #[test]
