@@ -145,6 +145,10 @@ pub struct Members {
     datacenter: Arc<str>,
 }
 
+// Released programs may rely on these. A panic cannot leave the map behind the only lock half changed.
+impl std::panic::UnwindSafe for Members {}
+impl std::panic::RefUnwindSafe for Members {}
+
 /// A bound socket that is not gossiping yet, so its port can go into the profile.
 #[derive(Debug)]
 pub struct GossipSocket {

@@ -77,13 +77,6 @@ pub enum Observation {
         /// Whether it is a pre-vote.
         pre_vote: bool,
     },
-    /// This server gave up leadership by itself, without having seen a higher term.
-    SteppedDown {
-        /// The term in which it led.
-        term: Term,
-        /// Why, for a log.
-        reason: &'static str,
-    },
     /// A local snapshot is durable.
     SnapshotTaken {
         /// The last entry in it.
@@ -148,6 +141,13 @@ pub enum Observation {
         own: Option<ClusterId>,
         /// The other server's cluster.
         theirs: Option<ClusterId>,
+    },
+    /// This server gave up leadership by itself, without having seen a higher term.
+    SteppedDown {
+        /// The term in which it led.
+        term: Term,
+        /// Why, for a log.
+        reason: &'static str,
     },
 }
 
