@@ -35,7 +35,7 @@ impl Attempts {
         Self { membership, directory, in_use: Arc::default(), undelivered: None }
     }
 
-    /// `waits_for` is told what the attempt is about to wait for.
+    /// Calls `waits_for` before each blocking stage, so that a timeout can name it.
     pub(super) async fn run(&mut self, waits_for: impl Fn(String)) -> Result<Backup, String> {
         let config = self.directory.config.clone();
         waits_for(config.dir.display().to_string());
