@@ -52,5 +52,6 @@ pub(super) async fn run(command: &str, backup: &Path, scratch_dir: &Path) -> io:
     stderr.seek(SeekFrom::Start(stderr.metadata()?.len().saturating_sub(ERROR_BYTES_MAX)))?;
     stderr.take(ERROR_BYTES_MAX).read_to_end(&mut tail)?;
     let text = String::from_utf8_lossy(&tail).replace(char::is_control, " ");
-    Err(io::Error::other(format!("{status}: {}", text.trim())))
+    let separator = if text.trim().is_empty() { "" } else { ": " };
+    Err(io::Error::other(format!("{status}{separator}{}", text.trim())))
 }
