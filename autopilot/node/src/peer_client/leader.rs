@@ -437,6 +437,18 @@ fn interrupted(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn missing_route_is_told_apart_from_missing_key() {
+        let call = internal_call(Method::GET, "/v1/new", "").unwrap();
+        let leader = Peer { id: None, http: ([127, 0, 0, 1], 8500).into() };
+        let response = autopilot_operator::http::not_found(axum::extract::Request::default()).await;
+        let (status, body) =
+            (response.status(), axum::body::to_bytes(response.into_body(), 1024).await.unwrap());
+        let text = missing_route(status, &body, &call, &leader).unwrap();
+        assert!(text.starts_with(b"there is no endpoint /v1/new on the leader"), "{text:?}");
+        assert_eq!(missing_route(status, b"", &call, &leader), None);
+    }
+
     #[test]
     fn blocking_query_outlasts_leader_failures() {
         let start = Instant::now();
