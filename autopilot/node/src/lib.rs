@@ -99,7 +99,7 @@ mod server;
 mod tests;
 
 pub use autopilot_operator as operator;
-pub use autopilot_operator::http::ApiError as Error;
+pub use autopilot_operator::http::{ApiError as Error, CommandOutcome};
 pub use {autopilot, axum, raft};
 
 pub use self::address::Addresses;

@@ -16,8 +16,7 @@ impl<S: Replicated> Node<S> {
     /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
     ///
     /// # Errors
-    /// After [`OutcomeUnknown`](ApiError::OutcomeUnknown) the command may still be applied, and the text of
-    /// [`Failed`](ApiError::Failed) says if it was. After any other error it was not and will not be.
+    /// [`outcome`](ApiError::outcome) says whether the command was applied.
     pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {
         response::<S>(&self.encode_and_propose(command).await?)
     }
@@ -34,9 +33,11 @@ impl<S: Replicated> Node<S> {
         let index = match index_of_response(&bytes) {
             Some(index) => index,
             // The response has no index. Return a later one: waiting for that also waits for this command.
-            None => self.read_index().await.map(CommandIndex::first_in).map_err(|error| {
-                ApiError::Failed(format!("the command was applied once, but its index is unknown: {error}"))
-            })?,
+            None => self
+                .read_index()
+                .await
+                .map(CommandIndex::first_in)
+                .map_err(|error| ApiError::applied_but(format!("its index is unknown: {error}")))?,
         };
         Ok((response::<S>(&bytes)?, index))
     }
@@ -119,9 +120,6 @@ impl<S: Replicated> Node<S> {
 }
 
 fn response<S: Replicated>(bytes: &[u8]) -> Result<S::Response, ApiError> {
-    decode_response(bytes).map_err(|error| {
-        ApiError::Failed(format!(
-            "the command was applied once, but its response cannot be returned: {error}"
-        ))
-    })
+    decode_response(bytes)
+        .map_err(|error| ApiError::applied_but(format!("its response cannot be returned: {error}")))
 }

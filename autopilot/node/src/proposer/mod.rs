@@ -173,7 +173,9 @@ impl Proposer {
                 Ok(response) => return Ok(response),
                 Err(SessionError::AnswerNotKept) => {
                     attempts.uncertain = false;
-                    return Err(ApiError::Failed("the command was applied once, but its response was lost in a failover; do not propose it again".to_owned()));
+                    return Err(ApiError::applied_but(
+                        "its response was lost in a failover; do not propose it again",
+                    ));
                 }
                 // The session has expired, or a later request has superseded (overtaken) this one. A restore or newer
                 // sessions have evicted this session from the cluster's table, and probably the idle ones too.
@@ -193,7 +195,7 @@ impl Proposer {
         // Opening a second session does no harm.
         let response =
             self.retry(&Bytes::new(), &Session::opening(nonce), &mut false, &mut attempts.last_error).await?;
-        Session::opened(nonce, &response).map_err(|error| ApiError::Failed(error.to_string()))
+        Session::opened(nonce, &response).map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 
     /// Sends an entry until it is applied or finally refused. On success `uncertain` describes the earlier attempts.

@@ -11,8 +11,22 @@ use raft::{ProposeError, ReadError};
 /// The documented phrase in every response whose outcome is unknown.
 pub const MAY_HAVE_BEEN_MADE: &str = "may have been made";
 
-/// Why a request failed. Nothing was changed, except after [`ApiError::OutcomeUnknown`] and where the text of
-/// [`ApiError::Failed`] says so.
+/// Begins the text of an error after a command was applied. Released programs expect [`ApiError::Failed`] then.
+const WAS_APPLIED: &str = "the command was applied once, but ";
+
+/// What became of the command or change of a failed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommandOutcome {
+    /// It was applied once, and only its response is missing. Do not repeat it.
+    Applied,
+    /// It was not applied, and will not be.
+    NotApplied,
+    /// It may have been applied, or may still be. Read before repeating it.
+    Unknown,
+}
+
+/// Why a request failed. [`ApiError::outcome`] says whether it changed anything.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiError {
@@ -41,13 +55,28 @@ pub enum ApiError {
     NoLeader,
     /// The leader is temporarily unable to serve it (500); a retry is safe.
     Unavailable(String),
-    /// The request failed; the text gives the outcome (500).
+    /// The request failed for another reason (500).
     Failed(String),
     /// The change may or may not have been made (500); read before a retry.
     OutcomeUnknown(String),
 }
 
 impl ApiError {
+    /// Creates an error whose outcome is [`CommandOutcome::Applied`].
+    pub fn applied_but(problem: impl fmt::Display) -> Self {
+        Self::Failed(format!("{WAS_APPLIED}{problem}"))
+    }
+
+    /// Returns whether the command was applied.
+    #[must_use]
+    pub fn outcome(&self) -> CommandOutcome {
+        match self {
+            Self::Failed(text) if text.starts_with(WAS_APPLIED) => CommandOutcome::Applied,
+            Self::Failed(_) | Self::OutcomeUnknown(_) => CommandOutcome::Unknown,
+            _ => CommandOutcome::NotApplied,
+        }
+    }
+
     /// Returns whether nothing was changed and another attempt may succeed.
     #[must_use]
     pub const fn may_be_retried(&self) -> bool {

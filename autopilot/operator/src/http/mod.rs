@@ -14,7 +14,7 @@ mod streaming;
 // `DRAIN_BYTES_MAX` limits how much of a refused request's body is read and discarded.
 pub use call::{Call, DRAIN_BYTES_MAX};
 // `MAY_HAVE_BEEN_MADE` is the phrase in the error message of a write whose outcome is unknown.
-pub use error::{ApiError, MAY_HAVE_BEEN_MADE};
+pub use error::{ApiError, CommandOutcome, MAY_HAVE_BEEN_MADE};
 // `NOT_APPLIED` and `OUTCOME` are response headers that say whether a failed write may have been applied.
 // `ResponseBudget` bounds the memory of responses that clients have not read yet.
 pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget};
