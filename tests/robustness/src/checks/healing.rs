@@ -77,7 +77,7 @@ pub(crate) fn common_checksum(cluster: &Cluster, path: &str) -> Result<u32, Stri
 }
 
 fn checksum(cluster: &Cluster, server: usize, path: &str) -> anyhow::Result<u32> {
-    let response = cluster.workload.patient.send("GET", &cluster.workload.url(server, path), b"")?;
+    let response = cluster.workload.listing.send("GET", &cluster.workload.url(server, path), b"")?;
     anyhow::ensure!(response.status() == 200, "status {}", response.status());
     let (mut body, mut buffer, mut hasher) =
         (response.into_body().into_reader(), vec![0; 1 << 16], crc32fast::Hasher::new());

@@ -21,7 +21,9 @@ pub(crate) struct Workload {
     /// Stops the writes, so that replicas can be compared.
     pub(crate) paused: AtomicBool,
     /// Waits long enough for the slowest supported disks and links.
-    pub(crate) patient: Client,
+    patient: Client,
+    /// Has the time to list a large state on a busy machine.
+    pub(crate) listing: Client,
     /// Gives up soon, so that a paused server has recent requests waiting when it resumes.
     pub(super) impatient: Client,
     /// Like `patient`, with a new connection for each request.
@@ -94,6 +96,7 @@ impl Workload {
             records: Mutex::default(),
             paused: AtomicBool::new(false),
             patient: Client::new(access, Duration::from_secs(15))?,
+            listing: Client::new(access, Duration::from_secs(90))?,
             impatient: Client::new(access, Duration::from_millis(1500) + 4 * latency)?,
             reconnecting: Client::new(&closing, Duration::from_secs(15))?,
             busy_until: Mutex::default(),
