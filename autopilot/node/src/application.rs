@@ -21,8 +21,10 @@ pub struct Application {
     pub(crate) version: String,
     /// The highest format (version of the application's commands and snapshots) that this program can read.
     pub(crate) format: u32,
-    /// The type of the state, if it is a [`Replicated`](crate::Replicated) one.
+    /// The type of the state, if it is a [`TypedState`](crate::TypedState).
     pub(crate) state_type: Option<&'static str>,
+    /// Whether that state is a [`Durable`](crate::Durable) one.
+    pub(crate) is_durable: bool,
     /// Whether it can check that a command decodes.
     pub(crate) checks_commands: bool,
     /// Whether it can check that a snapshot decodes.
@@ -43,6 +45,7 @@ impl Application {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             format: 0,
             state_type: None,
+            is_durable: false,
             checks_commands: false,
             checks_snapshots: false,
             build_id: 0,
@@ -66,8 +69,11 @@ impl Application {
         self.name == Self::AGENT
     }
 
-    /// Returns whether the state machine is a [`Replicated`](crate::Replicated) one, as opposed to a byte-level one.
-    pub(crate) const fn has_serde_state(&self) -> bool {
+    pub(crate) const fn is_typed_in_memory(&self) -> bool {
+        self.is_typed() && !self.is_durable
+    }
+
+    pub(crate) const fn is_typed(&self) -> bool {
         self.state_type.is_some()
     }
 

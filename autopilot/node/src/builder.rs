@@ -1,9 +1,4 @@
 //! Configures and starts a node.
-//!
-//! Each kind of state machine has its own constructor: [`Node::builder`] for a typed one (serde types),
-//! [`Node::raw_builder`] for a raw one (bytes), and [`Node::controlled_builder`] for a controlled one (bytes, and it
-//! also stores autopilot's replicated state). The agent, the key-value store of the `autopilot` binary, is of the last
-//! kind.
 
 use std::any::Any;
 use std::fmt;
@@ -24,9 +19,14 @@ use crate::codec::{self, Encoder};
 use crate::config::{AgentConfig, ConfigError, Setup};
 use crate::control::{CONTROL_MARKER, ControlStore};
 use crate::machine::envelope::Envelope;
+use crate::machine::in_memory::MemoryStore;
+use crate::machine::on_disk::DiskStore;
 use crate::machine::progress::Progress;
-use crate::machine::typed::{self, CommandEncoder, SerdeStateMachine};
-use crate::machine::{CommandCheck, Controlled, Raw, Replicated, SnapshotCheck};
+use crate::machine::store::Store;
+use crate::machine::typed::{CommandEncoder, TypedMachine};
+use crate::machine::{
+    CommandCheck, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, SnapshotCheck, TypedState,
+};
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
 use crate::proposer::Proposer;
@@ -83,20 +83,43 @@ impl<S: Replicated> Node<S> {
     /// an application with another name.
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
+        Builder::typed(name, move |_, progress| Ok((MemoryStore::new(Arc::clone(&state), progress), state)))
+    }
+}
+
+impl<D: Durable> Node<OnDisk<D>> {
+    /// Creates a builder for a state in a database. See [`Node::builder`] for the name.
+    ///
+    /// `open` gets the data directory once it is locked, and may block. It opens the database there, or creates an empty one.
+    pub fn durable_builder(
+        name: &str,
+        open: impl Fn(&Path) -> DatabaseResult<D> + Send + Sync + 'static,
+    ) -> Builder<OnDisk<D>> {
+        let mut builder = Builder::typed(name, |data_dir, progress| {
+            let (store, state) = DiskStore::open(Box::new(open), data_dir, progress)?;
+            Ok((store, Arc::new(RwLock::new(state))))
+        });
+        builder.spec.application.is_durable = true;
+        builder
+    }
+}
+
+impl<S: TypedState> Builder<S> {
+    fn typed<T: Store>(
+        name: &str,
+        open: impl FnOnce(&Path, Arc<Progress>) -> io::Result<(T, Arc<RwLock<S>>)> + Send + 'static,
+    ) -> Self {
         let open = move |context: OpenContext<'_>| {
-            let typed = SerdeStateMachine::new(
-                Arc::clone(&state),
-                Arc::clone(&context.progress),
-                context.application.build_id,
-            );
+            let (store, state) = open(context.data_dir, Arc::clone(&context.progress))?;
+            let typed = TypedMachine::new(store, Arc::clone(&context.progress), context.application.build_id);
             let initial_state = Some(typed.initial_state()?);
             Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
         };
-        let mut builder = Builder {
+        let mut builder = Self {
             encoder: Arc::new(CommandEncoder::<S>(Encoder::default())),
             check_command: Arc::new(|command| codec::decode_lossless::<S::Command>(command).map(drop)),
-            check_snapshot: Arc::new(typed::check_snapshot::<S>),
-            ..Builder::new(name, Box::new(open))
+            check_snapshot: Arc::new(T::check),
+            ..Self::new(name, Box::new(open))
         };
         let application = &mut builder.spec.application;
         application.state_type = Some(std::any::type_name::<S>());
@@ -237,7 +260,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Declares the highest format (version of the application's commands and rules) that this program supports; the
     /// default is 0. Raise it when a release changes a rule in `apply`, or adds a command.
     ///
-    /// For a [`Replicated`] state, a format is activated once every member supports it, and from then on no older
+    /// For a [`TypedState`], a format is activated once every member supports it, and from then on no older
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
     /// state machines, see [`Node::check_format`].
     pub const fn format(mut self, format: u32) -> Self {

@@ -35,8 +35,7 @@
 //! # }
 //! ```
 //!
-//! [`Node::raw_builder`] takes a byte-level [`StateMachine`](raft::StateMachine), which may be durable.
-//! `docs/guides/node.md` is the guide.
+//! [`Node::durable_builder`] keeps the state in a database instead. `docs/guides/node.md` is the guide.
 //!
 //! # Features
 //! * `cli`: the flags of `autopilot agent`, signal handling and logging, in the module `process`.
@@ -107,7 +106,9 @@ pub use self::application::Application;
 pub use self::builder::Builder;
 pub use self::config::Setup;
 pub use self::http::ApiServer;
-pub use self::machine::{CommandIndex, Context, Controlled, Raw, Replicated};
+pub use self::machine::{
+    CommandIndex, Context, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, TypedState,
+};
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;
 pub use self::server::StartError;

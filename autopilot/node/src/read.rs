@@ -131,12 +131,12 @@ mod tests {
     use raft::{Config, Configuration, Executor, Server};
 
     use super::*;
-    use crate::machine::typed::SerdeStateMachine;
+    use crate::machine::{in_memory::MemoryStore, typed::TypedMachine};
     use crate::tests::Counter;
 
     async fn leader(lease_reads: bool) -> Raft {
-        let machine =
-            SerdeStateMachine::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), 1);
+        let store = MemoryStore::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default());
+        let machine = TypedMachine::new(store, std::sync::Arc::default(), 1);
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)
             .config(Config { lease_reads, ..Config::default() })

@@ -11,6 +11,8 @@ use super::verdict::Verdict;
 
 /// The limit on rebuilds per day and executable.
 const REBUILDS_MAX: usize = 3;
+/// Periodic digests pause commands for at most one part in this many.
+const TIME_PER_DIGEST_PAUSE: u32 = 500;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The part of the state that survives a restart.
@@ -47,6 +49,8 @@ pub struct View {
     /// See [`RaftCore::restored_index`](crate::core::RaftCore::restored_index).
     pub restored: LogIndex,
     pub superseded: Option<(ClusterId, ClusterId)>,
+    /// How long the last digest kept the state machine from applying commands.
+    pub digest_pause: Duration,
     /// The members' reports; `None` unless this server leads.
     pub members: Option<BTreeMap<ServerId, MemberCondition>>,
 }
@@ -170,7 +174,10 @@ impl Repair {
     }
 
     pub fn verified(&mut self, succeeded: bool) {
-        let delay = self.interval / if succeeded { 1 } else { 10 };
+        let delay = match succeeded {
+            true => self.interval.max(self.view.digest_pause.saturating_mul(TIME_PER_DIGEST_PAUSE)),
+            false => self.interval / 10,
+        };
         (self.is_verifying, self.verify_at) = (false, self.verify_at.min(self.view.now + delay));
     }
 

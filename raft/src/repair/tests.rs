@@ -31,6 +31,23 @@ fn rebuild_alternates_between_sources_and_waits_longer_for_a_slow_one() {
 }
 
 #[test]
+fn long_digest_pause_stretches_the_interval() {
+    for (pause_ms, interval_s) in [(10, 300), (2000, 1000)] {
+        let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+        let verifies = |second: &u64| {
+            let (now, digest_pause) = (Time::from_millis(second * 1000), Duration::from_millis(pause_ms));
+            let mut effects = Vec::new();
+            repair.observe(
+                View { now, digest_pause, members: Some(BTreeMap::new()), ..View::default() },
+                &mut effects,
+            );
+            effects.contains(&Effect::Verify).then(|| repair.verified(true)).is_some()
+        };
+        assert_eq!(Vec::from_iter((0..2000).filter(verifies).take(2)), [30, 30 + interval_s]);
+    }
+}
+
+#[test]
 fn snapshot_of_unknown_origin_is_a_copy() {
     let (own, mut effects) = (EntryId::new(1, 5), Vec::new());
     Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default())

@@ -83,7 +83,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     let last = archive::take_snapshot(raft).await?;
     let application = &backups.application;
     // A state machine of serde types has already decoded its snapshot before storing it.
-    if application.checks_snapshots && !application.has_serde_state() {
+    if application.checks_snapshots && !application.is_typed() {
         let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
         let store = Arc::clone(&backups.membership.control.store);
         let checked =

@@ -38,6 +38,8 @@ pub(crate) struct Envelope {
     control: Arc<RwLock<ControlState>>,
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
+    /// If so, readers see a command only once its checkpoint is committed.
+    has_checkpoints: bool,
     /// Publishes the applied index, the active format and any fatal error to the rest of the server.
     progress: Arc<Progress>,
     /// The highest format (version of the application's commands and rules) that this program supports.
@@ -60,7 +62,8 @@ impl Envelope {
     ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
         let store = EnvelopeStore { control: Arc::clone(&control), check };
-        (Self { inner: SessionStateMachine::new(inner), control, changed: false, progress, format }, store)
+        let inner = SessionStateMachine::new(inner);
+        (Self { inner, control, changed: false, has_checkpoints: false, progress, format }, store)
     }
 
     /// Publishes the cluster's active format. Fails if this program is too old for it.
@@ -74,6 +77,11 @@ impl Envelope {
         self.progress.format.store(in_force, Ordering::Release);
         self.progress.has_format_entry.store(control.format.is_some(), Ordering::Release);
         Ok(())
+    }
+
+    fn publish(&self, applied: LogIndex) {
+        self.progress.index.store(applied.0, Ordering::Release);
+        self.progress.changed.notify_waiters();
     }
 
     fn apply_commands(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
@@ -119,9 +127,8 @@ impl StateMachine for Envelope {
                 _ => responses.append(&mut self.apply_commands(run)?),
             }
         }
-        if let Some(last) = commands.last() {
-            self.progress.index.store(last.id.index.0, Ordering::Release);
-            self.progress.changed.notify_waiters();
+        if let Some(last) = commands.last().filter(|_| !self.has_checkpoints) {
+            self.publish(last.id.index);
         }
         Ok(responses)
     }
@@ -131,6 +138,8 @@ impl StateMachine for Envelope {
         if let Some(record) = checkpoint.records.remove(CONTROL_MARKER).flatten() {
             *self.control.write() = decode(record).map_err(io::Error::other)?;
         }
+        self.adopt_format(&self.control.read())?;
+        self.has_checkpoints = true;
         Ok(Some(checkpoint))
     }
 
@@ -141,11 +150,12 @@ impl StateMachine for Envelope {
                 .records
                 .insert(Bytes::from_static(CONTROL_MARKER), Some(encode(&self.control.read()).into()));
         }
-        self.inner.commit_checkpoint(&checkpoint)
+        self.inner.commit_checkpoint(&checkpoint).map(|()| self.publish(checkpoint.applied.index))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (control, inner) = (self.control.read().clone(), self.inner.snapshot());
+        let control = self.control.read().clone();
+        let inner = self.progress.pauses.snapshot.measure(|| self.inner.snapshot());
         Box::new(move |out| {
             out.write_all(&prefix(&control))?;
             inner(out)
@@ -162,7 +172,8 @@ impl StateMachine for Envelope {
     }
 
     fn digest(&self) -> Option<Digester> {
-        Some(raft::digest::with_bytes(self.inner.digest()?, encode(&self.control.read())))
+        let inner = self.progress.pauses.digest.measure(|| self.inner.digest())?;
+        Some(raft::digest::with_bytes(inner, encode(&self.control.read())))
     }
 
     fn needs_restore(&self) -> bool {

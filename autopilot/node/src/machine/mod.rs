@@ -1,26 +1,29 @@
 //! The three kinds of state machine that a node runs.
 //!
-//! A typed one ([`Replicated`]) works on serde types, and a [`Raw`] one on bytes. For both, the node stores the control
-//! state, which is autopilot's part of the replicated state. A [`Controlled`] one works on bytes and stores the control
-//! state itself.
+//! A [`TypedState`] works on serde types, and a [`Raw`] one on bytes. For both, the node stores the control state. A
+//! [`Controlled`] one works on bytes and stores the control state itself.
 
-// The proposer's build id and the leader's time, which each command of a typed state machine carries.
 pub(crate) mod command_meta;
-// Wraps the application's state machine, adding client sessions and the control state.
 pub(crate) mod envelope;
-// Packs several commands into one log entry.
+pub(crate) mod in_memory;
+pub(crate) mod on_disk;
 pub(crate) mod packed;
-// The status of the state machine, which the rest of the server can read without locking the state.
 pub(crate) mod progress;
-// Adapts a `Replicated` state to Raft's byte-level state machine.
+pub(crate) mod rows;
+pub(crate) mod store;
 pub(crate) mod typed;
 
+mod durable;
+mod pauses;
 mod replicated;
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
+pub use durable::{DatabaseResult, Durable};
+pub use on_disk::OnDisk;
 pub use replicated::{CommandIndex, Context, Replicated};
+pub use store::TypedState;
 
 /// Marks a [`Node`](crate::Node) with a byte-level state machine, which the application reads through an `R`.
 #[derive(Debug)]

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::pauses::Pauses;
 use super::replicated::Context;
 
-/// The maximum number of commands in a [`Recording`].
+/// A [`Recording`] ends with the batch that reaches this many commands.
 const RECORDED_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ pub(crate) struct Progress {
     pub(crate) is_initialized: AtomicBool,
     /// Why the application's code stopped this server.
     pub(crate) failure: OnceLock<String>,
+    pub(crate) pauses: Pauses,
     /// The applied commands; recorded only in a test cluster.
     pub(crate) recording: Option<Mutex<Recording>>,
 }
@@ -42,6 +44,26 @@ impl Progress {
         io::Error::other(self.failure.get_or_init(|| reason).clone())
     }
 
+    pub(super) fn cannot_decode(&self, error: &io::Error) -> io::Error {
+        self.fail(format!(
+            "this version cannot decode the stored state ({error}); the data is intact: start the version that wrote it, or see \"Change a field\" in docs/guides/node.md"
+        ))
+    }
+
+    pub(super) fn restart_recording(&self, state: impl FnOnce() -> io::Result<Vec<u8>>) {
+        if let Some(recording) = &self.recording {
+            *recording.lock() = Recording { before: state().unwrap_or_default(), ..Recording::default() };
+        }
+    }
+
+    pub(super) fn end_full_recording(&self, state: impl FnOnce() -> io::Result<Vec<u8>>) {
+        if let Some(mut recording) = self.recording.as_ref().map(Mutex::lock)
+            && recording.commands.len() >= RECORDED_MAX
+        {
+            recording.after.get_or_insert_with(|| state().unwrap_or_default());
+        }
+    }
+
     /// Like [`Progress::fail`], for a panic while `commands` were applied.
     pub(crate) fn panicked(&self, commands: &str, panic: &(dyn Any + Send)) -> io::Error {
         let message = panic.downcast_ref::<String>().map(String::as_str);
@@ -52,7 +74,7 @@ impl Progress {
     }
 }
 
-/// The commands that a [`Replicated`](crate::Replicated) state machine has applied, so that a test can replay them.
+/// The commands that a typed state machine has applied, so that a test can replay them.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "testing"), allow(dead_code, reason = "only a test cluster reads it"))]
 pub(crate) struct Recording {
@@ -65,16 +87,9 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    pub(super) fn push(
-        &mut self,
-        command: &Bytes,
-        context: Context,
-        response: &Bytes,
-        state: impl FnOnce() -> Vec<u8>,
-    ) {
+    pub(super) fn push(&mut self, command: &Bytes, context: Context, response: &Bytes) {
         if self.after.is_none() {
             self.commands.push((command.clone(), context, response.clone()));
-            self.after = (self.commands.len() >= RECORDED_MAX).then(state);
         }
     }
 }

@@ -20,8 +20,8 @@ use super::packed::COMMANDS_MAX;
 /// `docs/guides/node.md` explains upgrades.
 ///
 /// # Cost
-/// A snapshot serializes the whole state into memory while no command is applied, so writes pause for that long. For a
-/// state of more than some tens of megabytes, use [`Node::raw_builder`](crate::Node::raw_builder).
+/// Writes pause while a snapshot or a digest reads the state. Beyond some tens of megabytes, implement
+/// [`read_view`](Self::read_view), or keep the state in a [`Durable`](crate::Durable) database.
 pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned;
@@ -54,8 +54,14 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns a hash by which replicas are compared, in place of the default one. That covers every serialized field.
     /// Order counts in a `Vec`, a `VecDeque` and the other well-known ordered collections, and in no others.
     ///
-    /// Equal states must have equal hashes in every process, so do not use `RandomState`. No command is applied meanwhile.
+    /// Equal states must have equal hashes in every process, so do not use `RandomState`.
     fn digest(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns a copy that later commands do not change, if that is as cheap as a command: a clone of persistent
+    /// collections, for example. Snapshots and digests then read the copy on another thread, and writes do not pause.
+    fn read_view(&self) -> Option<Self> {
         None
     }
 

@@ -1,13 +1,9 @@
 //! Negotiates the format, the version of the application's commands and rules that the cluster uses.
 //!
 //! A server stops at a command that it cannot decode. So an application uses a new format only once every member
-//! supports it, and from then on no server without that support can join. For a [`Replicated`](crate::Replicated) state
+//! supports it, and from then on no server without that support can join. For a typed state
 //! machine, the leader puts the format into force with a log entry. A member that reports no build id (the checksum of
 //! its executable) is too old to read that entry.
-//!
-//! `has_serde_state` tells whether the state machine is a `Replicated` one. In `Membership`, `members` is the gossip
-//! member list, `reports` holds the members' last reports, `progress` is the status of the local state machine,
-//! and `control` reads and changes autopilot's part of the replicated state.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -87,7 +83,7 @@ pub(crate) fn highest_advertised(membership: &Membership) -> u32 {
         .fold(membership.application.format, u32::min)
 }
 
-/// Like [`incompatibility`], for a snapshot of a `Replicated` state machine that holds this format.
+/// Like [`incompatibility`], for a snapshot of a typed state that holds this format.
 pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32) -> Option<String> {
     if format > membership.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
@@ -116,7 +112,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 /// snapshot, and does not replay old commands with its own, possibly different, code.
 pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
-    let Some(member) = members.member(id.as_str()).filter(|_| application.has_serde_state()) else { return };
+    let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
     // Try once per process (generation): a server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
         let mut compacted_for = statuses.compacted_for.lock();
@@ -147,7 +143,7 @@ fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
 /// Stores the initial state of a new cluster, and raises the format as far as all members support it.
 pub(super) async fn advance(membership: &Membership) {
     let Membership { application, progress, statuses, .. } = membership;
-    if !application.has_serde_state() {
+    if !application.is_typed() {
         return;
     }
     if !statuses.initial_state_proposed.load(Ordering::Acquire) {

@@ -30,7 +30,7 @@ pub(crate) struct Membership {
     pub(crate) application: Application,
     /// The state machine's status.
     pub(crate) progress: Arc<Progress>,
-    /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
+    /// The first log entry of a typed state, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) budget: Arc<Budget>,

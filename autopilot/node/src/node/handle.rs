@@ -253,7 +253,7 @@ impl<S> Node<S> {
         self.server.reloader.apply(config, None).await
     }
 
-    /// Stops the server; a leader transfers leadership first, and a typed state is stored in a snapshot. The server stays a
+    /// Stops the server; a leader transfers leadership first, and a state in memory is stored in a snapshot. The server stays a
     /// member of its cluster.
     pub async fn stop(&self) {
         self.server.stop().await;

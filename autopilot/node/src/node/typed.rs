@@ -1,4 +1,4 @@
-//! Proposals and reads for a [`Replicated`] state machine, whose commands and state are serde types instead of bytes.
+//! Proposals and reads for a [`TypedState`].
 
 use std::sync::atomic::Ordering;
 
@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
-use crate::machine::{CommandIndex, Replicated};
+use crate::machine::{CommandIndex, Replicated, TypedState};
 
-impl<S: Replicated> Node<S> {
+impl<S: TypedState> Node<S> {
     /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
     /// applies the command at most once. Dropping the future leaves the outcome unknown.
     ///
@@ -49,9 +49,14 @@ impl<S: Replicated> Node<S> {
             .0
             .encode(command)
             .map_err(|error| ApiError::BadRequest(format!("the command was not proposed: {error}")))?;
-        let required = S::required_format(command);
-        // The format is the version of the application's commands that the cluster uses. It never decreases, so this
-        // server has to catch up with the log only before it refuses a command.
+        let required = S::format_of(command);
+        // The log may turn out to be that of a byte-level version, which would apply these bytes unchecked.
+        if self.application().is_durable
+            && !self.server.membership.progress.is_initialized.load(Ordering::Acquire)
+        {
+            self.catch_up().await?;
+        }
+        // The format never decreases, so this server has to catch up with the log only before it refuses a command.
         if required > self.format() {
             self.catch_up().await?;
             let in_force = self.format();
@@ -71,12 +76,12 @@ impl<S: Replicated> Node<S> {
         self.server.membership.progress.format()
     }
 
-    /// Reads the state once it includes every command that was acknowledged before this call, on any server. No command is
-    /// applied while `query` runs.
+    /// Reads the state once it includes every command that was acknowledged before this call, on any server. `query` runs
+    /// on the caller's thread, and no command is applied to a state in memory meanwhile.
     ///
     /// # Errors
     /// As [`Node::linearizable_read`].
-    pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
+    pub async fn read<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
         self.linearizable_read().await?;
         self.try_read_stale(query)
     }
@@ -84,15 +89,14 @@ impl<S: Replicated> Node<S> {
     /// Reads the state as this server has it, which may be out of date.
     ///
     /// # Errors
-    /// The state has diverged, or the cluster was recovered without this server. Ask another one.
-    pub fn try_read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ApiError> {
-        crate::read::local(self.raft(), || query(&self.state.read()))
+    /// The state has diverged or cannot be read, or the cluster was recovered without this server. Ask another one.
+    pub fn try_read_stale<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
+        crate::read::local(self.raft(), || self.query(query))?
     }
 
-    /// Like [`Node::try_read_stale`], but also returns a state that is known to be wrong.
-    #[deprecated = "use `try_read_stale`, which fails on a quarantined server"]
-    pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
-        query(&self.state.read())
+    fn query<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
+        let result = self.state.read().with_view(query);
+        result.map_err(|error| ApiError::Unavailable(format!("cannot read the database: {error}")))
     }
 
     /// Waits until this server has applied a command. It needs no leader if that has happened already. For a time limit, use
@@ -113,13 +117,21 @@ impl<S: Replicated> Node<S> {
     ///
     /// # Errors
     /// The server has stopped or failed, or has been quarantined or without a leader for 15 s. A retry is safe.
-    pub async fn wait_for<T>(&self, mut query: impl FnMut(&S) -> Option<T>) -> Result<T, ApiError> {
+    pub async fn wait_for<T>(&self, mut query: impl FnMut(&S::View) -> Option<T>) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.wait(|| query(&self.state.read())).await
+        self.wait(|| self.query(&mut query).transpose()).await?
     }
 }
 
-fn response<S: Replicated>(bytes: &[u8]) -> Result<S::Response, ApiError> {
+impl<S: Replicated> Node<S> {
+    /// Like [`Node::try_read_stale`], but also returns a state that is known to be wrong.
+    #[deprecated = "use `try_read_stale`, which fails on a quarantined server"]
+    pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
+        query(&self.state.read())
+    }
+}
+
+fn response<S: TypedState>(bytes: &[u8]) -> Result<S::Response, ApiError> {
     decode_response(bytes)
         .map_err(|error| ApiError::applied_but(format!("its response cannot be returned: {error}")))
 }

@@ -122,7 +122,7 @@ impl Appender {
         // `progress` describes the local state machine, and `statuses` is what the leader knows from polling members.
         let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
         self.disk.check()?;
-        if application.has_serde_state()
+        if application.is_typed()
             && !progress.is_initialized.load(Ordering::Acquire)
             && !statuses.initial_state_proposed.load(Ordering::Acquire)
         {
@@ -139,12 +139,12 @@ impl Appender {
             Origin::Forwarded { build_id } => (build_id, &self.forwarded_to_pack),
             Origin::Local | Origin::LeaderTask(_) => (application.build_id, &self.local_to_pack),
         };
-        let extensions = match application.has_serde_state() {
+        let extensions = match application.is_typed() {
             true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
         // Once an entry has set the version (format) of the commands, every member can read packed entries.
-        let may_pack = application.has_serde_state()
+        let may_pack = application.is_typed()
             && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;

@@ -108,7 +108,7 @@ impl Proposer {
     /// With a `fence`, the command is appended only by this server, within that period.
     pub(crate) async fn propose(&self, command: Bytes, fence: Option<Fence>) -> Outcome {
         // If the application uses serde types, encoding the command has already checked that it decodes.
-        if self.membership.application.has_serde_state() {
+        if self.membership.application.is_typed() {
             appender::check_size(&command)?;
         } else {
             self.appender.validate(&command)?;
@@ -229,7 +229,7 @@ impl Proposer {
         if self.metrics.borrow().role == Role::Leader {
             return self.appender.append(data, session, Origin::Local).await;
         }
-        let extensions = match application.has_serde_state() {
+        let extensions = match application.is_typed() {
             true => CommandMeta { build_id: application.build_id, unix_ms: 0 }.append_to(session),
             false => session.clone(),
         };

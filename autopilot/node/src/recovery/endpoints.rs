@@ -189,7 +189,7 @@ impl Recoverer {
     async fn prepare_bootstrap(&self) -> Result<(), Failure> {
         let Membership { application, budget, raft, .. } = &*self.membership;
         // A state machine on disk needs a snapshot to return to after a crash. One also makes the estimate exact.
-        let is_in_memory = application.has_serde_state() || application.is_builtin_kv_store();
+        let is_in_memory = application.is_typed_in_memory() || application.is_builtin_kv_store();
         if budget.make_room_for_own().await.is_err() || !is_in_memory {
             archive::take_snapshot(raft).await?;
         }

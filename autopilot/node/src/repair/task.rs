@@ -97,6 +97,7 @@ async fn observe(membership: &Membership, repair: &mut Repair) -> Vec<Effect> {
         snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
         restored: metrics.restored_index,
         superseded: metrics.configuration.cluster().zip(metrics.superseded_by),
+        digest_pause: membership.progress.pauses.digest.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);

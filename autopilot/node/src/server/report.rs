@@ -37,6 +37,7 @@ impl Reporter {
         let applied_index = Some(raft.current_metrics().applied_index.0);
         let mut report = Report::new(id.clone(), &config.node_name, member, backup, problems);
         report.member.findings.extend(self.conditions.findings());
+        report.member.findings.extend(self.membership.progress.pauses.finding(&config.node_name));
         Report { applied_index, is_independent: !self.conditions.repairer.is_copy(), ..report }
     }
 

@@ -191,7 +191,7 @@ impl Server {
     /// Takes a snapshot so that the next start has no commands to replay: a newer version may apply them differently.
     async fn take_last_snapshot(&self) {
         let Membership { application, raft, diagnostics, .. } = &*self.membership;
-        if !application.has_serde_state() || raft.current_metrics().storage_failed {
+        if !application.is_typed_in_memory() || raft.current_metrics().storage_failed {
             return;
         }
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable_read()).await;

@@ -251,7 +251,7 @@ async fn start_replica<T>(
     if raft.has_state() {
         address_provider.set_has_state();
     }
-    if application.has_serde_state() {
+    if application.is_typed() {
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
         raft.compact_log().await;
     }
@@ -342,9 +342,9 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
-    // Advertise the supported version (format) of the application's commands. For a `Replicated` state machine, the
+    // Advertise the supported version (format) of the application's commands. For a typed state, the
     // leader polls it instead.
-    let format = if application.has_serde_state() { 0 } else { application.format };
+    let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
         [GENERATION_FILE, peer_file::FILE].map(|name| config.data_dir.join(name));

@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tempfile::TempDir;
 
-use super::replicas::Replica;
+use super::replicas::{Comparable, Replica};
 use crate::machine::progress::Progress;
 use crate::partition::Partition;
-use crate::{Builder, Node, Replicated};
+use crate::{Builder, Node};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -96,7 +96,7 @@ fn version<S: Send + Sync + 'static>(
     })
 }
 
-fn typed_version<S: Replicated>(builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Version {
+fn typed_version<S: Comparable>(builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Version {
     version(builder, |node| Some(Arc::new(node.clone())))
 }
 
@@ -119,10 +119,9 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 
     async fn launch(&mut self, index: usize) {
-        let name = format!("n{index}");
         let overrides = NodeOverrides {
-            data_dir: self.directory.path().join(&name),
-            name,
+            data_dir: self.data_dir(index),
+            name: format!("n{index}"),
             join: self.all().map(|(_, running)| running.node.addresses().gossip).collect(),
             bootstrap_expect: if index < self.initial_voters as usize { self.initial_voters } else { 0 },
             partition: Arc::clone(&self.slots[index].partition),
@@ -157,6 +156,12 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
         self.all().filter_map(|(_, running)| running.typed.downcast_ref())
     }
 
+    /// Returns the data directory of a node, running or stopped.
+    #[must_use]
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.directory.path().join(format!("n{index}"))
+    }
+
     /// Waits until every running node is ready: a member that has caught up with a leader.
     pub async fn ready(&self) {
         for (index, RunningNode { node, .. }) in self.all() {
@@ -186,7 +191,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 
     /// Like [`TestCluster::add`], with another version, which may have another type.
-    pub async fn add_with<T: Replicated>(
+    pub async fn add_with<T: Comparable>(
         &mut self,
         builder: impl Fn() -> Builder<T> + Send + Sync + 'static,
     ) -> usize {
@@ -220,7 +225,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 
     /// Like [`TestCluster::restart`], with another version from now on, which may have another type.
-    pub async fn upgrade<T: Replicated>(
+    pub async fn upgrade<T: Comparable>(
         &mut self,
         index: usize,
         builder: impl Fn() -> Builder<T> + Send + Sync + 'static,
@@ -259,7 +264,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 }
 
-impl<S: Replicated> TestCluster<S> {
+impl<S: Comparable> TestCluster<S> {
     /// Panics unless all running nodes have the same state at one log index. Two nodes of different versions need only
     /// agree on the fields that one of the two versions knows.
     ///

@@ -34,3 +34,4 @@ mod cluster;
 mod replicas;
 
 pub use cluster::TestCluster;
+pub use replicas::Comparable;

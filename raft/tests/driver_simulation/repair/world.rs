@@ -172,6 +172,7 @@ impl World {
             snapshot: newest_snapshot(&server.raft),
             restored: metrics.restored_index,
             superseded: metrics.configuration.cluster().zip(metrics.superseded_by),
+            digest_pause: Duration::ZERO,
             members: (metrics.role == Role::Leader).then_some(members),
         };
         server.repair.observe(view.clone(), &mut effects);

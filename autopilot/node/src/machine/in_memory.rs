@@ -1,0 +1,130 @@
+//! Keeps a [`Replicated`] state in memory. A snapshot is the value, "APt1" and the [`Header`].
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use raft::{Digester, SnapshotWriter};
+
+use super::progress::Progress;
+use super::replicated::{Context, Replicated};
+use super::store::{Access, Header, Store, TypedState};
+use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
+
+const TRAILER: &[u8] = b"APt1";
+
+impl<S: Replicated> TypedState for S {
+    type Command = S::Command;
+    type Response = S::Response;
+    type View = S;
+}
+
+impl<S: Replicated> Access<S::Command, S> for S {
+    fn format_of(command: &S::Command) -> u32 {
+        S::required_format(command)
+    }
+
+    fn with_view<T>(&self, query: impl FnOnce(&S) -> T) -> io::Result<T> {
+        Ok(query(self))
+    }
+}
+
+pub(crate) struct MemoryStore<S> {
+    state: Arc<RwLock<S>>,
+    encoder: Arc<Encoder<S>>,
+    progress: Arc<Progress>,
+}
+
+impl<S: Replicated> MemoryStore<S> {
+    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>) -> Self {
+        state.write().after_load();
+        progress.restart_recording(|| codec::encode(&*state.read()));
+        Self { state, encoder: Arc::default(), progress }
+    }
+
+    fn decode(&self, bytes: &[u8]) -> io::Result<S> {
+        let mut state: S =
+            codec::decode_lossless(bytes).map_err(|error| self.progress.cannot_decode(&error))?;
+        state.after_load();
+        Ok(state)
+    }
+
+    /// Returns the old state, so that it is freed outside the lock.
+    fn replace(&self, new: S) -> S {
+        let mut state = self.state.write();
+        self.progress.restart_recording(|| codec::encode(&new));
+        std::mem::replace(&mut state, new)
+    }
+
+    /// Returns the result of `scan` for the current state. With a view, it is computed only when it is asked for.
+    fn capture<T: Send + 'static>(&self, scan: fn(&S) -> T) -> Box<dyn FnOnce() -> T + Send> {
+        let state = self.state.read();
+        if let Some(view) = state.read_view() {
+            return Box::new(move || scan(&view));
+        }
+        let result = scan(&state);
+        Box::new(|| result)
+    }
+}
+
+fn read_all(snapshot: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    snapshot.read_to_end(&mut bytes).map(|_| bytes)
+}
+
+impl<S: Replicated> Store for MemoryStore<S> {
+    type Command = S::Command;
+    type Response = S::Response;
+    type Target = S;
+
+    fn initial_state(&self) -> io::Result<Vec<u8>> {
+        self.encoder.encode(&self.state.read())
+    }
+
+    fn initialize(&mut self, initial: Option<&[u8]>) -> io::Result<()> {
+        // Release 0.1.0 stored no initial state.
+        let Some(initial) = initial.map(|bytes| self.decode(bytes)).transpose()? else { return Ok(()) };
+        // If the states are equal, keep the current one, so that its non-serialized fields are preserved.
+        let difference = codec::difference(&*self.state.read(), &initial, SequenceOrder::Significant);
+        if !matches!(difference, Ok(None)) {
+            self.replace(initial);
+        }
+        Ok(())
+    }
+
+    fn write<T>(&mut self, batch: impl FnOnce(&mut S) -> io::Result<T>) -> io::Result<T> {
+        let mut state = self.state.write();
+        batch(&mut state).inspect(|_| self.progress.end_full_recording(|| codec::encode(&*state)))
+    }
+
+    fn apply(state: &mut S, command: S::Command, context: &Context) -> io::Result<S::Response> {
+        Ok(state.apply_with(command, context))
+    }
+
+    fn export(&self, header: Header) -> SnapshotWriter {
+        let encoded = self.capture(UnverifiedEncoding::new);
+        let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
+        Box::new(move |out| {
+            // If the round trip fails, build the error from the current state, which most likely fails the same way.
+            out.write_all(&encoder.verify(encoded()?, || codec::round_trip_error(&*state.read()))?)?;
+            out.write_all(&[TRAILER, &header.encode()].concat())
+        })
+    }
+
+    fn import(&mut self, snapshot: &mut dyn Read) -> io::Result<Header> {
+        let bytes = read_all(snapshot)?;
+        self.replace(self.decode(&bytes)?);
+        let header = codec::trailing_bytes(&bytes).strip_prefix(TRAILER).and_then(Header::decode);
+        Ok(header.unwrap_or(Header { unix_ms: 0, is_initialized: true }))
+    }
+
+    fn check(snapshot: &mut dyn Read) -> io::Result<()> {
+        codec::decode_lossless::<S>(&read_all(snapshot)?).map(drop)
+    }
+
+    fn digest(&self) -> Digester {
+        self.capture(|state| {
+            state.digest().map_or_else(|| codec::replica_digest(state).map_err(io::Error::other), Ok)
+        })
+    }
+}
