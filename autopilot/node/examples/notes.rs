@@ -3,19 +3,126 @@
 //!
 //! `POST /notes/KEY` appends the body to a note, and `GET /notes/KEY` reads it. Start each server with `--meta rack=NAME`.
 
-#[path = "../../../raft/examples/durable/store.rs"]
-mod store;
-
-use std::io;
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
 use autopilot_node::axum::extract::{Path, State};
 use autopilot_node::axum::{Router, routing::get};
-use autopilot_node::{Error, Node, Raw};
-use bytes::Bytes;
+use autopilot_node::{Context, DatabaseResult, Durable, Error, Node, OnDisk};
+use redb::{
+    Database, DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
+    WriteTransaction,
+};
+use serde::{Deserialize, Serialize};
 
-type Notes = Node<Raw<store::Reader>>;
+const NOTES: TableDefinition<'_, &str, &str> = TableDefinition::new("notes");
+const CHECKPOINT: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft-records");
+
+pub(crate) struct Notes(Database);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Append { key: String, text: String },
+}
+
+impl Notes {
+    /// Sets a damaged database aside. The node then fills the new one from its log, or from its peers.
+    pub(crate) fn open(data_dir: &std::path::Path) -> DatabaseResult<Self> {
+        let path = data_dir.join("notes.redb");
+        // redb panics on some damaged pages.
+        let is_damaged = std::panic::catch_unwind(|| match Database::create(&path) {
+            Err(DatabaseError::Storage(StorageError::Io(error))) => {
+                matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+            }
+            opened => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
+        });
+        if is_damaged.unwrap_or(true) {
+            std::fs::rename(&path, path.with_extension("damaged"))?;
+        }
+        let notes = Self(Database::create(path)?);
+        let transaction = notes.begin()?;
+        transaction.open_table(NOTES)?;
+        notes.commit(transaction, &[])?;
+        Ok(notes)
+    }
+
+    pub(crate) fn get(view: &ReadTransaction, key: &str) -> DatabaseResult<Option<String>> {
+        Ok(view.open_table(NOTES)?.get(key)?.map(|text| text.value().to_owned()))
+    }
+}
+
+impl Durable for Notes {
+    type Command = Command;
+    /// The new length of the note.
+    type Response = usize;
+    type Row = (String, String);
+    type Transaction = WriteTransaction;
+    type View = ReadTransaction;
+
+    fn begin(&self) -> DatabaseResult<WriteTransaction> {
+        let mut transaction = self.0.begin_write()?;
+        // Otherwise redb reads the whole file after a crash.
+        transaction.set_quick_repair(true);
+        Ok(transaction)
+    }
+
+    fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<usize> {
+        let Command::Append { key, text } = command;
+        let mut notes = transaction.open_table(NOTES)?;
+        let note = notes.get(&*key)?.map_or_else(String::new, |note| note.value().to_owned()) + &text;
+        notes.insert(&*key, &*note)?;
+        Ok(note.len())
+    }
+
+    fn commit(
+        &self,
+        transaction: WriteTransaction,
+        records: &[(&[u8], Option<&[u8]>)],
+    ) -> DatabaseResult<()> {
+        let mut checkpoint = transaction.open_table(CHECKPOINT)?;
+        for (key, value) in records {
+            match value {
+                Some(value) => checkpoint.insert(key, value)?,
+                None => checkpoint.remove(key)?,
+            };
+        }
+        drop(checkpoint);
+        Ok(transaction.commit()?)
+    }
+
+    fn view(&self) -> DatabaseResult<ReadTransaction> {
+        Ok(self.0.begin_read()?)
+    }
+
+    fn checkpoint(view: &ReadTransaction) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
+        let table = view.open_table(CHECKPOINT)?;
+        table.iter()?.map(|row| Ok(row.map(|(key, it)| (key.value().into(), it.value().into()))?)).collect()
+    }
+
+    fn export(
+        view: &ReadTransaction,
+        mut emit: impl FnMut(Self::Row) -> DatabaseResult<()>,
+    ) -> DatabaseResult<()> {
+        for row in view.open_table(NOTES)?.iter()? {
+            let (key, text) = row?;
+            emit((key.value().to_owned(), text.value().to_owned()))?;
+        }
+        Ok(())
+    }
+
+    fn import(
+        transaction: &mut WriteTransaction,
+        rows: impl Iterator<Item = Self::Row>,
+    ) -> DatabaseResult<()> {
+        transaction.delete_table(NOTES)?;
+        let mut notes = transaction.open_table(NOTES)?;
+        for (key, text) in rows {
+            notes.insert(&*key, &*text)?;
+        }
+        Ok(())
+    }
+}
 
 /// Promotes a server only if its rack has no healthy voter.
 struct OnePerRack;
@@ -38,26 +145,20 @@ impl Promoter for OnePerRack {
     }
 }
 
-async fn append(State(node): State<Notes>, Path(key): Path<String>, text: String) -> Result<Bytes, Error> {
-    if key.contains('=') {
-        return Err(Error::BadRequest("a key must not contain =".to_owned()));
-    }
-    node.propose(format!("{key}={text}")).await
+type Server = State<Node<OnDisk<Notes>>>;
+
+async fn append(State(node): Server, Path(key): Path<String>, text: String) -> Result<String, Error> {
+    Ok(node.propose(&Command::Append { key, text }).await?.to_string())
 }
 
-async fn read(State(node): State<Notes>, Path(key): Path<String>) -> Result<Vec<u8>, Error> {
-    node.linearizable_read().await?;
-    let note = node.reader()(key.as_bytes()).map_err(|error| Error::Unavailable(error.to_string()))?;
+async fn read(State(node): Server, Path(key): Path<String>) -> Result<String, Error> {
+    let note = node.read(|view| Notes::get(view, &key)).await?;
+    let note = note.map_err(|error| Error::Unavailable(error.to_string()))?;
     note.ok_or_else(|| Error::NotFound(format!("there is no note {key:?}")))
 }
 
 fn main() -> ExitCode {
-    let open = |data_dir: &std::path::Path| {
-        let store = store::Store::open_or_replace(&data_dir.join("notes.redb")).map_err(io::Error::other)?;
-        let reader = store.reader();
-        Ok((store, reader))
-    };
-    Node::raw_builder("notes", open)
+    Node::durable_builder("notes", Notes::open)
         .promoter(OnePerRack)
         .routes(|node| Router::new().route("/notes/{key}", get(read).post(append)).with_state(node))
         .main()

@@ -5,14 +5,11 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::{Checkpoint, Digester, EntryId, SnapshotWriter, StateMachine};
-use redb::{
-    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction,
-};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 const DATA: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("data");
 const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft-records");
@@ -21,49 +18,21 @@ const APPLIED: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("raft-
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-pub(crate) type Reader = Arc<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>> + Send + Sync>;
-
 pub(crate) struct Store {
     /// The changes since the last checkpoint.
     pending: Option<WriteTransaction>,
-    database: Arc<Database>,
+    database: Database,
 }
 
 impl Store {
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let mut store = Self { pending: None, database: Arc::new(Database::create(path)?) };
+        let mut store = Self { pending: None, database: Database::create(path)? };
         let transaction = store.transaction()?;
         transaction.open_table(DATA)?;
         transaction.open_table(RECORDS)?;
         transaction.open_table(APPLIED)?;
         transaction.commit()?;
         Ok(store)
-    }
-
-    /// Sets a damaged database aside. The server then fills the new one from its snapshot, or from its peers.
-    #[allow(dead_code, reason = "only some of the programs that include this file call it")]
-    pub(crate) fn open_or_replace(path: &Path) -> Result<Self> {
-        let is_damaged = match std::panic::catch_unwind(|| Database::create(path).map(drop)) {
-            Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) => {
-                error.kind() == io::ErrorKind::InvalidData
-            }
-            Ok(opened) => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
-            // redb panics on some damaged pages.
-            Err(_) => true,
-        };
-        if is_damaged {
-            std::fs::rename(path, path.with_extension("damaged"))?;
-        }
-        Self::open(path)
-    }
-
-    /// Returns a function that reads the committed value of a key.
-    #[allow(dead_code, reason = "only some of the programs that include this file read")]
-    pub(crate) fn reader(&self) -> Reader {
-        let database = Arc::clone(&self.database);
-        Arc::new(move |key| {
-            Ok(database.begin_read()?.open_table(DATA)?.get(key)?.map(|value| value.value().to_vec()))
-        })
     }
 
     fn transaction(&mut self) -> Result<WriteTransaction> {
