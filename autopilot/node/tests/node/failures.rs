@@ -49,10 +49,9 @@ async fn lossy_command_or_response_is_an_error() {
         "was not proposed: core::option::Option<core::option::Option<u8>>",
     );
     assert_eq!(node.read(|tags| tags.0.len()).await, Ok(1));
-    assert_error(
-        node.propose(&Some(Some(1))).await,
-        "applied once, but its response cannot be returned: core::option::Option<()>",
-    );
+    let lost = node.propose(&Some(Some(1))).await;
+    assert_eq!(lost.as_ref().unwrap_err().outcome(), autopilot_node::CommandOutcome::Applied);
+    assert_error(lost, "applied once, but its response cannot be returned: core::option::Option<()>");
     assert_eq!(node.read(|tags| tags.0.len()).await, Ok(0));
     cluster.shutdown().await;
 }

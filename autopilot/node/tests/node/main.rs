@@ -6,6 +6,8 @@ mod cluster;
 mod failures;
 // The job queue example.
 mod jobs;
+mod notes;
+mod pauses;
 // An application's own policy for selecting voters.
 mod promoter;
 // The repair of diverged state and damaged files.
@@ -13,6 +15,7 @@ mod repair;
 // The building blocks of a service: waiting for a state, leader-only tasks and HTTP routes.
 mod services;
 mod settings;
+mod sqlite;
 mod upgrades;
 
 use std::net::SocketAddr;

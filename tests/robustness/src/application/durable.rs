@@ -1,125 +1,135 @@
-//! The state as a durable state machine: redb holds it, and memory caches all of it.
+//! The state in redb. Each command and read loads the part of it that it needs.
 
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::io::{self, BufReader, Read};
 use std::path::Path;
-use std::sync::Arc;
 
-use anyhow::Result;
-use bytes::Bytes;
-use parking_lot::RwLock;
-use raft::{Checkpoint, Digester, EntryId, SnapshotWriter, StateMachine, core::Entry};
-use redb::{Database, DatabaseError, ReadableTable, StorageError, TableDefinition};
+use autopilot_node::{Context, DatabaseResult, Durable};
+use redb::{
+    Database, DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
+    WriteTransaction,
+};
+use serde::{Deserialize, Serialize};
 
-use crate::state::State;
+use crate::state::{Command, Meta, State};
 
 const ENTRIES: TableDefinition<'_, &str, (&str, u64)> = TableDefinition::new("entries");
-const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("records");
-/// The term and index of the last applied entry, and the encoded `Meta`.
-const HEAD: TableDefinition<'_, (), (u64, u64, &[u8])> = TableDefinition::new("head");
+const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
+const CHECKPOINT: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("checkpoint");
 
-pub(crate) type Cache = Arc<RwLock<State>>;
+pub(crate) struct Store(Database);
 
-pub(crate) struct Store {
-    database: Database,
-    cache: Cache,
-    /// The keys that changed since the last checkpoint.
-    dirty: BTreeSet<String>,
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Row {
+    Meta(Meta),
+    Entry(String, (String, u64)),
 }
 
 impl Store {
-    /// Replaces a damaged database by an empty one, as the guide for durable state machines asks.
-    pub(crate) fn open(data_dir: &Path) -> io::Result<(Self, Cache)> {
+    /// Replaces a damaged database by an empty one, as the guide for durable state asks.
+    pub(crate) fn open(data_dir: &Path) -> DatabaseResult<Self> {
         let path = data_dir.join("state.redb");
         // redb panics on some damaged pages.
         match std::panic::catch_unwind(|| Database::create(&path)?.check_integrity()) {
             Ok(Ok(_)) => {}
             Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) if error.raw_os_error().is_some() => {
-                return Err(error);
+                return Err(error.into());
             }
             _ => std::fs::remove_file(&path)?,
         }
-        let (database, cache) = (Database::builder().set_cache_size(1 << 20).create(path), Cache::default());
-        let database = database.map_err(io::Error::other)?;
-        Ok((Self { database, cache: Arc::clone(&cache), dirty: BTreeSet::new() }, cache))
+        let store = Self(Database::create(path)?);
+        let transaction = store.begin()?;
+        // redb verifies no checksums on reads. Filling its cache keeps later damage out of the clients' histories.
+        load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, "")?;
+        store.commit(transaction, &[])?;
+        Ok(store)
     }
 
-    fn load(&self) -> Result<Checkpoint> {
-        // Unlike a read transaction, this can open tables that do not exist yet.
-        let transaction = self.database.begin_write()?;
-        let (mut state, mut checkpoint) = (State::default(), Checkpoint::default());
-        if let Some(head) = transaction.open_table(HEAD)?.get(())? {
-            let (term, index, meta) = head.value();
-            (checkpoint.applied, state.meta) = (EntryId::new(term, index), rmp_serde::from_slice(meta)?);
-        }
-        for row in transaction.open_table(ENTRIES)?.iter()? {
-            let (key, entry) = row?;
-            state.entries.insert(key.value().to_owned(), (entry.value().0.to_owned(), entry.value().1));
-        }
-        for row in transaction.open_table(RECORDS)?.iter()? {
-            let (key, record) = row?;
-            checkpoint.records.insert(key.value().to_vec().into(), Some(record.value().to_vec().into()));
-        }
-        *self.cache.write() = state;
-        Ok(checkpoint)
-    }
-
-    fn commit(&mut self, checkpoint: &Checkpoint) -> Result<()> {
-        let (transaction, state) = (self.database.begin_write()?, self.cache.read());
-        let (EntryId { term, index }, meta) = (checkpoint.applied, rmp_serde::to_vec(&state.meta)?);
-        transaction.open_table(HEAD)?.insert((), (term.0, index.0, &*meta))?;
-        let (mut entries, mut records) = (transaction.open_table(ENTRIES)?, transaction.open_table(RECORDS)?);
-        for key in std::mem::take(&mut self.dirty) {
-            match state.entries.get(&key) {
-                Some((value, revision)) => entries.insert(&*key, (&**value, *revision))?,
-                None => entries.remove(&*key)?,
-            };
-        }
-        for (key, record) in &checkpoint.records {
-            match record {
-                Some(record) => records.insert(&**key, &**record)?,
-                None => records.remove(&**key)?,
-            };
-        }
-        drop((entries, records));
-        Ok(transaction.commit()?)
+    pub(crate) fn read(view: &ReadTransaction, prefix: &str) -> DatabaseResult<State> {
+        load(&view.open_table(META)?, &view.open_table(ENTRIES)?, prefix)
     }
 }
 
-impl StateMachine for Store {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        let apply = |entry: &Entry| {
-            let command = rmp_serde::from_slice(&entry.data).expect("a command of this application");
-            let changed = self.cache.write().execute(command);
-            changed.map(|keys| self.dirty.extend(keys)).is_some().to_string().into()
-        };
-        commands.iter().map(apply).collect()
+fn load(
+    meta: &impl ReadableTable<(), &'static [u8]>,
+    entries: &impl ReadableTable<&'static str, (&'static str, u64)>,
+    prefix: &str,
+) -> DatabaseResult<State> {
+    let mut state = State::default();
+    if let Some(meta) = meta.get(())? {
+        state.meta = rmp_serde::from_slice(meta.value())?;
+    }
+    for row in entries.range(prefix..&*format!("{prefix}{}", char::MAX))? {
+        let (key, entry) = row?;
+        state.entries.insert(key.value().to_owned(), (entry.value().0.to_owned(), entry.value().1));
+    }
+    Ok(state)
+}
+
+fn insert(transaction: &WriteTransaction, row: Row) -> DatabaseResult<()> {
+    match row {
+        Row::Meta(meta) => drop(transaction.open_table(META)?.insert((), &*rmp_serde::to_vec(&meta)?)?),
+        Row::Entry(key, (value, revision)) => {
+            drop(transaction.open_table(ENTRIES)?.insert(&*key, (&*value, revision))?);
+        }
+    }
+    Ok(())
+}
+
+impl Durable for Store {
+    type Command = Command;
+    type Response = bool;
+    type Row = Row;
+    type Transaction = WriteTransaction;
+    type View = ReadTransaction;
+
+    fn begin(&self) -> DatabaseResult<WriteTransaction> {
+        Ok(self.0.begin_write()?)
     }
 
-    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
-        self.load().map(Some).map_err(io::Error::other)
+    fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<bool> {
+        let (Command::Put { key, .. } | Command::Delete { key, .. }) = &command;
+        let mut state = load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, key)?;
+        let changed = state.execute(command);
+        for key in changed.iter().flatten() {
+            match state.entries.remove(key) {
+                Some(entry) => insert(transaction, Row::Entry(key.clone(), entry))?,
+                None => drop(transaction.open_table(ENTRIES)?.remove(&**key)?),
+            }
+        }
+        insert(transaction, Row::Meta(state.meta))?;
+        Ok(changed.is_some())
     }
 
-    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
-        self.commit(checkpoint).map_err(io::Error::other)
+    fn commit(
+        &self,
+        transaction: WriteTransaction,
+        records: &[(&[u8], Option<&[u8]>)],
+    ) -> DatabaseResult<()> {
+        let mut table = transaction.open_table(CHECKPOINT)?;
+        for (key, value) in records {
+            if let Some(value) = value { table.insert(key, value) } else { table.remove(key) }?;
+        }
+        drop(table);
+        Ok(transaction.commit()?)
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
-        let bytes = rmp_serde::to_vec(&*self.cache.read());
-        Box::new(move |out| out.write_all(&bytes.map_err(io::Error::other)?))
+    fn view(&self) -> DatabaseResult<ReadTransaction> {
+        Ok(self.0.begin_read()?)
     }
 
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let restored: State = rmp_serde::from_read(BufReader::new(from)).map_err(io::Error::other)?;
-        let mut state = self.cache.write();
-        self.dirty.extend(state.entries.keys().chain(restored.entries.keys()).cloned());
-        *state = restored;
-        Ok(())
+    fn checkpoint(view: &ReadTransaction) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
+        let table = view.open_table(CHECKPOINT)?;
+        table.iter()?.map(|row| Ok(row.map(|(key, it)| (key.value().into(), it.value().into()))?)).collect()
     }
 
-    fn digest(&self) -> Option<Digester> {
-        let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one(&*self.cache.read());
-        Some(Box::new(move || Ok(digest)))
+    fn export(view: &ReadTransaction, mut emit: impl FnMut(Row) -> DatabaseResult<()>) -> DatabaseResult<()> {
+        let State { entries, meta } = Self::read(view, "")?;
+        emit(Row::Meta(meta))?;
+        entries.into_iter().try_for_each(|(key, entry)| emit(Row::Entry(key, entry)))
+    }
+
+    fn import(transaction: &mut WriteTransaction, mut rows: impl Iterator<Item = Row>) -> DatabaseResult<()> {
+        transaction.delete_table(ENTRIES)?;
+        transaction.open_table(ENTRIES)?;
+        rows.try_for_each(|row| insert(transaction, row))
     }
 }

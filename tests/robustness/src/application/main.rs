@@ -1,5 +1,5 @@
 //! The application that the robustness search runs besides the agent. It serves enough of the agent's key-value API for
-//! the same clients to work. Its state is typed and in memory, or on disk if `DURABLE` is set.
+//! the same clients to work. Its state is in memory, or on disk if `DURABLE` is set.
 
 #![allow(clippy::disallowed_methods, reason = "an injected fault blocks `apply` on purpose")]
 
@@ -13,7 +13,7 @@ use autopilot_node::axum::extract::{Query, State as Extract};
 use autopilot_node::axum::http::{Method, Uri};
 use autopilot_node::axum::response::{IntoResponse, Response};
 use autopilot_node::axum::{Json, Router, routing::any};
-use autopilot_node::{Error, Node, Raw};
+use autopilot_node::{Error, Node, OnDisk};
 
 use state::{Command, State};
 
@@ -22,7 +22,7 @@ type Parameters = BTreeMap<String, String>;
 #[derive(Clone)]
 enum Server {
     Typed(Node<State>),
-    Durable(Node<Raw<durable::Cache>>),
+    Durable(Node<OnDisk<durable::Store>>),
 }
 
 impl Server {
@@ -31,24 +31,24 @@ impl Server {
     }
 
     async fn propose(&self, command: Command) -> Result<Response, Error> {
-        Ok(match self {
-            Self::Typed(node) => node.propose(&command).await?.to_string().into_response(),
-            Self::Durable(node) => {
-                node.propose(rmp_serde::to_vec(&command).expect("a command encodes")).await?.into_response()
-            }
-        })
+        let succeeded = match self {
+            Self::Typed(node) => node.propose(&command).await?,
+            Self::Durable(node) => node.propose(&command).await?,
+        };
+        Ok(succeeded.to_string().into_response())
     }
 
-    async fn read<T>(&self, stale: bool, query: impl FnOnce(&State) -> T) -> Result<T, Error> {
+    async fn read(&self, key: &str, parameters: &Parameters) -> Result<Response, Error> {
+        let (stale, respond) =
+            (parameters.contains_key("stale"), |state: &State| get(state, key, parameters));
+        let load = |view: &_| {
+            respond(&durable::Store::read(view, key).map_err(|error| Error::Unavailable(error.to_string()))?)
+        };
         match self {
-            Self::Typed(node) if stale => node.try_read_stale(query),
-            Self::Typed(node) => node.read(query).await,
-            Self::Durable(node) => {
-                if !stale {
-                    node.linearizable_read().await?;
-                }
-                Ok(query(&node.reader().read()))
-            }
+            Self::Typed(node) if stale => node.try_read_stale(respond)?,
+            Self::Typed(node) => node.read(respond).await?,
+            Self::Durable(node) if stale => node.try_read_stale(load)?,
+            Self::Durable(node) => node.read(load).await?,
         }
     }
 }
@@ -70,7 +70,7 @@ async fn serve(
         Method::DELETE => {
             server.propose(Command::Delete { key, recurse: parameters.contains_key("recurse") }).await
         }
-        _ => server.read(parameters.contains_key("stale"), |state| get(state, &key, &parameters)).await?,
+        _ => server.read(&key, &parameters).await,
     }
 }
 
@@ -88,7 +88,7 @@ fn get(state: &State, key: &str, parameters: &Parameters) -> Result<Response, Er
 
 fn main() -> ExitCode {
     if std::env::var_os("DURABLE").is_some() {
-        Node::raw_builder("durable", durable::Store::open)
+        Node::durable_builder("durable", durable::Store::open)
             .routes(|node| Server::Durable(node).routes())
             .main()
     } else {

@@ -27,14 +27,14 @@ pub(crate) enum Command {
     },
 }
 
-#[derive(Clone, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
     /// Each value with the revision that wrote it.
     pub(crate) entries: BTreeMap<String, (String, u64)>,
     pub(crate) meta: Meta,
 }
 
-#[derive(Clone, Hash, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Meta {
     revision: u64,
     /// Only a divergence changes this, so it shows which replicas are sound without disturbing the clients' histories.
