@@ -83,11 +83,15 @@ async fn reclaim_space(guard: &DiskGuard, mut measured: watch::Receiver<Usage>) 
         let (usage, is_low) = (*measured.borrow(), guard.local_shortage().is_some());
         peak = usage.demand.state.map_or(0, |state| state.max(usage.largest_snapshot).max(peak));
         let has_shrunk = usage.demand.state.is_some_and(|state| peak > state + state.max(SHRINK_BYTES_MIN));
-        let has_reason = if is_low { usage.may_reclaim() } else { has_shrunk };
-        due = has_reason.then(|| due.unwrap_or_else(|| Instant::now() + RECLAIM_DELAY));
-        if due.take_if(|due| *due <= Instant::now()).is_some()
-            || (!is_low && usage.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64))
-        {
+        due = (is_low || has_shrunk).then(|| due.unwrap_or_else(|| Instant::now() + RECLAIM_DELAY));
+        let is_due = due.take_if(|due| *due <= Instant::now()).is_some();
+        if is_due && is_low {
+            // Dropping the trailing entries needs no space, and may make room for the snapshot.
+            guard.raft.compact_log().await;
+        }
+        let is_too_long = usage.is_log_too_long(guard.config.raft.snapshot_threshold_bytes as u64);
+        let should_compact = if is_low { is_due && usage.may_reclaim() } else { is_due || is_too_long };
+        if should_compact {
             compact(guard).await;
             if has_shrunk {
                 // The trailing entries hold deleted values, in memory too.

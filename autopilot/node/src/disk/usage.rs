@@ -51,6 +51,11 @@ impl Usage {
         (self.size / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
     }
 
+    /// The log takes space a segment at a time, and that step must fit within the margins.
+    pub(super) fn segment_bytes(&self) -> u64 {
+        (self.reserve() / 2).max(1 << 20)
+    }
+
     /// If the size of the state is unknown, every logged byte may have added to it.
     pub(super) fn next_snapshot(&self) -> u64 {
         self.demand.state.unwrap_or(self.largest_snapshot + self.demand.log)
@@ -92,7 +97,9 @@ impl Usage {
     pub(super) fn is_log_too_long(&self, threshold: u64) -> bool {
         let Demand { log, state, .. } = self.demand;
         let cost = if state.is_some() { log } else { 2 * log };
-        log >= threshold && self.written == 0 && self.headroom() < cost + self.reserve() / 2
+        log >= threshold.min(2 * self.reserve())
+            && self.written == 0
+            && self.headroom() < cost + self.reserve() / 2
     }
 
     /// Whether a snapshot may fit and free some space.
@@ -163,6 +170,12 @@ mod tests {
         let after = |log| disk(3560, [1000; 2], log, None);
         assert!(!after(100).is_log_too_long(64 * MIB));
         assert!(after(130).is_log_too_long(64 * MIB) && !after(240).is_low(false));
+    }
+
+    #[test]
+    fn small_disk_is_compacted_below_the_threshold() {
+        let usage = disk(80, [8; 2], 30, Some(8));
+        assert!(usage.is_log_too_long(64 * MIB) && !usage.is_low(false));
     }
 
     #[test]

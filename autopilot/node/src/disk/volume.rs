@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use raft::storage::LogOptions;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::usage::{Demand, ReserveAction, Usage};
@@ -67,6 +68,14 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
         }
     }
     Ok(usage)
+}
+
+pub(crate) fn log_options(data_dir: &Path) -> LogOptions {
+    let mut options = LogOptions::default();
+    if let Ok((size @ 1.., _)) = size_and_free(data_dir) {
+        options.segment_bytes = Usage { size, ..Usage::default() }.segment_bytes();
+    }
+    options
 }
 
 pub(super) fn adjust_reserve(data_dir: &Path, action: ReserveAction) -> io::Result<()> {

@@ -13,6 +13,7 @@ use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
 use crate::disk::budget::Budget;
+use crate::disk::volume;
 use crate::partition::Partition;
 use crate::peer_client::PeerClient;
 use crate::recovery::peers_file::{self, Survivor};
@@ -77,7 +78,7 @@ impl RaftStart {
         }
         Ok(builder
             .config(self.config.raft.clone())
-            .log_store(directory.log(LogOptions::default()).map_err(failed)?)
+            .log_store(directory.log(volume::log_options(directory.path())).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
             .transport(SharedTransport::new(Arc::clone(&self.transport), Arc::clone(&self.partition)))
             .executor(Executor::threads().with_recorder(self.metrics.clone())))

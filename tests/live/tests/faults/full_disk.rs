@@ -96,6 +96,15 @@ fn store_random(cluster: &Cluster, keys: Range<u32>) {
     }
 }
 
+#[test]
+#[ignore = "needs root and loop devices"]
+fn small_disk_keeps_accepting_overwrites() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::mount(&dir.path().join("disk"), 100 << 20).unwrap();
+    let cluster = Cluster::start_with(1, |_, agent| agent.data = disk.path().join("data"));
+    (0..20).for_each(|_| store_random(&cluster, 0..32));
+}
+
 fn backups_in(directory: &Path) -> BTreeSet<PathBuf> {
     let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).collect()
