@@ -73,7 +73,7 @@ impl Budget {
         self.backups.lock().clone().filter(|directory| directory.is_on_data_disk())
     }
 
-    fn measure(&self) -> io::Result<Usage> {
+    pub(super) fn measure(&self) -> io::Result<Usage> {
         let demand = self.server.get().map(|(Control { raft, store, .. }, retained)| {
             let metrics = raft.current_metrics();
             Demand {
@@ -110,12 +110,14 @@ impl Budget {
         gain_min: impl Fn(&Usage) -> u64,
         is_short: impl Fn(&Usage) -> bool,
     ) -> io::Result<Usage> {
-        let mut last_eviction = self.last_eviction.lock();
-        let mut usage = self.measure()?;
+        let usage = self.measure()?;
         let paths = if is_short(&usage) { self.expendable() } else { Vec::new() };
-        if total(&paths) < gain_min(&usage) {
+        if paths.is_empty() || total(&paths) < gain_min(&usage) {
             return Ok(usage);
         }
+        // Locked only now, because listing the backups may hang.
+        let mut last_eviction = self.last_eviction.lock();
+        let mut usage = self.measure()?;
         for path in paths {
             let bytes = volume::size_of(&path);
             // An empty file only marks the backup before it, and goes with that.

@@ -1,10 +1,12 @@
 //! The background tasks that measure the disk, and compact the log when that frees needed space.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft::RepairError;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::usage::Usage;
@@ -15,6 +17,7 @@ use crate::files;
 const BYTES_PER_MILLISECOND: u64 = 2 << 20;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const EVICTION_WAIT: Duration = Duration::from_millis(250);
 /// How long a reason to reclaim space must last, so that a series of deletions costs few snapshots.
 const RECLAIM_DELAY: Duration = Duration::from_secs(5);
 /// A smaller deletion waits for the next regular snapshot.
@@ -27,11 +30,12 @@ pub(crate) async fn run(guard: Arc<DiskGuard>) {
 }
 
 async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
-    let mut warned_about_reserve = false;
+    let (mut warned_about_reserve, mut eviction) = (false, JoinSet::new());
     loop {
+        let enforced = enforce(guard, &mut eviction).await;
         let (budget, was_low) = (Arc::clone(&guard.budget), guard.local_shortage().is_some());
         let poll = move || {
-            let usage = budget.enforce()?;
+            let usage = enforced.map_or_else(|| budget.measure(), Ok)?;
             let is_low = usage.is_low(was_low);
             Ok((usage, is_low, volume::adjust_reserve(&budget.data_dir, usage.reserve_action(is_low))))
         };
@@ -64,6 +68,16 @@ async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
         }
         tokio::time::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
+}
+
+/// Returns `None` while an eviction is slow. The backup directory may hang, and the disk must still be watched.
+async fn enforce(guard: &DiskGuard, running: &mut JoinSet<io::Result<Usage>>) -> Option<Usage> {
+    if running.try_join_next().is_none() && !running.is_empty() {
+        return None;
+    }
+    let budget = Arc::clone(&guard.budget);
+    running.spawn_blocking(move || budget.enforce());
+    tokio::time::timeout(EVICTION_WAIT, running.join_next()).await.ok()??.ok()?.ok()
 }
 
 fn log_transition(guard: &DiskGuard, is_low: bool) {
