@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raft::{ClusterId, ServerId};
 
@@ -26,10 +26,13 @@ pub(crate) struct Directory {
     application: String,
     pub(super) cluster: String,
     is_on_data_disk: AtomicBool,
+    /// The index of the backup that must not give way; 0 for none.
+    pinned: AtomicU64,
 }
 
 #[derive(Default)]
 struct StoredBackup {
+    index: u64,
     files: Vec<PathBuf>,
     /// Present if it is undelivered.
     marker: Option<PathBuf>,
@@ -58,7 +61,13 @@ pub(super) fn marker_of(backup: &Path) -> PathBuf {
 impl Directory {
     pub(crate) fn new(config: BackupConfig, application: &str, cluster: Option<ClusterId>) -> Arc<Self> {
         let (application, cluster) = (application.to_owned(), cluster_name(cluster));
-        Arc::new(Self { config, application, cluster, is_on_data_disk: AtomicBool::new(false) })
+        Arc::new(Self {
+            config,
+            application,
+            cluster,
+            is_on_data_disk: AtomicBool::new(false),
+            pinned: AtomicU64::new(0),
+        })
     }
 
     /// Finds out whether it is on the data disk.
@@ -117,7 +126,7 @@ impl Directory {
                 None => {}
             }
         }
-        backups.into_values().collect()
+        backups.into_iter().map(|((index, _), backup)| StoredBackup { index, ..backup }).collect()
     }
 
     /// Deletes each backup that has `retain` newer ones. Against a delivered backup, only delivered ones count.
@@ -166,9 +175,15 @@ impl Directory {
         paths
     }
 
+    /// Keeps the backup at this index from giving way, until the next call.
+    pub(super) fn pin(&self, index: Option<u64>) {
+        self.pinned.store(index.unwrap_or(0), Ordering::Relaxed);
+    }
+
     /// Returns the files that may give way to the server's data, in that order.
     pub(crate) fn expendable(&self) -> Vec<PathBuf> {
         let mut backups = self.all_but_best();
+        backups.retain(|backup| backup.index != self.pinned.load(Ordering::Relaxed));
         // The newest may be on its way, or may have been delivered just now.
         let newest = self.list().pop().unwrap_or_default().files;
         backups.retain(|backup| !backup.files.iter().any(|path| newest.contains(path)));
@@ -237,6 +252,13 @@ mod tests {
         let files = "T-1.enc T-2.snap.gz T-2.snap.sha256 T-3.snap.gz T-3.snap.sha256";
         assert_eq!(pruned(1, Some("encrypt"), files), "T-3.snap.gz T-3.snap.sha256");
         assert_eq!(pruned(1, None, files), files);
+    }
+
+    #[test]
+    fn backup_that_is_restored_does_not_give_way() {
+        let (_dir, directory) = directory(3, None, "T-1.snap T-2.snap T-3.snap");
+        directory.pin(Some(1));
+        assert_eq!(names(directory.expendable()), "T-2.snap");
     }
 
     #[test]

@@ -154,6 +154,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
     let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;
+    membership.budget.backups().inspect(|directory| directory.pin(None));
     let what = if application.is_builtin_kv_store() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
     tracing::warn!(
@@ -230,6 +231,8 @@ fn receive(upload: &mut Upload, membership: &Membership) -> Result<(Meta, Staged
         if meta.application() != application {
             return Ok(None);
         }
+        // After a failure it stays pinned, for the next attempt.
+        budget.backups().inspect(|directory| directory.pin(Some(meta.index)));
         // Raft copies the staged file into a snapshot.
         Handle::current().block_on(make_room(meta.size.saturating_mul(2))).map_err(StateError::Write)?;
         control.store.stage_backup(state, &mut file).map(Some)

@@ -69,7 +69,7 @@ impl Budget {
     }
 
     /// Never touches a directory on another disk.
-    fn backups(&self) -> Option<Arc<Directory>> {
+    pub(crate) fn backups(&self) -> Option<Arc<Directory>> {
         self.backups.lock().clone().filter(|directory| directory.is_on_data_disk())
     }
 
