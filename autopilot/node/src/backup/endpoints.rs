@@ -17,9 +17,7 @@ use std::time::{Duration, Instant};
 
 use autopilot_operator::Operator;
 use autopilot_operator::clock::unix_ms;
-use autopilot_operator::http::{
-    ApiError, Call, DRAIN_BYTES_MAX, Endpoint, Permission, Place, Reply, Routes, Source,
-};
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes, Source};
 use axum::body::Body;
 use axum::http::Method;
 use bytes::Bytes;
@@ -128,7 +126,8 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &server)?)));
         if unpacked.is_err() {
             // Drain the upload, so that the client sees the error and not a broken pipe.
-            let _ = io::copy(&mut upload.take(DRAIN_BYTES_MAX as u64), &mut io::sink());
+            let drain = async { while let Some(Ok(_)) = upload.body.frame().await {} };
+            let _ = upload.runtime.block_on(async { tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, drain).await });
         }
         unpacked
     });
