@@ -196,9 +196,9 @@ impl Schedule {
                 }
                 // Wait for the other server's backup, but not forever, because that server may hang.
                 if is_running_elsewhere
-                    && status.age(now).min(interval + quorum_since.elapsed()) < interval * 7 / 4
+                    && status.age(now).min(interval + quorum_since.elapsed()) < interval * 3 / 2 + delay
                 {
-                    sleep((interval / 16).min(MINUTE)).await;
+                    sleep((interval / 32).min(MINUTE)).await;
                     continue;
                 }
             }
