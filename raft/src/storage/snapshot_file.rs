@@ -460,12 +460,14 @@ impl FileSink {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
         }
         self.failed = true;
-        self.state_file.write_at(self.written, bytes)?;
-        self.crc.write(bytes);
-        self.written += bytes.len() as u64;
-        if self.written - self.synced >= SYNC_BYTES {
-            self.state_file.sync_data()?;
-            self.synced = self.written;
+        for chunk in bytes.chunks(SYNC_BYTES as usize) {
+            self.state_file.write_at(self.written, chunk)?;
+            self.crc.write(chunk);
+            self.written += chunk.len() as u64;
+            if self.written - self.synced >= SYNC_BYTES {
+                self.state_file.sync_data()?;
+                self.synced = self.written;
+            }
         }
         self.failed = false;
         Ok(())

@@ -66,6 +66,10 @@ fn large_snapshot_is_synced_incrementally() {
     crashed.crash(&mut KEEP_DIR_ENTRIES.clone());
     let state = Path::new(DIRECTORY).join("2-5-1795176681949.tmp/state.bin");
     assert!(crashed.content(&state).unwrap().len() >= 3 << 20);
+
+    let before = fs.operations();
+    sink.write_all(&vec![1; 5 << 20]).unwrap();
+    assert!(fs.operations() - before >= 10, "one large write needs a write and a sync per MiB too");
 }
 
 #[test]
