@@ -293,7 +293,7 @@ impl Actor {
         self.drain_effects();
         let input = match command {
             // These are batched in `on_commands`.
-            Command::Propose { .. } | Command::ProposeAll { .. } => return,
+            Command::Propose { .. } | Command::ProposeAll { .. } | Command::Read { .. } => return,
             Command::Barrier { .. } if self.core.is_transferring_leadership() => {
                 return self.defer(command);
             }
@@ -309,7 +309,6 @@ impl Actor {
                 Input::Barrier { request }
             }
             Command::Repair(command) => return self.on_repair(*command),
-            Command::Read { reply } => Input::Read { request: self.add_waiter(Waiter::Read(reply)) },
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);
                 Input::VerifyLeader { request: self.add_waiter(Waiter::Verify(reply)) }
@@ -430,8 +429,8 @@ impl Actor {
     fn resolve(&mut self, request: RequestId, outcome: Outcome) {
         let Some(waiter) = self.waiters.remove(&request) else { return };
         match (outcome, waiter) {
-            (_, Waiter::Read(reply)) if self.repair.is_quarantined => {
-                let _ = reply.send(Err(ReadError::Quarantined));
+            (_, Waiter::Reads(replies)) if self.repair.is_quarantined => {
+                replies.into_iter().for_each(|reply| drop(reply.send(Err(ReadError::Quarantined))));
             }
             (_, Waiter::LeaseRead(reply)) if self.repair.is_quarantined => {
                 let _ = reply.send(Err(ReadError::Quarantined));
@@ -448,8 +447,8 @@ impl Actor {
                     self.pending.push(id, since, reply);
                 }
             }
-            (Outcome::Read { index }, Waiter::Read(reply)) => {
-                self.reads.wait(index, Reader::Index(reply));
+            (Outcome::Read { index }, Waiter::Reads(replies)) => {
+                replies.into_iter().for_each(|reply| self.reads.wait(index, Reader::Index(reply)));
                 self.serve_reads();
             }
             (Outcome::Read { .. }, Waiter::Verify(reply)) => drop(reply.send(Ok(()))),

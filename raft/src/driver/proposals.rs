@@ -64,7 +64,7 @@ impl ProposalBatch {
 impl Actor {
     /// Handles a batch of requests, merging adjacent proposals.
     pub(super) fn on_commands(&mut self, commands: &mut Vec<Command>) {
-        let mut batch = ProposalBatch::default();
+        let (mut batch, mut reads) = (ProposalBatch::default(), Vec::new());
         self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {
@@ -83,6 +83,7 @@ impl Actor {
                     batch.add([(data, extensions)], [client]);
                 }
                 Command::ProposeAll(chunk) => self.on_chunk(&mut batch, chunk),
+                Command::Read { reply } => reads.push(reply),
                 other => {
                     self.propose(std::mem::take(&mut batch));
                     self.on_command(other);
@@ -90,6 +91,11 @@ impl Actor {
             }
         }
         self.propose(batch);
+        // One by one, the first read would start a round of heartbeats, and all others would wait for a second round.
+        if !reads.is_empty() {
+            let request = self.add_waiter(Waiter::Reads(reads));
+            self.step(Input::Read { request });
+        }
     }
 
     fn is_within(&self, (term, restored): Fence) -> bool {

@@ -14,7 +14,7 @@ pub(in crate::driver) enum Waiter {
     /// In the order of their entries.
     Proposals(Vec<Client>),
     Bootstrap(oneshot::Sender<Result<(), BootstrapError>>),
-    Read(oneshot::Sender<Result<LogIndex, ReadError>>),
+    Reads(Vec<oneshot::Sender<Result<LogIndex, ReadError>>>),
     /// Needs only the confirmation of leadership, not the index.
     Verify(oneshot::Sender<Result<(), ReadError>>),
     LeaseRead(oneshot::Sender<Result<LeaseRead, ReadError>>),
@@ -52,7 +52,9 @@ impl Waiter {
                 }
             }
             Self::Bootstrap(reply) => drop(reply.send(Err(bootstrap_error(refusal)))),
-            Self::Read(reply) => drop(reply.send(Err(read_error(refusal)))),
+            Self::Reads(replies) => {
+                replies.into_iter().for_each(|reply| drop(reply.send(Err(read_error(refusal)))));
+            }
             Self::Verify(reply) => drop(reply.send(Err(read_error(refusal)))),
             Self::LeaseRead(reply) => drop(reply.send(Err(read_error(refusal)))),
             Self::Change(reply) => drop(reply.send(Err(change_error(refusal)))),
