@@ -439,13 +439,13 @@ mod tests {
 
     #[tokio::test]
     async fn missing_route_is_told_apart_from_missing_key() {
-        let call = internal_call(Method::GET, "/v1/new", "").unwrap();
+        let call = internal_call(Method::GET, "/new", "").unwrap();
         let leader = Peer { id: None, http: ([127, 0, 0, 1], 8500).into() };
         let response = autopilot_operator::http::not_found(axum::extract::Request::default()).await;
         let (status, body) =
             (response.status(), axum::body::to_bytes(response.into_body(), 1024).await.unwrap());
         let text = missing_route(status, &body, &call, &leader).unwrap();
-        assert!(text.starts_with(b"there is no endpoint /v1/new on the leader"), "{text:?}");
+        assert!(text.starts_with(b"there is no endpoint /new on the leader"), "{text:?}");
         assert_eq!(missing_route(status, b"", &call, &leader), None);
     }
 
