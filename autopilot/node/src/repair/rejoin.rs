@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raft::ServerId;
 use raft::core::SnapshotMeta;
 use raft::repair::{Failure, PATIENCE_MAX, Rejoin, Sources};
 use raft::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore, StorageError};
+use raft::{ServerId, StartError};
 use tokio::time::Instant;
 
 use super::download::{Download, StateReader};
@@ -26,6 +27,31 @@ use crate::peer_client::{PeerClient, known_peers};
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// A failure to start that the cluster's data can repair.
+pub(crate) struct Damage {
+    pub(crate) text: String,
+    /// The log is readable, but may be an older copy, so its vote cannot be trusted.
+    log_is_behind: bool,
+}
+
+impl Damage {
+    pub(crate) fn of(error: &StartError, data_dir: &Path) -> Option<Self> {
+        match error {
+            StartError::Storage(error) if error.is_damage() => {
+                Some(Self { text: describe(error), log_is_behind: false })
+            }
+            // Beside a directory that never joined a cluster, the database may be the only copy of another's data.
+            StartError::ForeignState { applied } if IdentityCopy::load(data_dir)?.cluster.is_some() => {
+                Some(Self {
+                    text: format!("the log lacks entry {applied}, which the state machine has applied"),
+                    log_is_behind: true,
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Returns the repaired directory and a description of the repair, or the reason why the data was left unchanged.
 pub(crate) async fn run(
     config: &AgentConfig,
@@ -33,11 +59,12 @@ pub(crate) async fn run(
     budget: &Arc<Budget>,
     mut directory: DataDirectory,
     id: &ServerId,
+    damage: &Damage,
 ) -> Result<(DataDirectory, String), Failure> {
     let mut log = directory.log(LogOptions::default())?;
     let log_base = match files::unblock(move || Ok(log.recover_lazily(0).map(|log| log.base()))).await? {
         Err(error) if error.is_damage() => None,
-        base => Some(base?),
+        base => Some(base?).filter(|_| !damage.log_is_behind),
     };
     // An interrupted repair leaves its download there, which would take the space for this one.
     let leftover = config.data_dir.join("snapshots.new");

@@ -7,7 +7,7 @@ use autopilot_operator::Metrics;
 use raft::recovery::{self, RecoverError};
 use raft::storage::{DataDirectory, LogOptions};
 use raft::transport::TcpTransport;
-use raft::{Executor, Raft, RaftBuilder, ServerId, StartFailure, StateMachine};
+use raft::{Executor, Raft, RaftBuilder, ServerId, StateMachine};
 
 use super::error::StartError;
 use super::raft_port::SharedTransport;
@@ -18,7 +18,8 @@ use crate::partition::Partition;
 use crate::peer_client::PeerClient;
 use crate::recovery::peers_file::{self, Survivor};
 use crate::repair::events::{Events, Repair};
-use crate::repair::{record, rejoin};
+use crate::repair::record;
+use crate::repair::rejoin::{self, Damage};
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
@@ -49,18 +50,18 @@ impl RaftStart {
     async fn start(&self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
         let directory = self.check_peers_file(directory).await?;
         let (mut directory, machine) = self.apply_peers_file(directory, machine).await?;
-        let (damage, machine) = match self.builder(&mut directory, machine)?.try_start().await {
+        let failure = match self.builder(&mut directory, machine)?.try_start().await {
             Ok(raft) => return Ok(raft),
-            Err(StartFailure {
-                error: raft::StartError::Storage(damage),
-                state_machine: Some(machine),
-                ..
-            }) if self.may_repair && damage.is_damage() => (damage, machine),
-            Err(failure) => return Err(failure.error.into()),
+            Err(failure) => failure,
         };
-        let described = rejoin::describe(&damage);
+        let damage = Damage::of(&failure.error, &self.config.data_dir).filter(|_| self.may_repair);
+        let (Some(damage), Some(machine)) = (damage, failure.state_machine) else {
+            return Err(failure.error.into());
+        };
+        let described = &damage.text;
         tracing::error!("{described}; asking the cluster for its data");
-        let repaired = rejoin::run(&self.config, &self.peers, &self.budget, directory, &self.id).await;
+        let repaired =
+            rejoin::run(&self.config, &self.peers, &self.budget, directory, &self.id, &damage).await;
         let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
             damage: described.clone(),

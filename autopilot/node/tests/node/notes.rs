@@ -191,6 +191,39 @@ async fn upgrade_under_writes_survives_crash_and_deleted_database() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn database_ahead_of_log_is_repaired_only_on_a_member() {
+    let mut cluster = TestCluster::start(3, || first().repair_at_start(true)).await;
+    let append = |text: &str| v1::Command::Append { key: "k".to_owned(), text: text.to_owned() };
+    let read = |view: &_| Notes::get(view, "k").unwrap();
+    cluster.node(0).propose(&append("a")).await.unwrap();
+    cluster.ready().await;
+    cluster.stop(2).await;
+    let (log, older) = (cluster.data_dir(2).join("log"), tempfile::tempdir().unwrap());
+    for file in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), older.path().join(file.file_name())).unwrap();
+    }
+    cluster.restart(2).await;
+    cluster.ready().await;
+    cluster.node(0).propose(&append("b")).await.unwrap();
+    assert_eq!(cluster.node(2).read(read).await.unwrap().unwrap(), "ab");
+    cluster.stop(2).await;
+
+    let empty = tempfile::tempdir().unwrap();
+    let database = cluster.data_dir(2);
+    let stranger = Node::durable_builder("notes", move |_| Notes::open(&database));
+    let stranger = with_local_ports(stranger, empty.path()).repair_at_start(true).start().await;
+    assert_error(stranger, "use the data directory that belongs to it");
+
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::rename(older.keep(), log).unwrap();
+    cluster.restart(2).await;
+    cluster.ready().await;
+    assert_eq!(cluster.node(2).read(read).await.unwrap().unwrap(), "ab");
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
 async fn backup(address: SocketAddr) -> Vec<u8> {
     let (status, archive) = http(address, "GET /v1/snapshot", b"").await;
     assert_eq!(status, 200);
