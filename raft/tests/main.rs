@@ -33,6 +33,7 @@ mod sessions;
 mod shared_lease;
 mod snapshot_races;
 mod snapshot_streams;
+mod snapshot_thread;
 mod stalled_state_machine;
 mod storage_conformance;
 mod storage_crash;

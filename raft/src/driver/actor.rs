@@ -172,12 +172,7 @@ impl Actor {
                 self.repair.restored(last);
                 self.serve_reads();
             }
-            Report::SnapshotStarted { started } => {
-                self.apply_busy = false;
-                if let Err(error) = started {
-                    self.on_snapshot_taken(Err(error));
-                }
-            }
+            Report::SnapshotStarted => self.apply_busy = false,
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
             // A state machine on disk has made its applied index durable.
             Report::CheckpointStored { meta, removed_before, stored } => {

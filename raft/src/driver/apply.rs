@@ -19,13 +19,14 @@ use raft_types::LogIndex;
 use tokio::sync::mpsc;
 
 use super::digest_worker::{self, Digests};
-use super::executor::{Jobs, Operation, catch_panic, catch_panic_async};
+use super::executor::{Jobs, Operation, catch_panic};
 use super::queues::Report;
 use super::requests::replies::{Applied, ApplyReply};
+use super::snapshot_worker::{SnapshotJob, SnapshotWorker};
 use crate::core::{Entry, EntryKind, SnapshotMeta};
+use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
-use crate::state_machine::{SnapshotWriter, StateMachine};
-use crate::storage::{Evicted, SnapshotStore, StorageError, remove_newest_while};
+use crate::storage::{Evicted, SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 
 /// After this many single entries, each within [`SPIN_TIMEOUT`] of the previous one, the thread spins instead
@@ -167,7 +168,7 @@ struct ApplyWorker {
     state_machine: Box<dyn StateMachine>,
     persistence: Persistence,
     snapshots: Arc<dyn SnapshotStore>,
-    reports: mpsc::Sender<Report>,
+    snapshot_worker: SnapshotWorker,
     in_flight: InFlightReplies,
     jobs: Jobs,
     reentry_guard: ReentryGuard,
@@ -197,8 +198,13 @@ impl Apply {
             progress: Arc::clone(&progress),
             state_machine,
             persistence,
+            snapshot_worker: SnapshotWorker::start(
+                Arc::clone(&snapshots),
+                persistence,
+                reports.clone(),
+                jobs,
+            )?,
             snapshots,
-            reports: reports.clone(),
             in_flight: in_flight.clone(),
             jobs: jobs.clone(),
             reentry_guard,
@@ -343,9 +349,8 @@ impl ApplyWorker {
             },
             Work::Checkpoint(meta, removed_before) => {
                 self.commit(&meta)?;
-                WorkResult::Other(Report::SnapshotStarted {
-                    started: self.write_checkpoint(meta, removed_before),
-                })
+                self.snapshot_worker.submit(SnapshotJob::Checkpoint { meta, removed_before });
+                WorkResult::Other(Report::SnapshotStarted)
             }
             Work::Restore(meta) => WorkResult::Other(self.restore(&meta)?),
             Work::Snapshot(meta) => {
@@ -353,9 +358,8 @@ impl ApplyWorker {
                 self.commit(&meta)?;
                 let writer = self.state_machine.snapshot();
                 telemetry::record_elapsed(telemetry::FSM_SNAPSHOT, started_at);
-                WorkResult::Other(Report::SnapshotStarted {
-                    started: self.write_snapshot(writer, started_at, meta),
-                })
+                self.snapshot_worker.submit(SnapshotJob::Snapshot { meta, writer, started_at });
+                WorkResult::Other(Report::SnapshotStarted)
             }
         })
     }
@@ -427,53 +431,5 @@ impl ApplyWorker {
         self.digests.reset(meta.last.index);
         telemetry::record_restore(since);
         Ok(Report::Restored { last: meta.last })
-    }
-
-    fn write_checkpoint(&self, meta: SnapshotMeta, removed_before: LogIndex) -> Result<(), StorageError> {
-        let (snapshots, reports, jobs) =
-            (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
-        self.jobs.start("raft-snapshot", async move {
-            jobs.inject_delay(Operation::Store).await;
-            let store = || {
-                let stored = snapshots.store_checkpoint(&meta)?;
-                if stored
-                    && let Err(error) = remove_newest_while(&*snapshots, |last| last.index < removed_before)
-                {
-                    tracing::warn!(%error, "could not remove an old snapshot");
-                }
-                Ok(stored)
-            };
-            let stored = catch_panic("write", "the checkpoint", store).flatten();
-            let _ = reports.send(Report::CheckpointStored { meta, removed_before, stored }).await;
-        })
-    }
-
-    /// Writes the snapshot on its own thread, while later entries are applied.
-    fn write_snapshot(
-        &self,
-        writer: SnapshotWriter,
-        started_at: Instant,
-        meta: SnapshotMeta,
-    ) -> Result<(), StorageError> {
-        let (snapshots, reports, jobs) =
-            (Arc::clone(&self.snapshots), self.reports.clone(), self.jobs.clone());
-        let persistence = self.persistence;
-        self.jobs.start("raft-snapshot", async move {
-            jobs.inject_delay(Operation::Store).await;
-            let store = async {
-                let since = Instant::now();
-                let mut sink = snapshots.create(&meta)?;
-                telemetry::record_elapsed(telemetry::SNAPSHOT_CREATE, since);
-                let since = Instant::now();
-                writer(&mut *sink).map_err(|error| StorageError::io("write", "the snapshot", error))?;
-                let stored = sink.finish()?;
-                persistence.mark_applied(&*snapshots, stored.last);
-                telemetry::record_elapsed(telemetry::SNAPSHOT_PERSIST, since);
-                telemetry::record_elapsed(telemetry::SNAPSHOT_TAKE, started_at);
-                Ok(stored)
-            };
-            let result = catch_panic_async("write", "the snapshot", store).await.flatten();
-            let _ = reports.send(Report::SnapshotTaken { result }).await;
-        })
     }
 }

@@ -58,7 +58,7 @@ pub enum Operation {
 }
 
 impl Executor {
-    /// A thread for the disk, one for the state machine, one for each snapshot. The default.
+    /// A thread for the disk, one for the state machine, one for snapshots. The default.
     #[must_use]
     pub fn threads() -> Self {
         Self { kind: Kind::Threads, clock: Clock::system(), recorder: None }

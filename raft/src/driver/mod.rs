@@ -49,6 +49,7 @@ mod resume;
 // Lets handles reuse the latest lease read without asking the actor.
 mod shared_lease;
 mod snapshot_schedule;
+mod snapshot_worker;
 mod snapshots;
 mod state;
 mod stats;

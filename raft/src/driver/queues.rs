@@ -175,10 +175,7 @@ pub(super) enum Report {
         last: EntryId,
     },
     /// The state machine has returned a snapshot writer.
-    SnapshotStarted {
-        /// Whether the writing thread was started.
-        started: Result<(), StorageError>,
-    },
+    SnapshotStarted,
     SnapshotTaken {
         result: Result<SnapshotMeta, StorageError>,
     },
