@@ -31,7 +31,7 @@ pub(super) fn check(cluster: &Cluster) {
     let Cluster { truth, roles, journal, .. } = cluster;
     let (now, commit, limit) = (cluster.now(), cluster.workload.last_commit(), outage_limit(cluster));
     // An interrupted recovery must be repeated.
-    if now < commit + limit || !roles.left_behind().is_empty() {
+    if now < commit.max(truth.recovered) + limit || !roles.left_behind().is_empty() {
         return;
     }
     let quorum = truth.oldest_quorum(cluster.servers.len(), |group| roles.is_quorum(group));

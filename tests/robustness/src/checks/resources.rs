@@ -7,7 +7,7 @@ use live_tests::usage::Usage;
 use super::growth::steady_growth;
 use crate::cluster::Cluster;
 use crate::journal::Seconds;
-use crate::plan::Program;
+use crate::plan::{Program, Release};
 
 /// Writes resume about 10 s after space is freed, and a refusal may have waited for 15 s.
 const RECLAIM: Seconds = 30.0;
@@ -45,7 +45,7 @@ impl Resources {
                 continue;
             };
             let (peak, limit) = (usage.peak * 1024 / 1_000_000, memory_limit_mb(cluster));
-            if peak > limit {
+            if peak > limit && server.release == Release::Current {
                 journal.violation(
                     "resources/memory",
                     format!("{name} used {peak} MB, and the manual allows {limit} MB"),

@@ -282,7 +282,10 @@ impl Cluster {
         self.roles.update(views);
         let after = &self.roles.latest;
         let state = match () {
-            () if before.cluster != after.cluster && !before.cluster.is_empty() => "recovery",
+            () if before.cluster != after.cluster && !before.cluster.is_empty() => {
+                self.truth.recovered = self.now();
+                "recovery"
+            }
             () if !after.leads => return,
             () if before.term != after.term || !before.leads => "election",
             () if before.voters.len() > after.voters.len() => "fewer-voters",

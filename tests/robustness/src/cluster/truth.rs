@@ -76,6 +76,8 @@ pub(crate) struct Truth {
     pub(crate) faulty: Seconds,
     /// There was a fault other than a crash, which the product must first detect.
     pub(crate) gray: Seconds,
+    /// A recovery formed a new cluster. Its voters were no quorum before.
+    pub(crate) recovered: Seconds,
     /// A disk was filled.
     pub(crate) filled: Option<Seconds>,
     /// The operator's commands since the overrides were last lifted.
