@@ -30,6 +30,7 @@ use crate::machine::{
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
 use crate::proposer::Proposer;
+use crate::repair::identity::IdentityCopy;
 use crate::server::{self, Machine, ServerSpec, StartError};
 
 /// What opening a state machine needs.
@@ -96,7 +97,8 @@ impl<D: Durable> Node<OnDisk<D>> {
         open: impl Fn(&Path) -> DatabaseResult<D> + Send + Sync + 'static,
     ) -> Builder<OnDisk<D>> {
         let mut builder = Builder::typed(name, |data_dir, progress| {
-            let (store, state) = DiskStore::open(Box::new(open), data_dir, progress)?;
+            let cluster = IdentityCopy::load(data_dir).and_then(|copy| copy.cluster);
+            let (store, state) = DiskStore::open(Box::new(open), data_dir, cluster, progress)?;
             Ok((store, Arc::new(RwLock::new(state))))
         });
         builder.spec.application.is_durable = true;

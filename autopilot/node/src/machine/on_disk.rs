@@ -1,6 +1,7 @@
 //! Keeps a [`Durable`] state in its database.
 //!
-//! The checkpoint's record "APd1" is `term:u64le index:u64le` of the last applied entry, then the [`Header`].
+//! The checkpoint's record "APd1" is `term:u64le index:u64le` of the last applied entry, then the [`Header`]. Its
+//! record "APo1" is `cluster:u64le`, the id of the cluster that owns the database.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::{Buf, Bytes};
-use raft::{Checkpoint, Digester, EntryId, SnapshotWriter};
+use raft::{Checkpoint, ClusterId, Digester, EntryId, SnapshotWriter};
 
 use super::durable::{DatabaseResult, Durable};
 use super::progress::Progress;
@@ -19,6 +20,7 @@ use super::store::{Access, Header, Store, TypedState};
 use crate::codec;
 
 const POSITION: &[u8] = b"APd1";
+const OWNER: &[u8] = b"APo1";
 
 pub(crate) type OpenDatabase<D> = Box<dyn Fn(&Path) -> DatabaseResult<D> + Send + Sync>;
 
@@ -62,6 +64,9 @@ pub(crate) struct DiskStore<D: Durable> {
     is_importing: bool,
     /// As of the last commit.
     applied: EntryId,
+    cluster: Option<ClusterId>,
+    /// As of the last commit.
+    owner: Option<ClusterId>,
     database: Arc<D>,
     progress: Arc<Progress>,
 }
@@ -87,12 +92,21 @@ impl<D: Durable> DiskStore<D> {
     pub(crate) fn open(
         open: OpenDatabase<D>,
         data_dir: &Path,
+        cluster: Option<ClusterId>,
         progress: Arc<Progress>,
     ) -> io::Result<(Self, OnDisk<D>)> {
         let database = Arc::new(open(data_dir).map_err(io::Error::other)?);
         let state = OnDisk { database: Arc::downgrade(&database), open };
         Ok((
-            Self { transaction: None, is_importing: false, applied: EntryId::default(), database, progress },
+            Self {
+                transaction: None,
+                is_importing: false,
+                applied: EntryId::default(),
+                cluster,
+                owner: None,
+                database,
+                progress,
+            },
             state,
         ))
     }
@@ -164,19 +178,39 @@ impl<D: Durable> Store for DiskStore<D> {
     }
 
     fn load(&mut self) -> io::Result<Option<(Checkpoint, Header)>> {
-        let (checkpoint, header) = read_checkpoint::<D>(&self.database.view().map_err(io::Error::other)?)?;
+        let (mut checkpoint, header) =
+            read_checkpoint::<D>(&self.database.view().map_err(io::Error::other)?)?;
+        let owner = checkpoint.records.remove(OWNER).flatten();
+        self.owner = owner.and_then(|mut record| record.try_get_u64_le().ok()).map(ClusterId);
+        // The position alone proves nothing: the logs of two clusters may have the same terms.
+        if let Some((owner, cluster)) = self.owner.zip(self.cluster)
+            && owner != cluster
+            && owner.generations_after(cluster).is_none()
+        {
+            return Err(io::Error::other(format!(
+                "the database belongs to cluster {owner}, and the log to cluster {cluster}; nothing was changed: put this \
+                 server's database back, or move this one away to have it rebuilt"
+            )));
+        }
         self.applied = checkpoint.applied;
         self.progress.restart_recording(|| self.encode());
         Ok(Some((checkpoint, header)))
+    }
+
+    fn set_cluster(&mut self, cluster: ClusterId) {
+        self.cluster = Some(cluster);
     }
 
     fn commit(&mut self, checkpoint: &Checkpoint, header: Header) -> io::Result<()> {
         let EntryId { term, index } = checkpoint.applied;
         let position = [&term.0.to_le_bytes()[..], &index.0.to_le_bytes(), &header.encode()].concat();
         let others = checkpoint.records.iter().map(|(key, value)| (&**key, value.as_deref()));
-        let records: Vec<_> = others.chain([(POSITION, Some(&*position))]).collect();
+        let owner = self.cluster.filter(|_| self.cluster != self.owner).map(|id| id.0.to_le_bytes());
+        let owner = owner.as_ref().map(|id| (OWNER, Some(&id[..])));
+        let records: Vec<_> = others.chain(owner).chain([(POSITION, Some(&*position))]).collect();
         let transaction = self.take_transaction()?;
         self.database.commit(transaction, &records).map_err(io::Error::other)?;
+        self.owner = self.cluster;
         // Without its checkpoint, the next start would apply every command again.
         let is_first = std::mem::replace(&mut self.applied, checkpoint.applied) == EntryId::default();
         if is_first && let Err(error) = self.capture().scan(|_| Ok(())) {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use raft::{Checkpoint, Digester, SnapshotWriter};
+use raft::{Checkpoint, ClusterId, Digester, SnapshotWriter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -53,6 +53,8 @@ pub(crate) trait Store: Send + 'static {
     fn load(&mut self) -> io::Result<Option<(Checkpoint, Header)>> {
         Ok(None)
     }
+
+    fn set_cluster(&mut self, _: ClusterId) {}
 
     fn commit(&mut self, _: &Checkpoint, _: Header) -> io::Result<()> {
         Ok(())

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft::core::Entry;
-use raft::{Checkpoint, Digester, SnapshotWriter, StateMachine};
+use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
 use super::command_meta::CommandMeta;
@@ -170,6 +170,12 @@ impl<S: Store> StateMachine for TypedMachine<S> {
 
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         self.store.commit(checkpoint, self.applier.header())
+    }
+
+    fn configuration_committed(&mut self, _: LogIndex, configuration: &Configuration) {
+        if let Some(cluster) = configuration.cluster() {
+            self.store.set_cluster(cluster);
+        }
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -7,7 +7,7 @@ use autopilot_node::{Context, DatabaseResult, Durable, Node, OnDisk};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use crate::{assert_error, http, wait_until};
+use crate::{assert_error, http, wait_until, with_local_ports};
 
 struct Accounts {
     path: PathBuf,
@@ -179,4 +179,21 @@ async fn view_of_another_entry_gives_no_snapshot() {
     assert_eq!(deposit(&cluster, "a", 1).await, Ok(6));
     assert_error(cluster.node(0).raft().snapshot().await, "`commit` must store the checkpoint");
     cluster.shutdown().await;
+}
+
+/// Young clusters have the same terms and indexes, so the position of the database fits the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn database_of_another_cluster_is_refused() {
+    let (mut own, mut other) = tokio::join!(start(1), start(1));
+    for _ in 0..10 {
+        deposit(&own, "b", 1).await.unwrap();
+    }
+    tokio::join!(own.stop(0), other.stop(0));
+    let database = other.data_dir(0);
+    let builder = Node::durable_builder("accounts", move |_| Accounts::open(&database));
+    let started = with_local_ports(builder, &own.data_dir(0)).repair_at_start(true).start().await;
+    assert_error(started, "the database belongs to cluster");
+    own.restart(0).await;
+    assert_eq!(own.node(0).read(total).await, Ok(15));
+    own.shutdown().await;
 }
