@@ -8,6 +8,7 @@ use raft::{Digester, SnapshotWriter};
 
 use super::progress::Progress;
 use super::replicated::{Context, Replicated};
+use super::rows;
 use super::store::{Access, Header, Store, TypedState};
 use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
 
@@ -43,8 +44,7 @@ impl<S: Replicated> MemoryStore<S> {
     }
 
     fn decode(&self, bytes: &[u8]) -> io::Result<S> {
-        let mut state: S =
-            codec::decode_lossless(bytes).map_err(|error| self.progress.cannot_decode(&error))?;
+        let mut state: S = decode_state(bytes).map_err(|error| self.progress.cannot_decode(&error))?;
         state.after_load();
         Ok(state)
     }
@@ -65,6 +65,15 @@ impl<S: Replicated> MemoryStore<S> {
         let result = scan(&state);
         Box::new(|| result)
     }
+}
+
+fn decode_state<S: Replicated>(bytes: &[u8]) -> io::Result<S> {
+    if bytes.is_empty() || bytes.starts_with(rows::MAGIC) {
+        return Err(io::Error::other(
+            "the data is that of a `Durable` state, which one in memory cannot read",
+        ));
+    }
+    codec::decode_lossless(bytes)
 }
 
 fn read_all(snapshot: &mut dyn Read) -> io::Result<Vec<u8>> {
@@ -119,7 +128,7 @@ impl<S: Replicated> Store for MemoryStore<S> {
     }
 
     fn check(snapshot: &mut dyn Read) -> io::Result<()> {
-        codec::decode_lossless::<S>(&read_all(snapshot)?).map(drop)
+        decode_state::<S>(&read_all(snapshot)?).map(drop)
     }
 
     fn digest(&self) -> Digester {

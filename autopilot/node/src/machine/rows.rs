@@ -11,7 +11,7 @@ use super::store::Header;
 use crate::codec::{self, Encoder};
 
 /// No state in memory can begin with the first byte.
-const MAGIC: &[u8] = b"\xc1APd1";
+pub(super) const MAGIC: &[u8] = b"\xc1APd1";
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) fn other_kind() -> io::Error {
