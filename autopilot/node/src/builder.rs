@@ -66,8 +66,9 @@ pub struct Builder<S> {
 /// Wraps an application's state machine in an `Envelope`, which adds request deduplication and autopilot's replicated
 /// state. `CONTROL_MARKER`, in the metadata (`extensions`) of a log entry, marks a command for that state.
 fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
-    let OpenContext { application, progress, check_snapshot, .. } = context;
-    let (envelope, store) = Envelope::new(Box::new(machine), check_snapshot, progress, application.format);
+    let OpenContext { application, progress, check_snapshot, data_dir } = context;
+    let (envelope, store) =
+        Envelope::new(Box::new(machine), check_snapshot, progress, application.format, data_dir);
     Machine {
         machine: Box::new(envelope),
         store: Arc::new(store),

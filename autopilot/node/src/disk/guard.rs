@@ -83,8 +83,7 @@ async fn enforce(guard: &DiskGuard, running: &mut JoinSet<io::Result<Usage>>) ->
 fn log_transition(guard: &DiskGuard, is_low: bool) {
     match guard.local_shortage() {
         Some(reason) if is_low => tracing::warn!(
-            "low disk space: {reason}; once no quorum has enough space, writes that add data are rejected; reads and \
-             deletes continue"
+            "low disk space: {reason}; once no quorum has enough space, writes that add data are rejected; reads continue"
         ),
         _ => tracing::info!("disk space is no longer low"),
     }

@@ -71,7 +71,7 @@ impl DiskGuard {
             .filter(|it| !low_servers.contains_key(&it.id) && !self.reports.is_silent(&it.id));
         (!low_voters.is_empty() && with_space.count() < members.quorum()).then(|| {
             format!(
-                "not enough disk space: {}; delete keys or free disk space, and writes resume automatically",
+                "not enough disk space: {}; free disk space (or delete keys of the agent), and writes resume automatically",
                 low_voters.join("; ")
             )
         })

@@ -1,7 +1,7 @@
 //! Measures files and file systems. All calls block.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -68,6 +68,47 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
         }
     }
     Ok(usage)
+}
+
+/// Writes the snapshot of a durable state, and fails before the disk is full. Its size is not known in advance, and unlike
+/// the log, a database cannot wait for space: a failed commit stops the server.
+pub(crate) struct SpaceCheckedWriter<'a> {
+    out: &'a mut dyn Write,
+    data_dir: &'a Path,
+    /// The bytes that may be written before the next check.
+    allowance: usize,
+}
+
+impl<'a> SpaceCheckedWriter<'a> {
+    const CHECK_BYTES: usize = 1 << 20;
+
+    pub(crate) const fn new(out: &'a mut dyn Write, data_dir: &'a Path) -> Self {
+        Self { out, data_dir, allowance: 0 }
+    }
+}
+
+impl Write for SpaceCheckedWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.allowance == 0 {
+            if let Ok((size @ 1.., free)) = size_and_free(self.data_dir)
+                && free < (Usage { size, ..Usage::default() }).reserve() + Self::CHECK_BYTES as u64
+            {
+                let text = format!(
+                    "the database needs the remaining space in {}: free some disk space",
+                    self.data_dir.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+            }
+            self.allowance = Self::CHECK_BYTES;
+        }
+        let written = self.out.write(&bytes[..bytes.len().min(self.allowance)])?;
+        self.allowance -= written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }
 
 pub(crate) fn log_options(data_dir: &Path) -> LogOptions {

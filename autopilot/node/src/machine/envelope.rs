@@ -13,6 +13,7 @@
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -27,6 +28,7 @@ use super::packed::{self, PACKED};
 use super::progress::Progress;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::control::{CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError};
+use crate::disk::volume::SpaceCheckedWriter;
 
 /// The first bytes of a snapshot.
 const MAGIC: &[u8; 8] = b"APNSNAP1";
@@ -44,6 +46,7 @@ pub(crate) struct Envelope {
     progress: Arc<Progress>,
     /// The highest format (version of the application's commands and rules) that this program supports.
     format: u32,
+    data_dir: PathBuf,
 }
 
 /// Gives the rest of the server access to the control state of an [`Envelope`].
@@ -59,11 +62,23 @@ impl Envelope {
         check: SnapshotCheck,
         progress: Arc<Progress>,
         format: u32,
+        data_dir: &Path,
     ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
         let store = EnvelopeStore { control: Arc::clone(&control), check };
         let inner = SessionStateMachine::new(inner);
-        (Self { inner, control, changed: false, has_checkpoints: false, progress, format }, store)
+        (
+            Self {
+                inner,
+                control,
+                changed: false,
+                has_checkpoints: false,
+                progress,
+                format,
+                data_dir: data_dir.to_owned(),
+            },
+            store,
+        )
     }
 
     /// Publishes the cluster's active format. Fails if this program is too old for it.
@@ -156,9 +171,13 @@ impl StateMachine for Envelope {
     fn snapshot(&self) -> SnapshotWriter {
         let control = self.control.read().clone();
         let inner = self.progress.pauses.snapshot.measure(|| self.inner.snapshot());
+        let shared_disk = self.has_checkpoints.then(|| self.data_dir.clone());
         Box::new(move |out| {
             out.write_all(&prefix(&control))?;
-            inner(out)
+            match shared_disk {
+                Some(data_dir) => inner(&mut SpaceCheckedWriter::new(out, &data_dir)),
+                None => inner(out),
+            }
         })
     }
 

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod failures;
+mod full_disk;
 // The job queue example.
 mod jobs;
 mod notes;

@@ -4,7 +4,7 @@
 mod raw;
 #[path = "../../examples/notes.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]
-mod v1;
+pub(crate) mod v1;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
