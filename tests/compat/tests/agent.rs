@@ -1,4 +1,4 @@
-//! Every path that the agent crate exported in release a34ca87 still resolves. Many of these names are now deprecated
+//! Every path that the agent crate exported in release 0.1.0-beta still resolves. Many of these names are deprecated
 //! aliases, and only their existence matters here.
 
 #![allow(unused_imports, reason = "the imports are the test")]
@@ -7,28 +7,23 @@ use autopilot_agent::address::{
     Address as _, AddressError as _, GOSSIP_PORT as _, HTTP_PORT as _, RAFT_PORT as _, gossip as _, ip as _,
     listen as _,
 };
-// `PromoterKind` chooses the policy that selects voters, and `Span` is a human-readable duration such as `1m30s`.
 use autopilot_agent::config::{
     AgentArgs as _, AgentConfig as _, AutopilotSection as _, ConfigError as _, LogLevel as _,
     PromoterKind as _, RaftSection as _, RaftTls as _, Settings as _, Span as _,
 };
 use autopilot_agent::duration::{DurationError as _, GoDuration as _, Span as _, format as _, parse as _};
-// A `Profile` holds the attributes that a member advertises.
 use autopilot_agent::gossip::{
     DATAGRAM_BYTES_MAX as _, GossipError as _, GossipSocket as _, IDENTITY_BYTES_MAX as _, Identity as _,
     JoinError as _, Liveness as _, MemberList as _, MemberView as _, Members as _, Profile as _,
 };
 use autopilot_agent::http::duration as _;
-// The ledger is autopilot's state that survives a failover, and `Made` (now `LedgerVersion`) is its version.
 use autopilot_agent::kv::command::{
     AutopilotSettings as _, Command as _, DecodeError as _, KEY_BYTES_MAX as _, LEDGER_BYTES_MAX as _,
     Made as _, Outcome as _, VALUE_BYTES_MAX as _,
 };
-// `KeptLedger` is the stored ledger, and `Reading` is the result of a read with its index.
 use autopilot_agent::kv::store::{
     Entry as _, KeptLedger as _, KvMachine as _, KvStore as _, Reading as _, Versioned as _,
 };
-// `Found` is the entry that one operation of a transaction read or wrote.
 use autopilot_agent::kv::transaction::{
     Failure as _, Found as _, OPERATIONS_MAX as _, Operation as _, RESULT_BYTES_MAX as _,
     TransactionOutcome as _,
@@ -37,7 +32,6 @@ use autopilot_agent::kv::{
     AutopilotSettings as _, Command as _, Entry as _, KeptLedger as _, KvMachine as _, KvStore as _,
     Made as _, Operation as _, Outcome as _, TransactionOutcome as _, Versioned as _,
 };
-// `typed` handles text that a user has typed, and `plain` strips its surrounding whitespace and quotes.
 use autopilot_agent::typed::plain as _;
 use autopilot_agent::{
     Addresses as _, Agent as _, Setup as _, StartError as _, command_line as _, log_to_stderr as _,

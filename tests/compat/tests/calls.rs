@@ -1,5 +1,5 @@
 //! Calls the `Raft` and `Autopilot` handles as released programs do, to pin the argument and result types. This code is
-//! only compiled. It must keep the released names, so comments give the current ones.
+//! only compiled, and must keep the released names.
 #![allow(dead_code, reason = "only compiled, never run")]
 
 use std::collections::BTreeMap;
@@ -90,12 +90,9 @@ async fn change_members(raft: &Raft, id: ServerId, address: ServerAddress) -> Te
     let next: Configuration = configuration.apply_all(&changes)?.apply(&changes[0])?;
     let _: (usize, usize, bool, bool) =
         (next.quorum(), next.voters_count(), next.is_voter(&id), next.is_joint());
-    // `outgoing` is the old half of a joint configuration, and `epoch` is the cluster id.
     let _: (&[Server], &[Server], u64) = (next.servers(), next.outgoing(), next.epoch());
     let joint = Configuration::joint(next.servers().to_vec(), next.outgoing().to_vec()).in_epoch(1);
-    // Now `leave_joint` and `for_bootstrap`.
     let _: (Configuration, Configuration) = (joint.settled(), joint.as_founders());
-    // An incarnation identifies a server's disk. `is_founder`, now `is_bootstrap`, marks that of an initial voter.
     let first_incarnation: Option<Incarnation> = joint.server(&id).map(|server| server.incarnation);
     assert!(first_incarnation.is_none_or(|incarnation| incarnation.is_founder()));
     Ok(())
@@ -118,7 +115,6 @@ async fn observe(raft: &Raft) -> TestResult {
 
 async fn operate(handle: &Autopilot) -> TestResult {
     let state: Arc<State> = handle.state();
-    // `Hand` is now `Overrides`: the manual exceptions that operators have set.
     let (_, _): (Arc<Plan>, Arc<Hand>) = (handle.last_plan(), handle.hand());
     let _: (Status, Term, Time, bool) =
         (handle.status(), handle.term(), handle.now(), handle.is_reconciliation_enabled());
@@ -132,28 +128,21 @@ async fn operate(handle: &Autopilot) -> TestResult {
     let _: ServerId = handle.transfer_leadership(None).await?;
     let _: PruneReport = handle.remove_dead_servers().await?;
     let _: (Arc<State>, usize) = (handle.compute_state().await?, handle.voters_count().await?);
-    // `Proposal` is now `DryRunPlan`.
     let proposal: Proposal = handle.plan().await?;
     let _: ApplyReport = handle.apply(proposal).await?;
-    // Each record holds the inputs of one round (control loop iteration), which can be replayed under another policy.
     let records: Vec<Arc<Record>> = handle.records().await?;
     let _: Vec<ReplayedRound> = autopilot::core::replay(records, Clone::clone, &ReadReplicas::default());
-    // A tombstone is the record of a server's removal.
     let (_, _): (Vec<Arc<Event>>, Vec<Tombstone>) = (handle.audit().await?, handle.tombstones().await?);
-    // The ledger is autopilot's state that survives a failover.
     let _: Ledger = Ledger::decode(&handle.ledger().await?.encode())?;
 
     let handle = handle.acting_as(Actor::named("the operator"));
-    // A cordon blocks the promotion of a server. A drain also takes away its leadership and its vote.
     handle.cordon("n1", "why").await?;
     handle.uncordon("n1").await?;
     handle.drain("n1", "why").await?;
     handle.undrain("n1").await?;
     handle.pause(Duration::from_secs(1), "why").await?;
     handle.resume().await?;
-    // Now `apply_override` and `OverrideRequest`. This one cancels the cluster-wide maintenance windows.
     let _: Arc<Hand> = handle.order(Instruction::Unschedule { server: None }).await?;
-    // `StopAnswer` is now `StopResponse`.
     let _: StopAnswer = handle.safe_to_stop(state.voters[0].clone()).await?;
     handle.stop().await;
     Ok(())

@@ -67,7 +67,6 @@ impl Cluster for RaftAdapter {
             configuration_committed: metrics.configuration_committed,
             last: metrics.last,
             stats: peers.chain([(self.0.id().clone(), local_stats)]).collect(),
-            // The servers that are installing a snapshot.
             installing: BTreeSet::new(),
         })
     }
@@ -130,7 +129,7 @@ impl LeadershipSource for LeadershipFeed {
     }
 }
 
-/// A fixed list of live servers, and in-memory storage for the ledger: autopilot's state that survives a failover.
+/// A fixed list of live servers, and in-memory storage for the ledger.
 #[derive(Debug)]
 pub(super) struct Registry {
     servers: Vec<KnownServer>,
@@ -146,7 +145,6 @@ impl Registry {
             version: "1.0.0".into(),
             node_status: NodeStatus::Alive,
             meta: BTreeMap::new().into(),
-            // The restart counter of the server's process, which this application does not track.
             incarnation: None,
         };
         Self { servers: servers.iter().map(known).collect(), ledger: Mutex::default() }
@@ -156,7 +154,6 @@ impl Registry {
 #[async_trait]
 impl ApplicationIntegration for Registry {
     async fn config(&self) -> Option<Config> {
-        // The rules of hashicorp/raft-autopilot.
         let mut config = Config::reference();
         config.last_contact_threshold = Duration::from_secs(2);
         config.server_stabilization_time = Duration::from_millis(100);
@@ -179,7 +176,6 @@ impl ApplicationIntegration for Registry {
         assert!(!events.is_empty());
     }
 
-    /// Reports how many other servers consider each unresponsive server dead or alive.
     async fn witnesses(&self, unresponsive: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         unresponsive.iter().map(|id| (id.clone(), Witnesses { dead: 0, alive: 1 })).collect()
     }
@@ -199,7 +195,6 @@ impl ApplicationIntegration for Registry {
     }
 }
 
-/// A promoter, or policy that selects voters, which promotes every healthy server.
 #[derive(Debug)]
 pub(super) struct PromoteAll;
 
@@ -209,7 +204,6 @@ impl Promoter for PromoteAll {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        // `hand` holds the operator overrides, and `holds_back` (now `is_blocked`) tells if they forbid a promotion.
         let PromoterInput { now, config: _, state, hand: overrides } = *input;
         let mut changes = Changes::default();
         let eligible =

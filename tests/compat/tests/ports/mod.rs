@@ -1,6 +1,6 @@
-//! Runs a cluster on custom implementations of the libraries' traits ("ports", as in ports and adapters): the stores,
-//! the transport, the Raft adapter, the application and the policy that selects voters. Each is written against a
-//! release, without the implementations that the crates provide.
+//! Runs a cluster on custom implementations of the libraries' traits: the stores, the transport, the Raft adapter, the
+//! application and the promoter. Each is written against a release, without the implementations that the crates
+//! provide.
 
 mod autopilot;
 mod raft;
@@ -47,7 +47,6 @@ async fn scenario() {
     let builder = builder.update_interval(interval).reconcile_interval(interval);
     // `update_interval` also sets the query timeout to half of it, which a busy machine exceeds.
     let intervals = Intervals { update: interval, reconcile: interval, query: timeout, change: timeout };
-    // The supervisor starts an autopilot instance whenever this server becomes the leader.
     let supervisor = supervise(LeadershipFeed(first.leadership()), builder.intervals(intervals));
     let mut instances = supervisor.changes();
     let instance = instances

@@ -45,7 +45,6 @@ impl StateMachine for Sum {
     }
 }
 
-/// An in-memory log.
 #[derive(Debug, Default)]
 pub(super) struct VecLog(Recovered);
 
@@ -55,7 +54,6 @@ impl LogStore for VecLog {
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
-        // `base` is the entry just before the first one in the log.
         let Recovered { hard_state, base, entries, commit } = &mut self.0;
         for write in writes {
             let Write {
@@ -189,8 +187,6 @@ impl Transport for ChannelTransport {
         self.address.clone()
     }
 
-    /// `Regard`, now `ExpectedPeer`, is the identity that the sender expects the receiver to have. A transport only
-    /// passes it on, and returns the `sequence` number of the request with its response.
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
         let regard = Some(regard);
         self.deliver(to, sequence, |from, responder| Incoming::Request { from, request, regard, responder });
@@ -218,7 +214,7 @@ impl Transport for ChannelTransport {
             regard: Some(regard),
             meta,
             state: received,
-            // Asks for the offset at which to resume an interrupted transfer, which this transport does not support.
+            // This transport cannot resume an interrupted transfer.
             wanted: None,
             responder,
         });

@@ -1,5 +1,5 @@
 //! Pins the fields and variants of the exhaustive public types of the crate `raft`: the macros fail to compile if one
-//! of them changes. The types must keep their released names here, so comments give the current names and meanings.
+//! of them changes. The types must keep their released names here.
 
 use bytes::Bytes;
 use raft::core::{Peer, SnapshotMeta};
@@ -14,7 +14,6 @@ use raft::{
 use std::time::Duration;
 
 tuples! {
-    // An incarnation is a random number that identifies a server's disk, so that a wiped disk is detected.
     Incarnation(u64); Term(u64); LogIndex(u64);
 }
 
@@ -37,12 +36,9 @@ structs! {
     }
     ConfigurationState { configuration: Configuration, index: LogIndex, committed: bool }
     Applied { id: EntryId, response: Bytes }
-    // A recovery from quorum loss. `repeated` means that the configuration that it imposes was already in place.
     Recovery { last: EntryId, snapshot: SnapshotMeta, repeated: bool }
-    // Sessions deduplicate client requests. `answer_bytes_max` limits the size of a cached response.
     SessionLimits { sessions_max: usize, answer_bytes_max: usize }
     SessionResponse { id: EntryId, response: Bytes }
-    // Now `MetricDescription`.
     Figure { name: &'static str, kind: Kind, meaning: &'static str }
 }
 
@@ -85,10 +81,7 @@ mod core {
         }
         Entry { id: EntryId, kind: EntryKind, data: Bytes, extensions: Bytes }
         SnapshotMeta { last: EntryId, configuration: Configuration, configuration_index: LogIndex, size: u64 }
-        // Now `ExpectedPeer`: what the sender of a request expects of its receiver. `held` is the receiver's match
-        // index, and `epoch` is the cluster id.
         Regard { incarnation: Incarnation, held: LogIndex, epoch: u64 }
-        // `base` is the entry just before the first one in the log.
         Persisted {
             hard_state: HardState, snapshot: Option<SnapshotMeta>, base: EntryId, entries: Vec<Entry>,
             commit: LogIndex,
@@ -118,7 +111,6 @@ mod core {
             RestoreBegun { meta: SnapshotMeta }, Restored { last: EntryId }, Bootstrapped, Transferred,
             Refused(Refusal),
         }
-        // `Resolve` completes a client request, and `Abandon` fails the pending proposals after a loss of leadership.
         Effect {
             Persist(Write), Send { to: Peer, sequence: Sequence, request: Request, regard: Regard },
             Respond { reply: ReplyToken, response: Response }, Ignore { reply: ReplyToken },
@@ -126,8 +118,6 @@ mod core {
             Resolve { request: RequestId, outcome: Outcome }, Abandon { from: LogIndex }, Notify(Event),
         }
         Role { Follower, Candidate, Leader }
-        // `NotCounted` reports a voter whose disk was replaced, and which no longer counts towards quorums.
-        // `StartedOver` reports that this server's storage is empty or has lost data.
         Event {
             Role { role: Role, term: Term }, Leader { leader: Option<Peer> }, Configuration { index: LogIndex },
             NotCounted { id: ServerId }, StartedOver { incarnation: Incarnation }, Ready { term: Term },
@@ -160,18 +150,13 @@ mod storage {
     }
 
     structs! {
-        // The unsynced changes of a file that survive a simulated crash: the first `units` bytes, followed by a torn
-        // sector. With `hole`, the first sector is lost too.
         Kept { units: u64, torn: Torn, hole: bool }
-        // The same crash outcome for every file. `names` is whether unsynced directory entries survive.
         Always { kept: Kept, names: bool }
         Recovered { hard_state: HardState, base: EntryId, entries: Vec<Entry>, commit: LogIndex }
     }
 
     enums! {
-        // What follows the surviving bytes. With `Cut`, the file ends there.
         Torn { Cut, Zeros, Garbage }
-        // Whether a later sync still writes the pages of a failed one.
         LostPages { Kept, Lost }
     }
 }
@@ -200,9 +185,7 @@ mod transport {
     use tokio::sync::{mpsc, oneshot};
 
     structs! {
-        // `Opening` is now `Handshake`.
         Accepted { from: SocketAddr, opening: Opening }
-        // Now `ResumeOffset`: asks the receiver where to resume an interrupted snapshot transfer.
         Wanted { checksum: u64, from: oneshot::Sender<u64> }
         TcpOptions {
             advertise: Option<ServerAddress>, connect_timeout: Duration, control_timeout: Duration,
@@ -236,7 +219,6 @@ mod wire {
 
     structs! {
         ResponseFrame { error: Bytes, body: Option<ResponseBody> }
-        // The last three fields carry the `Regard`.
         Header {
             protocol_version: i64, id: Option<Bytes>, addr: Option<Bytes>, to: Option<Bytes>, incarnation: u64,
             held: u64, epoch: u64,
@@ -287,7 +269,6 @@ mod wire {
             RequestPreVote(RequestPreVoteResponse), ReadIndex(ReadIndexResponse),
         }
         TimeFormat { Legacy, Timestamp }
-        // The RPC type.
         Call { AppendEntries, RequestVote, InstallSnapshot, TimeoutNow, RequestPreVote, ReadIndex }
     }
 }
