@@ -1,4 +1,4 @@
-"""The time from the SIGKILL of a voter until a standby (a healthy non-voter in its zone) is promoted in its place."""
+"""The time from the SIGKILL of a voter until a standby in its zone is promoted in its place."""
 
 import random
 import sys

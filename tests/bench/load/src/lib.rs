@@ -14,7 +14,7 @@ pub static PAYLOAD: [u8; 256] = [b'x'; 256];
 const WARM_UP: Duration = Duration::from_millis(300);
 const ERROR_BACKOFF: Duration = Duration::from_millis(5);
 
-/// Any error.
+/// The failure of a request, or of a benchmark's setup.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A source of sequential requests.
