@@ -1,28 +1,29 @@
-//! The data directories of earlier releases open without loss. The script `make-data` wrote them, and recorded that
-//! release's API responses. Releases are named after their commits.
+//! The data directories of earlier releases open without loss. The scripts in `data` wrote them, and recorded the API
+//! responses of each release.
 
-use std::net::TcpListener;
+#[path = "../../../raft/examples/durable/store.rs"]
+mod store;
+
+use std::fs::File;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use live_tests::http::{get, put};
 use live_tests::{Agent, wait_for};
 use serde_json::Value;
+use tempfile::TempDir;
+use flate2::read::GzDecoder;
+use autopilot_node::Node;
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
 const LOCK_PORT: u16 = 11870;
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("the data") {
-        let entry = entry.expect("a directory entry");
-        let target = to.join(entry.file_name());
-        if entry.file_type().expect("a type").is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).expect("a copy");
-        }
-    }
+fn unpack(name: &str) -> TempDir {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{name}.tar.gz"));
+    let dir = TempDir::new().expect("a temporary directory");
+    tar::Archive::new(GzDecoder::new(File::open(path).expect("the archive"))).unpack(&dir).expect("its files");
+    dir
 }
 
 /// Returns whether `new` contains everything in `old`. Objects may gain keys. `Since` is imprecise, and so is ignored.
@@ -44,12 +45,10 @@ fn remove_keys(object: &mut Value, keys: &[&str]) {
 }
 
 /// Starts this binary on a release's data, and compares its responses with those of the release.
-fn check_release_data(release: &str) {
-    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(release);
+fn check_agent_data(name: &str) {
+    let dir = unpack(name);
     let _ports =
         wait_for("the ports", || TcpListener::bind(("127.0.0.1", LOCK_PORT)).map_err(|e| e.to_string()));
-    let dir = tempfile::TempDir::new().expect("a temporary directory");
-    copy(&release, dir.path());
     let mut agents: Vec<Agent> = Vec::new();
     for number in 1..=3 {
         let mut agent = Agent::new(dir.path(), &format!("n{number}"));
@@ -61,14 +60,12 @@ fn check_release_data(release: &str) {
     for (name, path) in [
         ("keys", "/v1/kv/?recurse&stale"),
         ("configuration", "/v1/operator/autopilot/configuration"),
-        // The operator overrides.
         ("orders", "/v1/operator/autopilot/orders"),
-        // The records of removed servers.
         ("tombstones", "/v1/operator/autopilot/tombstones"),
         ("members", "/v1/operator/raft/configuration"),
     ] {
         let text =
-            std::fs::read_to_string(release.join(name).with_extension("json")).expect("a recorded response");
+            std::fs::read_to_string(dir.path().join(name).with_extension("json")).expect("a recorded response");
         let mut old: Value = serde_json::from_str(&text).expect("JSON");
         if name == "members" {
             // The leader may differ, and has appended entries since.
@@ -97,25 +94,45 @@ fn check_release_data(release: &str) {
 }
 
 #[test]
-fn data_of_1dd91e5_opens_without_loss() {
-    check_release_data("1dd91e5");
+fn agent_data_opens_without_loss() {
+    check_agent_data("agent-0.1.0-alpha");
+    check_agent_data("agent-0.1.1");
 }
 
-/// The `counter` example application of that release wrote the directory and the backup: 70 increments, the backup, 30
-/// more and SIGKILL. This covers the way in which `autopilot-node` serializes an application's state.
 #[test]
-fn counter_data_and_backup_of_17c2dac_open() {
-    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/17c2dac-counter");
-    let dir = tempfile::TempDir::new().expect("a temporary directory");
-    copy(&release, dir.path());
+fn typed_data_and_backups_open() {
+    check_counter_data("counter-0.1.0");
+    check_counter_data("counter-0.1.1");
+}
+
+fn check_counter_data(name: &str) {
+    let dir = unpack(name);
     let mut agent = Agent::new(dir.path(), "n1");
     agent.example = Some("counter");
     agent.start(&[]);
     let counter = |method| wait_for("the counter", || agent.request(method, "/counter", b"")?.ok());
     assert_eq!([counter("GET"), counter("POST")], ["100", "101"]);
-    let backup = std::fs::read(release.join("backup.snap")).expect("the backup");
+    let backup = std::fs::read(dir.path().join("backup.snap")).expect("the backup");
     wait_for("the restore", || agent.request("PUT", "/v1/snapshot", &backup)?.ok());
     assert_eq!([counter("GET"), counter("POST")], ["70", "71"]);
+}
+
+/// In 0.1.1, the notes example was a byte-level state machine on redb.
+#[test]
+fn durable_data_and_backup_open() {
+    let (dir, runtime) = (unpack("notes-0.1.1"), tokio::runtime::Runtime::new().expect("a runtime"));
+    let open = |path: &Path| Ok((store::Store::open(&path.join("notes.redb")).expect("the database"), ()));
+    let builder = Node::raw_builder("notes", open).data_dir(dir.path().join("n1")).configure(|config| {
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
+    });
+    let node = runtime.block_on(builder.start()).expect("the start");
+    let append = || wait_for("a write", || runtime.block_on(node.propose("key=x")).map_err(|error| error.to_string()));
+    assert_eq!(append(), "101");
+    let backup = std::fs::read(dir.path().join("backup.snap")).expect("the backup");
+    wait_for("the restore", || put(&format!("http://{}/v1/snapshot", node.addresses().http), &backup)?.ok());
+    assert_eq!(append(), "71");
+    runtime.block_on(node.stop());
 }
 
 #[test]
