@@ -1,4 +1,4 @@
-//! Starts, signals and queries an agent: one server process, as in Consul.
+//! Starts, signals and queries one server process.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -70,7 +70,7 @@ pub fn free_port() -> u16 {
 pub struct Agent {
     /// The node name, which is also the id.
     pub name: String,
-    /// The data directory.
+    /// The data directory, which is kept across restarts.
     pub data: PathBuf,
     /// HTTP, as `127.0.0.1:port`.
     pub http: String,

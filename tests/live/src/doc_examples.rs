@@ -16,7 +16,7 @@ use regex::Regex;
 pub struct Example {
     /// The command's line number in the document.
     pub line: usize,
-    /// The command.
+    /// The shell command, with its placeholders unexpanded.
     pub command: String,
     /// The expected output, if the document has one.
     pub result: Option<String>,
@@ -112,7 +112,7 @@ pub fn document(path: &str) -> String {
 pub struct Curl {
     /// The HTTP method.
     pub method: String,
-    /// The URL.
+    /// The URL, as written in the command.
     pub url: String,
     /// The request body.
     pub body: String,

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Builds a Go module, whose path may be relative to `tests/live`, into the directory `output`. Returns the program's path.
+/// Builds a Go module, whose path may be relative to `tests/live`, into the directory `output`. Returns the program's
+/// path.
 ///
 /// # Panics
 /// If Go is missing, a dependency cannot be downloaded, or the build fails.

@@ -15,7 +15,7 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 pub struct Response {
     /// The HTTP status.
     pub status: u16,
-    /// The body.
+    /// The whole body, as text.
     pub body: String,
     /// `x-consul-index`, or 0. For an existing key, this is the index of its last change.
     pub index: u64,
@@ -50,7 +50,7 @@ impl Response {
 pub struct Access {
     /// The PEM file of the CA that signed the servers' certificates. If set, requests use HTTPS.
     pub ca: Option<PathBuf>,
-    /// The token.
+    /// The token to send with every request.
     pub token: Option<String>,
     /// Additional headers.
     pub headers: Vec<(&'static str, String)>,

@@ -14,7 +14,7 @@
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// The example promoter (a policy that selects voters) in docs/guides/promoters.md compiles and behaves as documented.
+/// The example promoter in docs/guides/promoters.md compiles and behaves as documented.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/promoters.md")]
 struct Promoters;

@@ -12,7 +12,7 @@ pub struct Usage {
     pub peak: u64,
     /// Open files, including sockets.
     pub files: u64,
-    /// Threads.
+    /// The number of operating system threads.
     pub threads: u64,
 }
 

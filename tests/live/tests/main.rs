@@ -6,15 +6,12 @@
     reason = "these tests wait for real processes on a real clock"
 )]
 
-// Runs the examples in the documentation.
 mod documentation;
 mod etcd;
 mod faults;
-// Clusters that mix servers of the `raft` crate with servers of hashicorp/raft.
 mod mixed;
 mod monitoring;
 mod operators;
-// Damaged files, diverged state, scheduled backups and recovery from quorum loss.
 mod repair;
 mod security;
 mod sessions;

@@ -56,13 +56,13 @@ pub enum Effect {
 /// A fault of the packets from one server to another. Servers are indexed from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The sender.
+    /// The index of the sending server.
     pub from: usize,
-    /// The receiver.
+    /// The index of the receiving server.
     pub to: usize,
     /// The destination port; `None` for all packets.
     pub port: Option<Port>,
-    /// The fault.
+    /// What happens to the packets that match.
     pub effect: Effect,
 }
 
@@ -75,8 +75,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network for this many servers. Until it is dropped, the calling thread is a client on it, along with the
-    /// threads and processes that it starts. Clients always reach every server.
+    /// Creates a network for this many servers. Until it is dropped, the calling thread is a client on it, along with
+    /// the threads and processes that it starts. Clients always reach every server.
     ///
     /// # Errors
     /// If this machine does not allow it.

@@ -1,7 +1,4 @@
-//! Client certificates, user authentication and misconfigured endpoints, for the watcher (`autopilot watch etcd`, which
-//! runs autopilot beside an etcd cluster).
-//!
-//! `run_once` repeats the watcher with `--once` and the given flags until it has the expected exit code and output.
+//! The watcher with client certificates, user authentication and misconfigured endpoints.
 
 use std::net::TcpListener;
 use std::process::Command;

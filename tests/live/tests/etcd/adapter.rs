@@ -1,5 +1,4 @@
-//! Uses the etcd adapter as a library. Its `Watcher` runs autopilot beside the cluster, and may make changes only while
-//! it holds a lock in etcd.
+//! Uses the etcd adapter as a library.
 
 use std::time::Duration;
 
@@ -26,7 +25,6 @@ fn change_is_refused_after_concurrent_membership_change() {
     let view =
         wait_for("the cluster state", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
     etcd.add_learner();
-    // `ConfigurationMoved` means that the membership changed since the adapter last read it.
     wait_for("a refusal", || match runtime.block_on(adapter.remove_server(view.id.clone(), None)) {
         Err(ClusterError::ConfigurationMoved { index }) if index > view.configuration_index => Ok(()),
         other => Err(format!("{other:?}")),
@@ -39,12 +37,10 @@ fn watcher_that_lost_its_lock_changes_nothing() {
     let mut etcd = Etcd::with_three_voters();
     etcd.add_learner();
     let mut settings = Settings::default();
-    // Lets the watcher make changes, with this name as the lock holder.
     settings.act_as = Some("this test".to_owned());
     (settings.config.server_stabilization_time, settings.intervals.reconcile) =
         (Duration::ZERO, Duration::ZERO);
     let (runtime, mut watcher) = (Runtime::new().unwrap(), Watcher::new(adapter(&etcd), settings));
-    // `duty` is the mode of the watcher, which is `Acting` while it holds the lock.
     wait_for("the lock", || match runtime.block_on(watcher.poll()) {
         Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),
@@ -63,6 +59,5 @@ fn watcher_that_lost_its_lock_changes_nothing() {
             .find(|event| event.reason.to_string().contains("does not hold the lock"))
             .ok_or_else(|| etcd.member_list(0))
     });
-    // Learners are listed in parentheses.
     assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
 }

@@ -45,13 +45,11 @@ impl TestCluster for Suite {
         vec![Arc::clone(&self.adapter)]
     }
 
-    /// Returns the new server that the suite will add.
     fn newcomer(&self) -> (ServerId, ServerAddress) {
         ("n3".into(), self.etcd.members[3].peer.as_str().into())
     }
 
     async fn start_newcomer(&mut self) {
-        // Parentheses mark a learner. Member 3 then joins the existing cluster, which has four members.
         self.etcd.wait_for_members("n0 n1 n2 (n3)");
         self.etcd.start(3, 4, "existing");
     }
@@ -78,7 +76,6 @@ impl FaultyCluster for Suite {
         self.etcd.hang_disk(self.member(server));
     }
 
-    /// Partitions the member from all others.
     async fn cut_off(&mut self, server: &Server) {
         for (member, peer) in self.peers.iter().enumerate() {
             peer.lock().discard.push(if self.drop_entries_only {

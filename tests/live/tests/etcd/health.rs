@@ -1,9 +1,5 @@
-//! Health checks of the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes
-//! only with `--act`. A cluster or member is healthy only if it can commit, and a member is declared dead only if the
-//! leader's metrics confirm it.
-//!
-//! `run_once` repeats the watcher with `--once` until it exits with the given code and prints the given text. Member
-//! lists show learners in parentheses. `hang_disk` blocks a member's disk with strace (its `tracer`).
+//! The watcher's health checks. A cluster or member is healthy only if it can commit, and a member is declared dead
+//! only if the leader's metrics confirm it.
 
 use autopilot::Cluster;
 use live_tests::wait_for;
@@ -39,7 +35,6 @@ fn hung_learner_of_idle_single_voter_is_not_promoted() {
     etcd.wait_for_members("n0 n1");
 }
 
-/// A probe is a no-op write that tests which members can persist.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn only_probes_append_entries_and_create_no_revision() {

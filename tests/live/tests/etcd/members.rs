@@ -125,7 +125,6 @@ impl Etcd {
             .map_err(|it| it.to_string())
     }
 
-    /// Repeats a call until it succeeds.
     pub(super) fn call_until_ok(&self, member: usize, path: &str, body: &Value) -> Value {
         wait_for(path, || self.call(member, path, body))
     }

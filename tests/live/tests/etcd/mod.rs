@@ -1,15 +1,13 @@
-//! Tests the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes only with
-//! `--act`. Membership is verified by querying etcd itself; in a member list such as `n0 n1 (n2)`, parentheses mark a
-//! learner. `run_once` runs the watcher with `--once`, and expects an exit code and a text.
+//! Tests `autopilot watch etcd`. Membership is verified by querying etcd itself.
 
-mod access; // Client certificates, authentication and wrong endpoints.
-mod adapter; // The etcd adapter as a library.
-mod conformance; // Autopilot's conformance suites for Raft adapters.
-mod health; // The watcher's health checks.
-mod members; // Fixture: etcd processes.
-mod operator; // The watcher's operator API.
-mod proxy; // Fixture: a TCP proxy that injects faults.
-mod watcher; // Fixture: watcher processes.
+mod access;
+mod adapter;
+mod conformance;
+mod health;
+mod members;
+mod operator;
+mod proxy;
+mod watcher;
 
 use base64::prelude::*;
 use live_tests::http::get;
@@ -22,7 +20,6 @@ use watcher::{Watcher, run_once};
 fn learner_is_promoted_only_with_act() {
     let mut etcd = Etcd::with_three_voters();
     let state: Value = serde_json::from_str(&run_once(&etcd, "--format json", 0, "Healthy")).unwrap();
-    // `Duty` is the watcher's mode, which is read-only here.
     assert_eq!((&state["FailureTolerance"], &state["Duty"]["Code"]), (&json!(1), &json!("watching")));
     let mut read_only = Watcher::start(&etcd, "--format json");
     etcd.join_learner();
@@ -32,7 +29,7 @@ fn learner_is_promoted_only_with_act() {
     assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
     assert_eq!(etcd.status(0)["header"]["revision"], "1");
 
-    // The ledger is autopilot's state that survives a failover. The watcher must report a corrupt one.
+    // The watcher must report a corrupt ledger.
     let ledger = BASE64_STANDARD.encode("/autopilot/ledger");
     etcd.call_until_ok(0, "kv/put", &json!({ "key": ledger, "value": BASE64_STANDARD.encode("nonsense") }));
     let metrics = url();
@@ -54,7 +51,6 @@ fn learner_is_promoted_only_with_act() {
     });
 }
 
-/// With `--voters 3`, the fourth member is a standby: a learner that is kept in reserve.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn standby_replaces_dead_preferred_leader() {
@@ -126,7 +122,6 @@ fn unstarted_learner_is_removed_but_unreachable_voter_stays() {
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --autopilot-min-quorum 2 --format json");
     watcher.wait_for_output("\"Kind\":\"removed\"");
     watcher.wait_for_polls();
-    // This code means that the watcher cannot reach a member that the leader may still reach.
     watcher.wait_for_output("out-of-reach");
     assert_eq!(etcd.member_list(0), "n0 n1 n2");
 }

@@ -1,8 +1,4 @@
-//! Tests the operator API of the watcher (`watch etcd --listen`, which runs autopilot beside an etcd cluster),
-//! including operator overrides such as a pause of automatic changes or a cordon, which blocks a member's promotion.
-//!
-//! A watcher makes changes only with `--act`, and only while it holds a lock in etcd. In member lists, learners are in
-//! parentheses.
+//! Tests the operator API of `autopilot watch etcd --listen`, including overrides.
 
 use std::process::Command;
 
@@ -43,7 +39,6 @@ fn api_is_read_only_without_act() {
     let (_watcher, address) = listen(&etcd, "--zones-file zones");
     wait_for_cli(&address, "health", 0, "n2 has no zone");
     std::fs::write(etcd.dir.path().join("zones"), "n0=a\nn1=b\nn2=b\n").expect("failed to write the file");
-    // "On standby" counts the healthy non-voters of a zone.
     wait_for_cli(&address, "state", 0, "b: 2 of 2 voters healthy, 0 on standby; must not be lost");
 
     let index = etcd.status(0)["raftIndex"].clone();
@@ -91,7 +86,6 @@ fn overrides_and_approvals_survive_watcher_failover() {
     etcd.join_learner();
     wait_for_cli(&active, "cordon n3", 0, "Cordoned");
     wait_for_cli(&active, "events", 0, "cordoned");
-    // `orders` lists the overrides.
     wait_for_cli(&backup, "orders", 0, "repairs");
     wait_for_cli(&active, &format!("safe-to-stop n{one}"), 0, "Safe");
 

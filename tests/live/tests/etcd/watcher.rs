@@ -1,4 +1,4 @@
-//! Watchers: processes of `autopilot watch etcd`, which runs autopilot beside an etcd cluster.
+//! Runs `autopilot watch etcd` and follows its output.
 
 use std::process::{Command, Stdio};
 

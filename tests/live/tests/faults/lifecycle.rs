@@ -76,8 +76,7 @@ fn signal(name: &str, pid: &str) {
     );
 }
 
-/// `autopilot dev` runs a local cluster of child processes. One server is frozen, so the graceful shutdown after the
-/// first interrupt would take long.
+/// One server is frozen, so the graceful shutdown after the first interrupt would take long.
 #[test]
 fn second_interrupt_stops_dev_and_deletes_its_data() {
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -76,13 +76,11 @@ fn wait_until_leader(cluster: &Cluster, server: usize) {
     });
 }
 
-/// Counts the occurrences of `text` in a server's log.
 fn count_in_log(cluster: &Cluster, server: usize, text: &str) -> usize {
     let log = cluster.dir().join(format!("{}.log", cluster.agents[server].name));
     fs::read_to_string(log).expect("a log file").matches(text).count()
 }
 
-/// Counts how often a server has reported data loss.
 fn data_loss_reports(cluster: &Cluster, server: usize) -> usize {
     count_in_log(cluster, server, DATA_LOSS_LOG)
 }
@@ -101,7 +99,6 @@ fn roles(cluster: &Cluster) -> (usize, usize, usize) {
     (leader, others[0], others[1])
 }
 
-/// Turns off dead server cleanup.
 fn disable_cleanup(cluster: &Cluster, via: usize) {
     let mut command = Command::new(binary());
     command.args(["operator", "autopilot", "set-config", "--cleanup-dead-servers=false"]);

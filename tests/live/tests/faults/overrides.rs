@@ -1,5 +1,5 @@
-//! Operator overrides, the manual exceptions to autopilot's decisions, on a real cluster. They survive a failover,
-//! draining the leader loses no write, and a removed server is notified.
+//! Overrides on a real cluster. They survive a failover, draining the leader loses no write, and a removed server is
+//! notified.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
@@ -36,7 +36,6 @@ fn keep_writing(http: &str, stop: &AtomicBool) -> BTreeMap<String, String> {
     acknowledged
 }
 
-/// A drained server gives up leadership and its vote, so that it can be stopped safely.
 #[test]
 fn draining_leader_transfers_leadership_and_loses_no_write() {
     let mut cluster = Cluster::start(3);
@@ -75,7 +74,6 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
     cluster.assert_writes_replicate("without the drained server");
 }
 
-/// A cordoned server is neither promoted nor given leadership. The command `orders` lists all overrides.
 #[test]
 #[ignore = "slow"]
 fn cordon_survives_failover_and_restart() {
@@ -139,7 +137,6 @@ fn removed_server_is_notified_and_needs_readmission() {
         let members = wait_for("the members", || cluster.members(via));
         assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
     }
-    // A tombstone records a removed server, and keeps it out until it restarts or is readmitted.
     let tombstones = operator(&cluster, via, &["tombstones"]);
     assert!(text(&tombstones.stdout).contains("night shift"), "{}", text(&tombstones.stdout));
     let readmitted = operator(&cluster, via, &["readmit", "n4"]);
@@ -228,7 +225,6 @@ fn invalid_overrides_get_one_line_errors() {
         assert!(code == 2 || errors.trim().lines().count() == 1, "{arguments:?}: {errors}");
     }
     let state = get(&cluster.agents[0].url("/v1/operator/autopilot/state")).expect("a response").json();
-    // `DomainTolerance` is the number of zones that the cluster can lose.
     assert!(state["DomainTolerance"].is_null(), "no server has a zone");
 }
 
@@ -242,6 +238,5 @@ fn state_shows_zone_failure_tolerance() {
     let output = operator(&cluster, 0, &["state"]);
     let printed = text(&output.stdout);
     assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
-    // "On standby" counts the healthy non-voters of a zone.
     assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
 }

@@ -46,7 +46,7 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     operator(agent, &["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
 
     delay_syncs(bad, 0);
-    // An approval places a hold: the server counts as down until it restarts, so a second stop is refused.
+    // The approval places a hold, so a second stop is refused.
     wait_for("approval", || operator(agent, &["safe-to-stop", &good_name]));
     wait_for_output(agent, &["safe-to-stop", &bad_name], "[stop-hold]");
     cluster.agents[good].terminate();
@@ -58,8 +58,7 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     });
 }
 
-/// Replaces every server in turn, as a cloud autoscaling group does. The removal budget, a rate limit for removals,
-/// must not delay this.
+/// Replaces every server in turn, as a cloud autoscaling group does.
 #[test]
 #[ignore = "slow"]
 fn instance_refresh_completes_despite_removal_budget() {
@@ -82,7 +81,6 @@ fn instance_refresh_completes_despite_removal_budget() {
     }
 }
 
-/// The standby, a healthy non-voter, replaces the dead voter in a single configuration change.
 #[test]
 #[ignore = "slow"]
 fn standby_is_swapped_for_killed_leader() {

@@ -33,13 +33,11 @@ fn manually_removed_server_is_reported_until_readmitted() {
     assert_eq!(live_tests::http::request("DELETE", &peer, b"").map(|response| response.status), Ok(200));
     wait_for("the report", || {
         let health = get(&leader_url("/v1/operator/autopilot/health"))?.json();
-        // `LockedOut` lists the running servers that are not members.
         let locked_out = &health["LockedOut"][0];
         let reported = locked_out["ID"] == name.as_str()
             && locked_out["Reason"].as_str().is_some_and(|reason| reason.contains("removed"));
         if reported { Ok(()) } else { Err(health.to_string()) }
     });
-    // A tombstone is the record of a server's removal. Deleting it readmits the server.
     let tombstone = leader_url(&format!("/v1/operator/autopilot/tombstones?server={name}"));
     wait_for("the readmission", || live_tests::http::request("DELETE", &tombstone, b"")?.ok());
     cluster.wait_until_stable();

@@ -76,7 +76,6 @@ fn metrics_are_described_and_configuration_changes_are_audited() {
     let path = "/v1/operator/autopilot/configuration";
     let mut configuration = follower.request("GET", path, b"").expect("a response").json();
     configuration["MaxTrailingLogs"] = 7.into();
-    // `by` names the operator in the audit trail.
     follower
         .request("PUT", &format!("{path}?by=ann"), configuration.to_string().as_bytes())
         .and_then(|it| it.ok())

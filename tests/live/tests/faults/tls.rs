@@ -31,8 +31,7 @@ impl Certificates {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// Issues a certificate for `id`, and returns the flags that use it. `--raft-tls-ids` requires each certificate to
-    /// name its server's id.
+    /// Issues a certificate for `id`, and returns the flags that use it.
     fn flags(&self, id: &str) -> Vec<String> {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec![NAME.to_owned(), id.to_owned()]).expect("names");

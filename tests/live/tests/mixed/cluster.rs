@@ -12,11 +12,9 @@ use live_tests::agent::free_port;
 use live_tests::{TIMEOUT, go, wait_for};
 use tempfile::TempDir;
 
-/// The server built on hashicorp/raft.
 static HASHICORP_BINARY: LazyLock<PathBuf> =
     LazyLock::new(|| go::build("tests/mixed/hashicorp", env!("CARGO_TARGET_TMPDIR")));
 
-/// A server's Raft implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Implementation {
     /// This repository's `raft` crate.

@@ -124,7 +124,7 @@ fn documented_configuration_scrapes_secured_cluster() {
     let prometheus = Prometheus::start(dir.path());
     prometheus.wait_for_value("sum(up)", "3");
     prometheus.wait_for_value("sum(consul_server_isLeader)", "1");
-    // The rules recognize a job of any name by this metric, the gauge for low disk space.
+    // The rules recognize a job of any name by this metric.
     prometheus.wait_for_value("count(autopilot_short_of_room)", "3");
 
     for agent in &mut cluster.agents {

@@ -88,8 +88,7 @@ fn backup_restores_into_another_cluster() {
 
     let configuration = json(&new, follower, "/v1/operator/autopilot/configuration");
     assert_eq!(configuration["MinQuorum"], 3, "the configuration must be restored too");
-    // `orders` lists the operator overrides. A restore keeps this cluster's cordon (a ban on promoting n2), and does
-    // not import the old cluster's pause.
+    // A restore keeps this cluster's cordon, and does not import the old cluster's pause.
     let overrides = expect_success(&cli(&new, follower, &["operator", "autopilot", "orders"]));
     assert!(overrides.contains("noisy disk") && !overrides.contains("of the old cluster"), "{overrides}");
     assert_eq!(json(&new, leader, "/v1/agent/self")["Stats"]["consul"]["cluster"], before);

@@ -102,7 +102,7 @@ fn package_installs_a_working_server() {
         .args(["agent", "--bind=192.0.2.1", "--data-dir"])
         .arg(dir.path().join("without-network"))));
     assert!(error.contains("no interface of this machine has that address"), "{error}");
-    // `--story` runs a scripted demo that replaces a server in a cluster of three. It has its own timeouts.
+    // The demo has its own timeouts.
     expect_success(
         &Command::new(&program).args(["dev", "--story"]).output().expect("failed to spawn the process"),
     );

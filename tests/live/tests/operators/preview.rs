@@ -34,7 +34,6 @@ fn dry_run_predicts_changes_without_applying_them() {
             .expect("JSON");
     let mut voters = reduced["Voters"].as_array().expect("the voters").iter();
     let preferred = voters.find(|it| **it != reduced["Leader"]).and_then(Value::as_str).expect("a follower");
-    // `--leader-settle` is how long a leader must have led before leadership moves to the preferred server.
     let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
 
     let text = set_config(&cluster, &format!("{flags} --dry-run"));

@@ -48,8 +48,7 @@ fn restart(cluster: &mut Cluster, name: &str) {
     cluster.agents[server].start(&[]);
 }
 
-/// Restarts each server that the command asks for, until it exits. Returns their names in order. The command's
-/// `RESTART_HOOK` reports each server to the test, and waits for `proceed`.
+/// Restarts each server that the command asks for, until it exits. Returns their names in order.
 fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     let mut order = Vec::new();
     while let Some(name) = rolling.next_server() {
@@ -61,8 +60,7 @@ fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> 
     order
 }
 
-/// Asserts that the command left no maintenance window and no server that is approved to stop (`Leaving`). The API
-/// lists these operator overrides as `orders`.
+/// Asserts that the command left no maintenance window and no hold.
 fn assert_no_overrides_remain(cluster: &Cluster) {
     let path = "/v1/operator/autopilot/orders";
     let overrides =

@@ -1,6 +1,4 @@
-//! Scheduled backups, of the agent's key-value store and of the in-memory `counter` example application.
-//!
-//! The agent is the `autopilot` server binary, and `App` selects which of the two applications a cluster runs.
+//! Scheduled backups, of the agent's key-value store and of the `counter` example.
 
 use std::path::{Path, PathBuf};
 

@@ -1,10 +1,4 @@
 //! A server repairs a flipped bit in any of its files, whether it was stopped or running.
-//!
-//! The tests run the agent's key-value store and two example applications: `counter`, whose state is in memory, and
-//! `notes`, whose state is in a database on disk.
-//!
-//! Damage is reported by an event with the reason `data-damaged`. Its kind is `repaired` if the server rewrote the
-//! file, and `rebuilt` if it rejoined the cluster to get its data back.
 
 use std::path::PathBuf;
 
@@ -103,7 +97,6 @@ fn check_running_server_repairs_itself(app: App) {
     }
     wait_for_event(&cluster, damaged, "repaired", "data-damaged");
     cluster.agents[damaged].kill();
-    // The scrubber verifies the checksums of all files.
     let scrubber = DataDirectory::open(&cluster.agents[damaged].data).expect("an intact identity").scrubber();
     for file in scrubber.files().expect("a log") {
         scrubber.check(&file, |_| Ok(())).expect("no damage is left");
@@ -187,8 +180,7 @@ fn damaged_servers_never_bootstrap() {
     }
 }
 
-/// Writes until every server has compacted its log. `notes` takes no snapshot for that, and stores only a checkpoint:
-/// the log position of its database.
+/// Writes until every server has compacted its log. `notes` takes no snapshot for that, and stores only a checkpoint.
 fn write_until_checkpoints(cluster: &Cluster) {
     let has_checkpoint = |agent: &Agent| agent.data.join("snapshots/checkpoint").exists();
     for number in (0..).take_while(|_| !cluster.agents.iter().all(has_checkpoint)) {

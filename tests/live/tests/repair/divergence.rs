@@ -1,7 +1,5 @@
-//! A server whose log has a wrong command with a valid checksum, as after a fault in its memory. It is quarantined (it
-//! votes, but neither leads nor serves) until its state is rebuilt.
-//!
-//! The tests run the agent's key-value store and the `counter` example application.
+//! A server whose log has a wrong command with a valid checksum, as after a fault in its memory, is quarantined until
+//! its state is rebuilt.
 
 use std::process::Command;
 

@@ -111,7 +111,7 @@ fn flip_bit(path: &Path, offset: u64) {
     live_tests::faults::files::flip_bit(path, offset).expect("a file of that length");
 }
 
-/// Damages the first frame (checksummed batch of records) of the newest log segment, which is always durable.
+/// Damages the first frame of the newest log segment, which is always durable.
 fn damage_log(agent: &Agent) {
     flip_bit(&files_matching(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
 }

@@ -1,6 +1,4 @@
 //! Recovery from quorum loss: `operator raft recover`, and `peers.json` when another survivor has a longer log.
-//!
-//! The tests run the agent's key-value store and the example applications `counter` and `notes`.
 
 use live_tests::agent::disable_dead_server_cleanup;
 use live_tests::agent::run;
@@ -117,7 +115,7 @@ fn recovery_resumes_after_crash_between_steps() {
         .iter()
         .map(|it| json!({"id": it.name, "address": it.raft, "suffrage": "Voter"}))
         .collect();
-    // Performs only the first step. The action `Found` (as in "to found") bootstraps a new cluster from this log.
+    // Performs only the first step, which bootstraps a new cluster from this log.
     let step =
         json!({"Id": source.name, "Expected": last, "By": "test", "Action": {"Found": {"servers": servers}}});
     source

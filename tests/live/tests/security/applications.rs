@@ -65,7 +65,7 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 #[test]
 #[ignore = "slow"]
 fn counter_fails_over_and_counts_each_increment_once() {
-    // `sa`, `sb` and `sc` are the standby non-voters of the zones a, b and c.
+    // `sa`, `sb` and `sc` are the standbys of the zones a, b and c.
     let credentials = Credentials::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
     credentials.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
     let configure = |agent: &mut Agent, zone: &str| {
@@ -85,7 +85,6 @@ fn counter_fails_over_and_counts_each_increment_once() {
             .ok_or(health.to_string())
     });
     assert_eq!(voters(&cluster), Ok(["n1", "n2", "n3"].map(String::from).into()));
-    // A cordon is an operator override that blocks a server's promotion. The API lists the overrides as `orders`.
     let cordoned = format!("s{}", zones[(cluster.leader() + 1) % 3]);
     cli(
         &credentials,
@@ -131,8 +130,7 @@ fn counter_fails_over_and_counts_each_increment_once() {
     assert!(cluster.agents[leaving].wait_for_exit().success());
 }
 
-/// `notes` keeps its state in the redb database, and its promoter (the policy that selects voters) allows one voter per
-/// rack.
+/// The promoter of `notes` allows one voter per rack.
 #[test]
 #[ignore = "slow"]
 fn notes_example_uses_redb_and_custom_promoter() {

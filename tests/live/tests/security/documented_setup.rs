@@ -9,7 +9,6 @@ use live_tests::doc_examples::document;
 use live_tests::wait_for;
 use tempfile::TempDir;
 
-/// A server process that is killed on drop.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {

@@ -1,15 +1,15 @@
 //! Clusters secured with TLS and tokens, set up with the documented commands.
 
-mod applications; // The example applications, with TLS and tokens.
+mod applications;
 mod consul_client;
 mod documented_setup;
 mod invalid_settings;
-mod limits; // Rate limits.
-mod migration; // Enabling TLS and tokens on a running cluster.
+mod limits;
+mod migration;
 mod openssl;
 mod permissions;
-mod reloads; // Reloads and restarts never weaken security; revocation applies to open connections.
-mod renewal; // Certificate expiry and renewal.
+mod reloads;
+mod renewal;
 mod unauthenticated;
 
 use std::path::PathBuf;
@@ -53,7 +53,6 @@ impl Credentials {
         self.append_config(&entry);
     }
 
-    /// Appends to the configuration file.
     fn append_config(&self, text: &str) {
         let before = std::fs::read_to_string(self.path("agent.toml")).unwrap_or_default();
         std::fs::write(self.path("agent.toml"), format!("{before}{text}\n"))

@@ -1,7 +1,4 @@
 //! Token permissions on every server, and the audit trail.
-//!
-//! `Credentials` creates a cluster's certificates and tokens, including the token `ops`, which may operate the cluster
-//! and write any key. An `Access` holds what one client uses to connect: the CA, a token and extra headers.
 
 use std::process::Command;
 

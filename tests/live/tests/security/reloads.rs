@@ -1,6 +1,4 @@
 //! Reloads and restarts fail closed, and revocation applies to open connections.
-//!
-//! `Credentials` is a directory with a CA, server certificates and tokens, including the operator's token `ops`.
 
 use std::fs::{copy, read_to_string, write};
 
@@ -52,8 +50,7 @@ fn reload_is_atomic_and_never_weakens_security() {
     let agent = &cluster.agents[0];
     let app = credentials.cli(&["token", "new", "app", "--read", ""]);
     let open = "[[token]]\nname = \"anonymous\"\nwrite = [\"\"]\noperate = true\n";
-    // Each configuration, with the reason why it is refused. `plain = "send"` sends gossip unencrypted despite the
-    // keys.
+    // Each configuration, with the reason why it is refused.
     let cases: [(&[&str], &str); 7] = [
         (&[], "token authentication is off"),
         (&[GOSSIP, &tls], "token authentication is off"),

@@ -4,7 +4,6 @@ use live_tests::{Agent, Cluster, wait_for};
 
 use super::Credentials;
 
-/// Returns the warning about certificate expiry from the `Notes` of the health response.
 fn expiry_warning(cluster: &Cluster) -> Option<String> {
     let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"").ok()?.json();
     let notes = health["Notes"].as_array()?.iter();

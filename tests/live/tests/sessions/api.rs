@@ -159,8 +159,7 @@ fn sessions_survive_backup_restore_and_restart() {
 #[test]
 fn first_session_is_granted_with_a_server_down() {
     let mut cluster = Cluster::start(3);
-    // Sessions need version 2 of the command encoding (`Format`) on all servers. Each server stores the versions that
-    // its peers support.
+    // Sessions need format 2 on all servers. Each server stores the formats that its peers support.
     wait_for("the supported versions to be stored", || {
         let stored = |agent: &Agent| {
             std::fs::read_to_string(agent.data.join("known-servers.json")).unwrap_or_default()

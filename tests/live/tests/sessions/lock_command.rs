@@ -1,4 +1,4 @@
-//! `autopilot lock`, which runs a command while it holds a distributed lock, like `consul lock`.
+//! The CLI command `autopilot lock`.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

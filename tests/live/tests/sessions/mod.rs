@@ -1,15 +1,10 @@
 //! Consul-compatible sessions and locks on real servers.
 
 mod api;
-// Consul's client library for Go.
 mod clients;
-// When a session expires.
 mod lifetime;
-// The CLI command `lock`.
 mod lock_command;
-// OpenTofu, the Terraform fork, with its Consul backend.
 mod opentofu;
-// Patroni, a PostgreSQL failover manager.
 mod patroni;
 
 use live_tests::http::Response;

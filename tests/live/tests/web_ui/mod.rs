@@ -9,7 +9,7 @@ use live_tests::http::{get, put};
 use live_tests::{Cluster, wait_for};
 use serde_json::Value;
 
-/// Markup to inject as the reason for a cordon (an operator's ban on promoting a server), and its URL-encoded form.
+/// Markup to inject as the reason for a cordon, and its URL-encoded form.
 const MARKUP: &str = "<img src=x onerror=document.title='caught'>";
 const MARKUP_ENCODED: &str = "%3Cimg%20src=x%20onerror=document.title='caught'%3E";
 
@@ -40,7 +40,6 @@ fn press_and_confirm(browser: &mut Browser, label: &str) {
     press(browser, "Confirm");
 }
 
-/// Returns the operator overrides, such as cordons. The API calls them `orders`.
 fn get_overrides(cluster: &Cluster) -> Value {
     let url = cluster.agents[1].url("/v1/operator/autopilot/orders");
     wait_for("the overrides", || get(&url)?.ok()).parse().expect("JSON")

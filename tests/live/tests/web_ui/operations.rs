@@ -46,7 +46,6 @@ fn failed_server_is_shown_before_and_after_removal() {
     check_layout(&mut browser, "replaced");
 }
 
-/// A standby is a healthy non-voter that can replace the voter of its zone.
 #[test]
 #[ignore = "needs Chromium"]
 fn standbys_and_upgrade_progress_are_shown() {
@@ -115,7 +114,6 @@ fn page_works_behind_nginx_under_sub_path() {
 
     let mut browser = open(&url.replace("://", "://user:password@"));
     wait_for_text(&mut browser, &["All is well: "]);
-    // A drained server gives up leadership and its vote.
     press_and_confirm(&mut browser, "Drain");
     wait_for_text(&mut browser, &["Draining n1.", "Drained by "]);
     let overrides = get_overrides(&cluster);

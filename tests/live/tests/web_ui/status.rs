@@ -1,5 +1,4 @@
-//! What the web UI reports during outages, without a valid token, and after failed actions. The action under test is a
-//! cordon, which blocks the promotion of a server.
+//! What the web UI reports during outages, without a valid token, and after failed actions.
 
 use std::process::Command;
 
@@ -78,7 +77,7 @@ fn outages_are_headlined_and_data_marked_stale() {
     assert_stale(&mut browser);
 }
 
-/// Edits the state that the page receives. Its `Notes` are warnings for the operator.
+/// Edits the state that the page receives.
 #[test]
 #[ignore = "needs Chromium"]
 fn healthy_banner_needs_current_state_without_warnings() {
