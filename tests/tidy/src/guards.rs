@@ -3,8 +3,7 @@
 
 use crate::rust_sources;
 
-/// Substrings of a condition that depends on the environment, the build or an installed tool. `is_thorough()` selects
-/// the longer test runs, and `PLANTED` marks a simulator build with deliberately injected bugs.
+/// Substrings of a condition that depends on the environment, the build or an installed tool.
 const ENVIRONMENT_MARKERS: [&str; 5] = ["env::var", "is_thorough()", "PLANTED", "cfg!(", "Command::new"];
 
 /// Returns the numbers of the lines that exit a test because of its environment, or print a skip message.

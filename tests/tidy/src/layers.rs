@@ -67,7 +67,6 @@ const LAYERS: &[Layer] = &[
         modules: &["model", "config", "Config"],
     },
     Layer {
-        // The policies that select voters.
         path: "autopilot/src/promoter",
         crates: &["raft_types", "serde", "serde_ignored", "serde_json", "thiserror"],
         modules: &["model", "promoter", "config", "Config"],
@@ -78,7 +77,6 @@ const LAYERS: &[Layer] = &[
         modules: &["model", "promoter", "config", "core", "Config"],
     },
     Layer {
-        // The traits through which autopilot reaches the Raft implementation and the application.
         path: "autopilot/src/ports.rs",
         crates: &["raft_types", "async_trait", "thiserror", "serde"],
         modules: &["model", "promoter", "error", "ports", "config"],
@@ -203,8 +201,7 @@ fn layers_import_only_lower_layers() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// The deterministic cores must do no I/O. That rules out `Cluster` and `ApplicationIntegration`, the traits through
-/// which autopilot calls the outside world.
+/// The deterministic cores must do no I/O, which also rules out the ports `Cluster` and `ApplicationIntegration`.
 #[test]
 fn pure_cores_use_no_async_clocks_or_io() {
     let mut violations = Vec::new();

@@ -2,15 +2,10 @@
 
 #![cfg(test)]
 
-// Import cycles.
 mod cycles;
-// Early returns that let a test pass without running.
 mod guards;
-// Which directories may depend on which crates and modules.
 mod layers;
-// A minimal scanner for Rust source.
 mod source;
-// Malformed Markdown tables.
 mod tables;
 
 use source::{Source, block_end, files, repository, words};
