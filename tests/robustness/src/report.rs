@@ -12,7 +12,7 @@ pub struct Violation {
     pub code: String,
     /// The number of steps that had begun.
     pub steps: usize,
-    /// The evidence.
+    /// What the check observed.
     pub message: String,
 }
 

@@ -16,10 +16,8 @@ use crate::report::Report;
 use crate::shrink::shrink;
 use crate::summary::Summary;
 
-/// The settings of a search.
 #[derive(Debug)]
 pub(crate) struct Search {
-    /// Starts the runs.
     pub(crate) launcher: Launcher,
     /// The number of runs at a time.
     pub(crate) jobs: usize,

@@ -18,8 +18,9 @@ pub(super) struct Resources {
     samples: BTreeMap<u32, Vec<Usage>>,
 }
 
-/// Returns the bound of docs/operations/sizing.md: an idle server, plus twice the state, the log and its trailing entries,
-/// as during a snapshot or a restore. The application also encodes its whole state for each snapshot and listing.
+/// Returns the bound of docs/operations/sizing.md: an idle server, plus twice the state, the log and its trailing
+/// entries, as during a snapshot or a restore. The application also encodes its whole state for each snapshot and
+/// listing.
 fn memory_limit_mb(cluster: &Cluster) -> u64 {
     let copies = if cluster.shape.program == Program::Agent { 2 } else { 8 };
     60 + 2 * (67 + 34) + copies * (cluster.shape.state_mb + 2)

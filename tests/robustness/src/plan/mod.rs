@@ -15,7 +15,7 @@ pub use step::*;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// The cluster.
+    /// The cluster that the run sets up before its first step.
     pub cluster: Shape,
     /// The steps, in order.
     pub steps: Vec<Step>,
