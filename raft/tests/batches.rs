@@ -1,4 +1,4 @@
-//! `propose_all`, which proposes a batch of commands in one call.
+//! Proposing batches of commands with `propose_all`.
 
 use bytes::Bytes;
 use raft::{Config, ProposeError};

@@ -34,7 +34,6 @@ async fn foreign_server_is_rejected_and_both_sides_notified() {
         leader.raft.add_voter_unchecked("x".into(), "x:1".into(), None).await,
     ] {
         let Err(error) = refused else { panic!("a server of another cluster became a member") };
-        // `own` is the cluster id of the reporting server, and `theirs` that of its peer.
         assert_eq!(
             error,
             ChangeError::OtherCluster { server: "x".into(), own: local_id, theirs: foreign_id }

@@ -1,5 +1,4 @@
-//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints. A checkpoint is the
-//! log position of a state machine that keeps its state on disk; it can replace a snapshot.
+//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -346,11 +345,9 @@ async fn crash_during_checkpoint_loses_nothing() {
     cluster.write(30, 100).await;
     assert_eq!(cluster.count("c").await, 120);
     cluster.stop("c").await;
-    // An image is an independent copy of the simulated disk.
     let (before, mut steps) = (cluster.disks["c"].0.image(), 0);
     // The server is alone, so that only the checkpoint uses the disk.
     cluster.network = MemoryNetwork::new();
-    // The crashes lose all unsynced data, keep only the directory entries, or keep everything.
     for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
         for operations in 0.. {
             let fs = before.image();

@@ -65,7 +65,7 @@ fn persisted_commit_index_is_applied_on_restart() {
 }
 
 /// A server restored from an old copy of its disk detects the data loss while its vote is being written. It starts a
-/// new incarnation (a random number that identifies a server's disk). Simulator seed 5888, 20,000 events.
+/// new incarnation. Simulator seed 5888, 20,000 events.
 #[test]
 fn vote_of_previous_incarnation_is_not_sent() {
     let entry =
@@ -77,8 +77,6 @@ fn vote_of_previous_incarnation_is_not_sent() {
     let mut core =
         RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects).unwrap();
     let now = Time::ZERO + config.election_timeout;
-    // Each request states what its sender expects of this server (`regard`): the initial incarnation, a log that
-    // reaches `match_index` (`held`), and no particular cluster id (`epoch`).
     let request_input = |request, from, match_index, reply| Input::Request {
         from: Peer::new(from, format!("{from}:1")),
         request,

@@ -1,5 +1,4 @@
-//! State machines that keep their state on disk, through restarts, crashes and failures. Such a state machine commits a
-//! checkpoint, its log position, together with its data. Client sessions deduplicate retried requests.
+//! State machines that keep their state on disk, through restarts, crashes and failures.
 
 #[path = "../examples/durable/server.rs"]
 mod server;
@@ -130,7 +129,7 @@ async fn database_without_log_is_rejected() {
     raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
-    // The database has applied an entry that is not in the log, so it belongs to another (foreign) server.
+    // The database has applied an entry that is not in the log, so it belongs to another server.
     let error = start(dir.path(), "db", recording_hook("").0)
         .await
         .expect_err("the state should be rejected as foreign");

@@ -1,4 +1,4 @@
-//! `raft::election`, leader election without a log, over an in-memory network that encodes messages as JSON.
+//! `raft::election` over an in-memory network that encodes messages as JSON.
 
 use std::collections::BTreeMap;
 use std::error::Error;

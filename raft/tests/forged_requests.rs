@@ -1,7 +1,4 @@
 //! Forged requests, mostly from non-members, sent to a follower that has a live leader.
-//!
-//! An incarnation is a random number that identifies a server's disk. Initial members have the bootstrap incarnation,
-//! zero. A server that learns that it has lost acknowledged entries picks a new one, and so stops counting as a voter.
 
 use bytes::Bytes;
 use raft::core::{
@@ -42,7 +39,6 @@ fn deliver_expecting(
 ) -> Vec<Effect> {
     let mut effects = Vec::new();
     let from = Peer::new(from, format!("{from}:1"));
-    // `regard` is the identity and log length that the sender expects of the receiver.
     let input = Input::Request { from, request, reply: ReplyToken(1), regard: expected_peer };
     core.step(Time::ZERO, input, &mut effects);
     effects

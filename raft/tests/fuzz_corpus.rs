@@ -160,7 +160,6 @@ fn storage_seeds(seeds: &mut Corpus) {
         }
     }
     assert!(frames >= 5, "the base log has {frames} frames with records");
-    // Configurations without servers, with three voters, and with a non-voter ("standby").
     for (name, configuration) in [
         ("empty", Configuration::default()),
         ("three", Configuration::new(["a", "b<&>", "ü"].map(|id| Server::voter(id, "10.0.0.1:1")).to_vec())),
@@ -197,8 +196,7 @@ fn storage_seeds(seeds: &mut Corpus) {
 fn state_machine_seeds(seeds: &mut Corpus) {
     let mut add = |target, name: &str, bytes: Vec<u8>| seeds.insert((target, name.to_owned()), bytes);
     let header = bodies::session_header;
-    // A client session deduplicates requests. The header's arguments are the kind (0 opens a session, 1 is a request,
-    // "asks"), the session and the request number. Bytes after the header ("beside") are the application's own.
+    // Bytes after the header are the application's own.
     add("session_command", "opens", header(0, 0, 0));
     add("session_command", "asks", header(1, 1, 1));
     add("session_command", "asks-with-more-beside", [header(1, 1, 2), b"beside".to_vec()].concat());
@@ -214,7 +212,6 @@ fn state_machine_seeds(seeds: &mut Corpus) {
     sessions.apply(&[entry(1, header(0, 0, 0)), entry(2, header(0, 0, 0)), entry(3, header(1, 1, 7))]);
     add("session_snapshot", "two-sessions", snapshot_of(&sessions));
 
-    // Delivers commands through a channel. Its snapshot holds the application's last captured state and later commands.
     let (mut machine, mut stream) = stream::channel(8);
     add("stream_snapshot", "empty", snapshot_of(&machine));
     machine.apply(&[1, 2].map(|index| entry(index, Vec::new())));

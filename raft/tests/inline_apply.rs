@@ -1,5 +1,4 @@
-//! The commands of a state machine that never blocks are applied inline: on the server's own task, and not on the
-//! separate apply thread.
+//! The commands of a state machine that never blocks are applied on the server's own task.
 
 use std::io::{self, Read};
 use std::sync::Arc;

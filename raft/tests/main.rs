@@ -5,7 +5,6 @@
 
 mod support;
 
-// `propose_all`, which proposes many commands in one call.
 mod batches;
 mod clock_jumps;
 mod cluster;
@@ -15,21 +14,16 @@ mod core_restart;
 mod driver_simulation;
 mod durable;
 mod election;
-// Using the server inside an application: borrowed metrics, and calls from the state machine.
 mod embedding;
 mod examples;
 mod follower_reads;
 mod forged_requests;
 mod full_disk;
 mod group_commit;
-// The methods of the `Raft` handle: event observers, statistics, config reloads and quorum recovery.
 mod handle;
-// State machines that never block, and are applied on the server's own task.
 mod inline_apply;
-// What an operator or an application does to a running server.
 mod operations;
 mod sessions;
-// Lease reads that reuse the result of an earlier one.
 mod shared_lease;
 mod snapshot_races;
 mod snapshot_streams;
@@ -38,7 +32,6 @@ mod stalled_state_machine;
 mod storage_conformance;
 mod storage_crash;
 mod storage_repair;
-// Custom ways to accept and dial connections.
 mod stream_layer;
 mod tcp_cluster;
 #[cfg(feature = "tls")]

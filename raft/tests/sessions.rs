@@ -1,4 +1,4 @@
-//! Client sessions, which deduplicate retried requests, on running clusters.
+//! Client sessions on running clusters.
 //!
 //! A command that is resent after a leader change must take effect once (R23 in `tests/simulation/catalogue.md`).
 

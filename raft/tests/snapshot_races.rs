@@ -1,7 +1,4 @@
 //! Snapshots that race with a leader change, another snapshot, a panic or a shutdown.
-//!
-//! To force an order of events, a test closes a `Gate`, which blocks threads until it is opened. A restore replaces the
-//! cluster's state with a snapshot that a user supplies.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +55,7 @@ impl InjectingTransport {
 
     async fn request(&self, from: &str, request: Request) -> Option<Response> {
         let (responder, response) = Responder::new();
-        // Like hashicorp/raft, the injected sender names no expected receiver (`regard`).
+        // Like hashicorp/raft, the injected sender names no expected receiver.
         self.inject(Incoming::Request {
             from: Peer::new(from, address(from)),
             request,
@@ -96,7 +93,7 @@ impl InjectingTransport {
     ) -> (mpsc::Sender<io::Result<Bytes>>, oneshot::Receiver<Response>) {
         let (responder, response) = Responder::new();
         let (chunks, state) = mpsc::channel(4);
-        // The transfer is not resumable, so no resume offset is requested (`wanted`).
+        // The transfer is not resumable, so no resume offset is requested.
         self.inject(Incoming::Snapshot {
             from: Peer::new(from, address(from)),
             request: Request::InstallSnapshot { term: Term(term), meta: meta.clone() },

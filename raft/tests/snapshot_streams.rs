@@ -169,7 +169,6 @@ fn install_result(responses: &[ResponseFrame]) -> Option<(bool, u64)> {
 async fn p10_rejected_snapshot_does_not_break_framing() {
     let dir = tempfile::tempdir().unwrap();
     let server = start_leader("b", dir.path()).await;
-    // The header's `epoch` field carries the cluster id.
     let addressed =
         Header { epoch: server.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
     let pre_vote = stale_pre_vote(addressed.clone());

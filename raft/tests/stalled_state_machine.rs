@@ -1,5 +1,5 @@
 //! A leader whose state machine hangs or fails must not keep the cluster from serving clients (L12 in
-//! `tests/simulation/catalogue.md`). Closing a server's `apply_gate` blocks its state machine.
+//! `tests/simulation/catalogue.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

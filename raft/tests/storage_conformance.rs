@@ -21,7 +21,6 @@ use crate::support::storage::{
 
 /// `open` reopens the store, as a restarted process would.
 fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
-    // A fixed sequence of `write` calls that covers every operation.
     let calls = write_script();
     let states = expected_states(&calls);
     let mut log = open();
@@ -171,7 +170,6 @@ fn write_for(step: &Step, state: &raft::storage::Recovered, term: u64) -> Write 
         Step::Compact { forward } => compact(term, (base + forward).min(last)),
         Step::Reset { index } => reset(term, *index),
         Step::Vote => {
-            // The incarnation is the random id of the disk, which is stored with the vote.
             let incarnation = Incarnation(term % 3);
             let hard_state = HardState { term: Term(term), voted_for: Some("a".into()), incarnation };
             Write { hard_state: Some(hard_state), ..Write::default() }
@@ -187,7 +185,6 @@ proptest! {
     fn random_writes_match_model(
         steps in proptest::collection::vec(proptest::collection::vec(step(), 1..4), 1..40),
         segment_bytes in 1..2000_u64,
-        // The number of writes after which the next segment is preallocated.
         spare_after_writes in 0..6_u32,
     ) {
         let fs = disk();

@@ -1,8 +1,4 @@
-//! Finding damaged files by scrubbing (verifying every checksum) and repairing them, with a crash after every disk
-//! operation. Each case runs on an image, an independent copy of the simulated disk.
-//!
-//! The crashes lose all unsynced data (`LOSE_UNSYNCED`), keep only the directory entries (`KEEP_DIR_ENTRIES`), or keep
-//! everything (`KEEP_UNSYNCED`). `stop_after(n)` makes every disk operation after the next `n` fail.
+//! Finding damaged files by scrubbing and repairing them, with a crash after every disk operation.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -38,7 +34,7 @@ fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>),
     Ok((log, recovered, snapshot))
 }
 
-/// A log of three segments, a snapshot and a checkpoint (the position of an on-disk state machine), all durable.
+/// A log of three segments, a snapshot and a checkpoint, all durable.
 fn populated_disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     let mut log = start(&fs).unwrap().0;

@@ -1,4 +1,4 @@
-//! Custom stream layers, which accept and dial connections, and address providers, both as in hashicorp/raft.
+//! Custom stream layers and address providers, both as in hashicorp/raft.
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
@@ -57,7 +57,6 @@ impl StreamLayer for Pipes {
             let pipe = next.ok_or(io::ErrorKind::NotConnected)?;
             Ok(Accepted {
                 from: self.address,
-                // The handshake, which has nothing to do here.
                 opening: Box::pin(async { Ok(ByteStream::new(BufStream::new(pipe))) }),
             })
         })

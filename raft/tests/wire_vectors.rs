@@ -1,7 +1,6 @@
 //! MessagePack messages recorded from hashicorp/raft: they decode to the recorded values and encode to the same bytes.
 //!
 //! The vectors are read from `testdata/wire`, a sample, or from `WIRE_VECTORS`. Files are JSON lines, bytes are base64.
-//! `Call` is the RPC type, and `FrameBuffer::space` is the buffer to which received bytes are appended.
 
 use std::fs;
 use std::path::PathBuf;

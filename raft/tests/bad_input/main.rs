@@ -3,10 +3,6 @@
 //!
 //! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and
 //! then waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
-//!
-//! The wire format is hashicorp/raft's: a byte for the RPC type, then MessagePack. Most inputs modify
-//! `Message::stale`, a well-formed request from an old term with the given RPC type and sender id.
-//! `LoadedCluster::finish` asserts that the servers converge, nothing panicked, and memory stayed within the limit.
 
 #![cfg(unix)]
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]

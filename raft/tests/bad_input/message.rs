@@ -22,7 +22,6 @@ pub(crate) const CALLS: [(&str, u8); 6] = [
     ("ReadIndex", 128),
 ];
 
-/// A request.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
     /// An index into [`CALLS`].
@@ -132,7 +131,6 @@ pub(crate) fn list(items: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// A log entry.
 pub(crate) fn entry(index: u64, term: u64, kind: u8, data: &[u8]) -> Vec<u8> {
     map(&[("Data", raw(data)), ("Index", number(index)), ("Term", number(term)), ("Type", vec![kind])])
 }

@@ -1,7 +1,6 @@
-//! Simulated clients: plain proposals, requests that a client session deduplicates, and every kind of read.
+//! Simulated clients: plain proposals, requests in a session, and every kind of read.
 //!
-//! Each command is a unique number, and its response is its position among the applied commands. The `Checker` records
-//! every call and verifies the history.
+//! Each command is a unique number, and its response is its position among the applied commands.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};

@@ -1,6 +1,4 @@
-//! The servers of one simulation (one seed), and fault injection. With `options.threads`, they use real threads and the
-//! real clock instead of tasks and simulated time. The `Checker` records the order of the applied commands and collects
-//! violations of the invariants.
+//! The servers of one simulation run, and fault injection.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -165,7 +163,6 @@ impl SimulatedCluster {
         let log = SimulatedLog {
             log,
             thread_latency: self.options.threads.then(|| Arc::clone(&host.latency)),
-            // A deliberate bug, to test the checker: writes are acknowledged before they are durable.
             early_ack: self.options.early_ack,
             unwritten: Vec::new(),
         };
@@ -275,7 +272,6 @@ impl SimulatedCluster {
         let host = &mut self.hosts[position];
         host.needs_restart = true;
         match self.random.random_range(0..5) {
-            // The dirty pages of the failed sync are either never written (`Lost`) or written by the next (`Kept`).
             0 => host.fs.fail_syncs(1, LostPages::Lost),
             1 => host.fs.fail_syncs(1, LostPages::Kept),
             2 => host.fs.set_capacity(Some(host.fs.used() + self.random.random_range(0..500))),

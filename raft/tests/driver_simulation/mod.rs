@@ -13,7 +13,7 @@
 //! * memory is bounded, heartbeats continue under load, and no task leaks;
 //! * all servers converge once the faults end.
 //!
-//! To test the checks themselves, `Options` can plant defects: deliberate bugs that must be detected.
+//! To test the checks themselves, `Options` can plant defects.
 
 mod checker;
 mod clients;

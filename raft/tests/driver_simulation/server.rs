@@ -16,8 +16,7 @@ use rand::RngExt;
 use super::Random;
 use super::checker::{Checker, lock};
 
-/// The state machine of one server process: the list of all applied commands. It reports each to the `Checker`, which
-/// verifies the invariants of the whole cluster.
+/// The state machine of one server process: the list of all applied commands. It reports each to the `Checker`.
 #[derive(Clone)]
 pub(crate) struct CheckedMachine {
     pub(crate) id: &'static str,
@@ -81,7 +80,6 @@ impl Latency {
         let max_micros = match operation {
             // A write's delay is split in two: before it is performed (`Write`), and before it is reported (`Written`).
             Operation::Write | Operation::Written => self.write / 2,
-            // Storing a snapshot.
             Operation::Store => self.write * 4,
             _ => self.apply / 2,
         };
@@ -120,14 +118,11 @@ impl LogStore for SimulatedLog {
 pub(crate) struct RandomCrash<'a>(pub(crate) &'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
-    /// Chooses how many of a file's unsynced bytes (`units`) are kept, what the rest of the torn sector contains, and
-    /// whether the first sector is lost (`hole`).
     fn file(&mut self, _path: &Path, units: u64) -> Kept {
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
         Kept { units: self.0.random_range(0..=units), torn, hole: self.0.random_bool(0.2) }
     }
 
-    /// Chooses whether an unsynced directory entry survives.
     fn name(&mut self, _path: &Path) -> bool {
         self.0.random_bool(0.5)
     }

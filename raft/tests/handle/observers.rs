@@ -39,13 +39,12 @@ async fn observers_receive_only_matching_observations() {
         "the leader",
         &|o| matches!(o, Observation::Leader { leader: Some(peer) } if peer.id == "a".into()),
     );
-    // A leader is ready once it has committed an entry of its term.
     assert_observed("readiness", &|o| matches!(o, Observation::Ready { .. }));
     let first = Observation::Configuration { index: LogIndex(1), configuration: one };
     assert_observed("the first configuration", &|o| *o == first);
     let b = Observation::PeerAdded { server: Server::nonvoter("b", address("b")) };
     assert_observed("the second server", &|o| *o == b);
-    // A promotion records the voter's incarnation, the random nonzero id of its disk.
+    // A promotion records the voter's incarnation.
     let voter = |server: &Server| {
         server.id == "b".into() && server.suffrage == Suffrage::Voter && server.incarnation.0 > 0
     };

@@ -55,7 +55,7 @@ impl Transport for HangingTransport {
     fn shutdown(&self) {}
 }
 
-/// A leader whose disk, state machine and transport can be made to hang. Closing a `Gate` blocks that component.
+/// A leader whose disk, state machine and transport can be made to hang.
 struct Fixture {
     raft: Raft,
     disk_gate: Gate,
@@ -246,7 +246,6 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
             let (raft, data) = (leader.raft.clone(), data.clone());
             async move { raft.propose(data).await }
         });
-        // A server is `ready` once it leads and has committed an entry in its term.
         let others = cluster.servers.iter().filter(|server| server.id != leader.id);
         wait_until("a new leader", || others.clone().any(|server| server.raft.metrics().borrow().ready))
             .await;

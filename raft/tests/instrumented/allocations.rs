@@ -31,7 +31,6 @@ impl CoreCluster {
         let bootstrap = Input::Bootstrap { request: RequestId(0), configuration };
         let inputs = VecDeque::from([(0, bootstrap)]);
         let mut cluster = Self { cores, now, inputs, effects, requests: Vec::new() };
-        // Run until the first server is the leader and has committed an entry in its term.
         while !cluster.cores[0].is_ready() {
             cluster.run_until_idle();
             cluster.now = cluster.cores.iter().map(RaftCore::next_wake).min().unwrap().max(cluster.now);
@@ -49,7 +48,6 @@ impl CoreCluster {
                     Effect::Persist(write) => {
                         self.inputs.push_back((position, Input::Persisted { through: write.id }));
                     }
-                    // `regard` is the identity that the sender expects the receiver to have.
                     Effect::Send { to, sequence, request, regard: expected_peer } => {
                         let (from, reply) =
                             (self.cores[position].me().clone(), ReplyToken(self.requests.len() as u64));

@@ -117,7 +117,7 @@ async fn reported_metrics_match_documented_metrics() {
         if missing().is_empty() {
             break;
         }
-        // Saturation (the fraction of time that a loop is busy) is reported only periodically, and only under load.
+        // Saturation is reported only periodically, and only under load.
         leader.propose(format!("{n}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

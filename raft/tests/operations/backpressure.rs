@@ -1,4 +1,4 @@
-//! Memory stays bounded when a state machine falls behind. The tests block it by closing its `apply_gate`.
+//! Memory stays bounded when a state machine falls behind.
 
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::{Config, ProposeError};

@@ -41,14 +41,13 @@ async fn unreachable_server_is_not_promoted() {
         "{refused:?}"
     );
     assert!(!refused.unwrap_err().may_be_applied());
-    // This call skips the catch-up check, but fails because the server has not advertised support for joint consensus
-    // (`NotSpoken`).
+    // This call skips the catch-up check, but fails because the server has not advertised joint consensus.
     let unchecked = leader.change_membership_unchecked(both, None).await;
     assert!(
         matches!(unchecked, Err(ChangeError::NotSpoken { .. })),
         "expected the next check to fail: {unchecked:?}"
     );
-    // A voter is recorded with the id of its disk, which is unknown until it responds. So even this call fails.
+    // A voter is recorded with its incarnation, which is unknown until it responds. So even this call fails.
     let forced =
         with_timeout("the change", leader.add_voter_unchecked("dead".into(), "dead:1".into(), None)).await;
     assert!(matches!(forced, Err(ChangeError::NotCaughtUp { .. })), "{forced:?}");
@@ -139,7 +138,7 @@ async fn snapshots_continue_through_membership_changes() {
     cluster.wait_for("recovery", |server| server.commands() == expected && voters(server) == 5).await;
 }
 
-/// `compat` has hashicorp/raft's older API, in which a server's address is also its id.
+/// In `compat`, a server's address is also its id.
 #[tokio::test]
 async fn compat_changes_membership_by_address() {
     let cluster = Cluster::new(&["a:1", "b:1", "c:1"], Config::default()).await;

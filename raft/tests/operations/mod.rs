@@ -21,8 +21,7 @@ fn follower(cluster: &Cluster) -> &TestServer {
     cluster.servers.iter().find(|server| server.raft.stats().role == Role::Follower).unwrap()
 }
 
-/// Starts a single-voter cluster on the given stores. Also returns its state machine, and a latch that blocks `apply`
-/// while closed.
+/// Starts a single-voter cluster on the given stores. Also returns its state machine and that machine's `apply_gate`.
 async fn start_with_stores(
     config: Config,
     log: impl LogStore,
@@ -33,7 +32,6 @@ async fn start_with_stores(
     (start_single(builder).await, recorder.clone(), recorder.apply_gate)
 }
 
-/// Retries a proposal until it succeeds.
 async fn propose_until_accepted(raft: &Raft, command: &'static str) {
     let retry = async {
         while raft.propose(command).await.is_err() {

@@ -11,7 +11,6 @@ use crate::support::{Cluster, with_timeout};
 async fn submit_returns_entry_id_before_apply() {
     let (raft, recorder, apply_gate) =
         start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
-    // Blocks the state machine.
     apply_gate.close();
     let one = with_timeout("the entry id", raft.submit("one")).await.unwrap();
     let two = with_timeout("the entry id", raft.submit("two")).await.unwrap();

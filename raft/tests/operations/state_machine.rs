@@ -1,4 +1,4 @@
-//! What a state machine receives, also after a restart. An apply stream delivers the same through a channel.
+//! What a state machine or an apply stream receives, also after a restart.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ async fn start_without_restore(machine: impl StateMachine, stores: &Stores) -> R
     start_single(stores.builder("a", machine).config(config)).await
 }
 
-/// Client sessions, which deduplicate requests, are stored in the snapshot and must still be loaded from it.
+/// Sessions are stored in the snapshot and must still be loaded from it.
 #[tokio::test]
 async fn sessions_survive_restart_without_restore_on_start() {
     let stores = Stores::default();
@@ -75,8 +75,8 @@ async fn stream_starts_with_snapshot_without_restore_on_start() {
     );
 }
 
-/// A [`CommandRecorder`] that also records extensions (opaque bytes attached to an entry, as in hashicorp/raft) and
-/// configurations. Its snapshot writer blocks while `snapshot_gate` is closed.
+/// A [`CommandRecorder`] that also records extensions and configurations. Its snapshot writer blocks while
+/// `snapshot_gate` is closed.
 #[derive(Clone, Default)]
 struct RecordingMachine {
     recorder: CommandRecorder,

@@ -17,7 +17,6 @@ fn crash_during_directory_creation_is_recoverable() {
         let mut completed = false;
         for outcome in crash_outcomes() {
             let fs = MemoryFileSystem::new();
-            // Simulates a crash point: every disk operation after this many fails.
             fs.stop_after(Some(operations));
             let run = || -> Result<(), StorageError> {
                 let mut directory = open(&fs)?;
@@ -59,7 +58,6 @@ fn failed_sync_during_directory_creation_is_recoverable() {
         let mut failed = 0;
         loop {
             let fs = MemoryFileSystem::new();
-            // Fails one sync, whose dirty pages are then never written.
             fs.fail_syncs_after(failed, 1, LostPages::Lost);
             if initialize(&fs).is_ok() {
                 break;

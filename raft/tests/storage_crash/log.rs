@@ -1,6 +1,4 @@
 //! The file log under crashes, failed syncs and a full disk.
-//!
-//! The tests run `write_script`, a fixed sequence of `write` calls that covers every log operation.
 
 use raft::storage::{LogOptions, LogStore};
 use raft::testing::{LostPages, MemoryFileSystem, Torn};
@@ -70,8 +68,7 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
     }
 }
 
-/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename. The dirty pages
-/// of the failed sync are either written by the next one (`Kept`) or never (`Lost`).
+/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename.
 #[test]
 fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
     let calls = write_script();

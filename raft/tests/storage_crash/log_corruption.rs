@@ -2,9 +2,6 @@
 //!
 //! An acknowledged record that is corrupt must be reported, never truncated as a torn write (D07 in
 //! `tests/simulation/catalogue.md`).
-//!
-//! `open_log` takes the segment size in bytes, and `append` takes a term, the indexes and the size of each entry.
-//! `write_script` is a fixed sequence of `write` calls. `fs.kill` simulates the death of the process.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,7 +44,7 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
         for offset in 0..bytes.len() {
             fs.flip(&path, offset as u64, 1 << (offset % 8));
             let damaged = contents(&fs);
-            // The sync marker (an empty frame) after the last write was never synced and holds no data.
+            // The sync marker after the last write was never synced and holds no data.
             if name == last && offset >= bytes.len() - 40 {
                 assert_eq!(
                     open_log(&fs, 400).recover().expect("damage to the marker should be harmless"),
@@ -76,8 +73,7 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
     assert!(reported > 1000, "only {reported} bits");
 }
 
-/// A large `write` call is split into frames (checksummed batches) of complete writes, so a crash may keep just the
-/// first frames.
+/// A large `write` call is split into frames of complete writes, so a crash may keep just the first frames.
 #[test]
 fn large_write_is_split_into_frames() {
     let large = [1, 2, 3].map(|index| append(1, index..=index, 9 << 20));

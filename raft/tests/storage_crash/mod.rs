@@ -29,13 +29,11 @@ struct CrashOutcome {
 }
 
 impl CrashChoice for CrashOutcome {
-    /// Decides what is kept of one file's unsynced changes, which are counted in `units` of one byte.
     fn file(&mut self, _path: &Path, unsynced: u64) -> Kept {
         let units = (unsynced * self.sixteenths / 16 + self.extra).min(unsynced);
         Kept { units, torn: self.torn, hole: self.hole }
     }
 
-    /// Decides whether the next unsynced directory entry survives.
     fn name(&mut self, _path: &Path) -> bool {
         self.dir_entries_decided += 1;
         self.dir_entry_mask >> ((self.dir_entries_decided - 1) % 32) & 1 == 1

@@ -1,7 +1,6 @@
 //! Preallocated log segments under damage, crashes and a full disk.
 //!
-//! After `spare_after_writes` writes, the log fills its next segment with zeros in advance. It appends data in frames,
-//! which start with `LGFR`, and follows each sync with a marker, an empty frame of 40 bytes.
+//! The tests rely on the file format: a frame starts with `LGFR`, and a sync marker takes 40 bytes.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +36,7 @@ fn preallocated_space_is_distinguished_from_damage() {
     let bytes = fs.content(&path).unwrap();
     let marker = bytes.windows(4).rposition(|magic| magic == b"LGFR").unwrap() as u64;
     for offset in 0..4000 {
-        let fs = fs.image(); // an independent copy of the disk
+        let fs = fs.image();
         fs.flip(&path, offset, 1 << (offset % 8));
         let result = open_log_with(&fs, options).recover();
         if offset < marker {

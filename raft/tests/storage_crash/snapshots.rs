@@ -1,10 +1,6 @@
 //! File snapshots, complete and partial, under crashes, damage and a full disk.
 //!
 //! A crash while a snapshot is written must leave a complete one (D05 in `tests/simulation/catalogue.md`).
-//!
-//! The disk is simulated. `fs.stop_after(n)` fails every write operation after the first `n`, and `crash_outcomes`
-//! lists the ways in which a crash can keep or lose unsynced data. `fs.kill` ends the process without a power failure,
-//! and `fs.flip` corrupts a byte.
 
 use std::io::{Read, Write as _};
 use std::path::Path;
@@ -221,7 +217,6 @@ fn damaged_partial_snapshot_is_received_again() {
         receive(&snapshots_on(&fs).unwrap(), 3, 0..500).unwrap();
         fs
     };
-    // `held` is the progress file, which records how many bytes are durable.
     for damaged in ["state.bin", "held"] {
         let fs = disk_with_prefix();
         fs.flip(&part(&fs).join(damaged), 1, 1);
@@ -248,8 +243,7 @@ fn damaged_partial_snapshot_is_received_again() {
     assert_eq!(partial_snapshots(&fs), [""; 0]);
 }
 
-/// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots. The
-/// dirty pages of the failed sync are either written by the next one (`Kept`) or never (`Lost`).
+/// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots.
 #[test]
 fn failed_sync_leaves_complete_snapshot() {
     let mut failed = 0;

@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for a leader that is ready, having committed an entry of its term.
+    /// Waits for a leader that is ready.
     pub(crate) async fn leader(&self) -> &TestServer {
         &self.servers[wait_for_leader(&self.servers).await]
     }

@@ -97,7 +97,7 @@ impl Endpoint {
             received.extend_from_slice(&chunk.unwrap());
         }
         assert!(received == state, "the received state differs: {} of {} bytes", received.len(), state.len());
-        // The incarnation, the random id of the responder's disk, is arbitrary here.
+        // The incarnation is arbitrary.
         let response =
             Response::InstallSnapshot { term: Term(3), success: true, incarnation: Incarnation(7) };
         responder.respond(response);

@@ -3,11 +3,8 @@
 #![allow(dead_code, unused_imports, reason = "each test binary uses only some of the fixtures")]
 
 mod cluster;
-// A bare transport, for which the test itself sends requests and responses.
 mod endpoint;
-// Captures `tracing` output.
 pub(crate) mod logs;
-// A state machine that records its commands, and `Gate`, a latch that blocks the state machine or the Raft log.
 mod recorder;
 mod server;
 pub(crate) mod storage;

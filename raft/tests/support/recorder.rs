@@ -1,4 +1,4 @@
-//! The default state machine of the tests, and `Gate`, a latch with which a test blocks the state machine or the log.
+//! The default state machine of the tests, and the means to block it or the log.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Condvar, Mutex};

@@ -58,7 +58,6 @@ impl Stores {
 pub(crate) struct TestServer {
     pub(crate) id: &'static str,
     pub(crate) raft: Raft,
-    /// The state machine, which records the applied commands.
     pub(crate) recorder: CommandRecorder,
     pub(crate) stores: Stores,
 }

@@ -83,8 +83,7 @@ pub(crate) fn expected_states(calls: &[Vec<Write>]) -> Vec<Recovered> {
     states
 }
 
-/// A crash that loses all unsynced data. `Always` applies one outcome to the whole disk: `kept` says which unsynced
-/// file contents survive, and `names` whether unsynced directory entries do.
+/// A crash that loses all unsynced data.
 pub(crate) const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
 /// A crash that loses unsynced file contents, but keeps all directory entries.
 pub(crate) const KEEP_DIR_ENTRIES: Always = Always { kept: Kept::NOTHING, names: true };
@@ -112,8 +111,7 @@ pub(crate) fn open_log_with(fs: &MemoryFileSystem, options: LogOptions) -> FileL
     FileLog::new(Arc::new(fs.clone()), DIRECTORY, options)
 }
 
-/// Segment sizes that hold one, some or all calls of the script, with and without preallocation. The next segment is
-/// preallocated after `spare_after_writes` writes to the current one.
+/// Segment sizes that hold one, some or all calls of the script, with and without preallocation.
 pub(crate) fn segment_layouts() -> Vec<LogOptions> {
     let layout = |(segment_bytes, spare_after_writes)| {
         let mut options = LogOptions::default();

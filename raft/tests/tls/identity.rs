@@ -32,7 +32,6 @@ fn requests() -> Vec<Request> {
         Request::PreVote { term, last },
         Request::Vote { term, last, transfer: true },
         Request::Append { term, prev: last, entries: vec![entry], commit: LogIndex(10) },
-        // Advertises all protocol extensions that this version supports.
         Request::Heartbeat { term, features: Features::OURS },
         Request::TimeoutNow { term: Some(term) },
         Request::ReadIndex,

@@ -2,9 +2,7 @@
 
 mod ca;
 mod cluster;
-// Binding server ids to certificates.
 mod identity;
-// Enabling TLS and rotating certificates on running servers.
 mod migration;
 mod pem_files;
 mod server_names;
