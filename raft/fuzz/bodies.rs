@@ -113,8 +113,7 @@ fn request(kind: u8, data: &[u8]) {
     check_request_conversion(request);
 }
 
-/// Converting a request to the core's type and back (`retell_request`) is idempotent, and yields only well-formed
-/// appends.
+/// Converting a request to the core's type and back is idempotent, and yields only well-formed appends.
 fn check_request_conversion(request: RequestFrame) {
     let Some(converted) = retell_request(request, &LIMITS) else { return };
     let request = RequestFrame::decode(&converted, &LIMITS).expect("a valid encoding");
@@ -161,8 +160,7 @@ pub fn response(data: &[u8]) {
     check_response_conversion(call, response);
 }
 
-/// Converting a response to the core's type and back (`retell_response`) is idempotent. The responses in the corpus
-/// come from `server-1`.
+/// Converting a response to the core's type and back is idempotent. The responses in the corpus come from `server-1`.
 fn check_response_conversion(call: Call, response: ResponseFrame) {
     let pre_vote = (call == Call::RequestPreVote).then_some(Term(7));
     let convert = |frame| retell_response(frame, &"server-1".into(), pre_vote, 1 << 40);
@@ -351,8 +349,7 @@ pub fn log_middle_segment(data: &[u8]) {
     recover(&fs);
 }
 
-/// Arbitrary bytes as the records of a frame (a batch in the log) with valid checksums, after the header of the only
-/// segment.
+/// Arbitrary bytes as the records of a frame with valid checksums, after the header of the only segment.
 pub fn log_records(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(LOG)).expect("a new disk");
@@ -478,7 +475,7 @@ pub fn store_snapshot(fs: &MemoryFileSystem, meta: &SnapshotMeta) -> Vec<u8> {
     fs.content(Path::new(&name)).expect("just written")
 }
 
-/// Arbitrary bytes as the identity file of a data directory, which names the server that owns it.
+/// Arbitrary bytes as the identity file of a data directory.
 pub fn identity(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new("data")).expect("a new disk");
@@ -580,8 +577,8 @@ pub fn peers_json(data: &[u8]) {
     assert!(second.repeated, "expected a repeated recovery: {second:?}");
 }
 
-/// Arbitrary bytes as a command's extensions, the opaque bytes attached to its entry. If they hold the header of a
-/// client session, which deduplicates requests, the command is applied at most once; otherwise every time.
+/// Arbitrary bytes as a command's extensions. If they hold a session header, the command is applied at most once;
+/// otherwise every time.
 pub fn session_command(data: &[u8]) {
     let notes = Notes::default();
     let mut machine = SessionStateMachine::new(notes.clone());
@@ -608,7 +605,7 @@ pub fn session_command(data: &[u8]) {
 
 const SESSION_MAGIC: &[u8] = b"RSx1";
 
-/// Encodes a session header, as `raft/src/sessions.rs` describes it.
+/// Encodes a session header, as `raft/src/sessions.rs` describes it. Kind 0 opens a session, and 1 is a request.
 pub fn session_header(kind: u8, session: u64, number: u64) -> Vec<u8> {
     let nonce = 7_u64;
     [SESSION_MAGIC, &[kind], &session.to_le_bytes(), &nonce.to_le_bytes(), &number.to_le_bytes()].concat()
@@ -637,8 +634,8 @@ pub fn session_snapshot(data: &[u8]) {
     assert_eq!(snapshot_of(&restore(&written).expect("a valid encoding")), written);
 }
 
-/// Arbitrary bytes as the snapshot of a state machine that delivers commands through a channel. An accepted one
-/// round-trips and yields the same messages. A rejected one has no effect.
+/// Arbitrary bytes as the snapshot of an apply stream. An accepted one round-trips and yields the same messages. A
+/// rejected one has no effect.
 pub fn stream_snapshot(data: &[u8]) {
     let restore = |mut data: &[u8]| {
         let (mut machine, mut stream) = stream::channel(1);

@@ -1,4 +1,4 @@
-//! Fuzzes the identity file of a data directory, which names the server that owns it.
+//! Fuzzes the identity file of a data directory.
 
 #![no_main]
 

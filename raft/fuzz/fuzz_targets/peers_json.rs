@@ -1,4 +1,4 @@
-//! Fuzzes peers.json, the file with which an operator recovers a cluster that has lost its quorum.
+//! Fuzzes the recovery from a peers.json file.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the header with which a client session deduplicates a command.
+//! Fuzzes the session header of a command.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the snapshot of the client sessions that deduplicate commands.
+//! Fuzzes the snapshot of a session state machine.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the snapshot of the state machine that delivers commands through a channel.
+//! Fuzzes the snapshot of an apply stream.
 
 #![no_main]
 
