@@ -29,7 +29,7 @@ fn main() {
         };
         cores[node].step(now, input, &mut effects);
         if cores[node].is_ready() && !proposed {
-            proposed = true; // "ready": it leads, and has committed an entry in its term
+            proposed = true;
             let commands = vec![("hello".into(), Default::default())];
             inputs.push_back((node, Input::Propose { request: RequestId(1), commands }));
         }
@@ -37,7 +37,7 @@ fn main() {
             match effect {
                 // Write it to the disk, and report it once it is synced.
                 Effect::Persist(write) => inputs.push_back((node, Input::Persisted { through: write.id })),
-                // `regard` is the identity that the sender expects the receiver to have. Deliver it with the request.
+                // A transport must deliver `regard` with the request.
                 Effect::Send { to, sequence, request, regard } => {
                     let (from, reply) = (cores[node].me().clone(), ReplyToken(requests.len() as u64));
                     let to = to.id.as_str().parse().expect("a number");

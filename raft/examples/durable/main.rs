@@ -16,7 +16,7 @@ async fn main() -> Result<(), server::Error> {
     let store = store::Store::open(&dir.join("state.redb"))?;
     let raft = server::start(&dir, SessionStateMachine::new(store)).await?;
 
-    // A client session deduplicates requests, so that a retry is applied only once.
+    // With a session, a retry is applied only once.
     let mut session = Session::open(&raft).await?;
     let applied = session.request("runs=x").send(&raft).await?;
     println!("this is run {}", String::from_utf8_lossy(&applied.response));

@@ -1,7 +1,6 @@
 //! A durable state machine on redb. The command `key=text` appends the text to the value of the key.
 //!
-//! Changes are committed together with a checkpoint: the last applied entry, plus opaque records that the server keeps
-//! there, such as client sessions. After a restart the server continues from that entry.
+//! Changes are committed together with their checkpoint, from which the server continues after a restart.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
