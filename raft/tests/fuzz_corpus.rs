@@ -27,7 +27,7 @@ use serde_json::Value;
 #[path = "../fuzz/bodies.rs"]
 mod bodies;
 
-use bodies::{Notes as ConcatMachine, Random, STATE, TARGETS, snapshot_of, waiting as pending_messages};
+use bodies::{Notes, Random, STATE, TARGETS, snapshot_of, waiting};
 
 /// Mutations per file. Takes a second or two in total in a debug build.
 const MUTATIONS: usize = 50;
@@ -207,7 +207,7 @@ fn state_machine_seeds(seeds: &mut Corpus) {
         extensions: extensions.into(),
         ..Entry::new(EntryId::new(1, index), EntryKind::Command, Bytes::from(vec![b'x'; index as usize]))
     };
-    let mut sessions = SessionStateMachine::new(ConcatMachine::default());
+    let mut sessions = SessionStateMachine::new(Notes::default());
     add("session_snapshot", "empty", snapshot_of(&sessions));
     sessions.apply(&[entry(1, header(0, 0, 0)), entry(2, header(0, 0, 0)), entry(3, header(1, 1, 7))]);
     add("session_snapshot", "two-sessions", snapshot_of(&sessions));
@@ -215,7 +215,7 @@ fn state_machine_seeds(seeds: &mut Corpus) {
     let (mut machine, mut stream) = stream::channel(8);
     add("stream_snapshot", "empty", snapshot_of(&machine));
     machine.apply(&[1, 2].map(|index| entry(index, Vec::new())));
-    assert_eq!(pending_messages(&mut stream).len(), 2);
+    assert_eq!(waiting(&mut stream).len(), 2);
     let position = stream.position();
     machine.apply(&[3, 4].map(|index| entry(index, Vec::new())));
     add("stream_snapshot", "commands", snapshot_of(&machine));

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use raft::core::{Effect, Input, Peer, Persisted, RaftCore, ReplyToken, RequestId, Sequence};
-use raft::transport::retell_request as reencode_request;
+use raft::transport::retell_request;
 use raft::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
 use raft::{Config, Configuration, Server, Time};
 
@@ -126,7 +126,7 @@ fn codec_allocates_only_per_decoded_command() {
         let read = || {
             let frame = RequestFrame::decode(&bytes, &Limits::default()).unwrap();
             // Converts the request for the core, and encodes it again.
-            reencode_request(frame, &Limits::default()).unwrap()
+            retell_request(frame, &Limits::default()).unwrap()
         };
         allocation_counter::measure(|| drop(read())).count_total
     };
