@@ -10,7 +10,7 @@ from .process import Servers, output
 from .rounds import alternate, errors
 
 PROGRAMS = ["autopilot", "etcd", "kvload"]
-DEFAULT_SECONDS = 1.0
+DEFAULT_SECONDS = 5.0
 OPERATIONS = {"put": "PUT", "get": "GET", "consistent": "consistent GET", "stale": "stale GET"}
 CLIENTS = [1, 64, 256]
 

@@ -12,10 +12,10 @@ Programs = dict[str, Path]
 
 SOURCES = PROJECT / "tests/bench"
 RELEASE = BENCH_DIR / "cargo/release"
+GO_PROGRAMS = {"etcd", "hashicorp"}
 INSTALL_HINTS = {
     "cargo": "install Rust",
     "go": "install Go 1.24 or later",
-    "etcd": "install the etcd server (on Debian: etcd-server)",
 }
 
 
@@ -39,7 +39,7 @@ def cargo(workspace: Path, package: str, **environment: str) -> None:
 
 def build(name: str) -> Path:
     print(f"building {name}", file=sys.stderr)
-    if name == "hashicorp":
+    if name in GO_PROGRAMS:
         compile_in(SOURCES / name, [find_tool("go"), "build", "-o", BENCH_DIR / name, "."])
         return BENCH_DIR / name
     if name == "autopilot":
@@ -59,8 +59,6 @@ def programs(names: set[str], agent: Path | None) -> Programs:
         if not (agent.is_file() and os.access(agent, os.X_OK)):
             raise BenchError(f"--agent: {agent} is not an executable file")
         found["autopilot"] = agent.resolve()
-    if "etcd" in names:
-        found["etcd"] = find_tool("etcd")
-    if "hashicorp" in names:
+    if names & GO_PROGRAMS:
         find_tool("go")
     return found | {name: build(name) for name in sorted(names - found.keys())}

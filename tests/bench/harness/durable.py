@@ -11,7 +11,7 @@ from .process import Command, Servers, free_address
 from .rounds import Result, alternate, errors
 
 PROGRAMS = ["durable", "hashicorp"]
-DEFAULT_SECONDS = 1.0
+DEFAULT_SECONDS = 5.0
 CLIENTS = {"on disk": [1, 16, 64, 256, 1024], "in memory": [1, 64]}
 
 
