@@ -1,9 +1,11 @@
+//! The source of monotonic time for drivers.
+
 use std::fmt;
 use std::sync::Arc;
 
 use crate::Time;
 
-/// A server's monotonic clock. The I/O layers (drivers) read it and pass the time to the I/O-free protocol cores.
+/// A server's monotonic clock. Drivers read it and pass the time to the cores.
 ///
 /// If a faulty clock goes backwards, timers based on it pause until it has caught up.
 #[derive(Clone)]

@@ -1,3 +1,5 @@
+//! Cluster ids and their ancestry.
+
 use std::fmt;
 
 /// Identifies a cluster. Generated at bootstrap, stored in every configuration, and displayed as 16

@@ -1,3 +1,5 @@
+//! Cluster membership, its validation and changes to it.
+
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
@@ -24,9 +26,8 @@ pub struct Server {
     pub address: ServerAddress,
     /// Whether it votes.
     pub suffrage: Suffrage,
-    /// The incarnation: a random number that identifies the server's disk. For a voter, only this one counts towards
-    /// quorums. For a non-voter, any value other than [`Incarnation::BOOTSTRAP`] makes the leader promote it once it
-    /// has responded and caught up.
+    /// For a voter, only this incarnation counts towards quorums. For a non-voter, any value other than
+    /// [`Incarnation::BOOTSTRAP`] makes the leader promote it once it has responded and caught up.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_bootstrap"))]
     pub incarnation: Incarnation,
 }
@@ -350,26 +351,26 @@ impl Configuration {
 pub enum ConfigurationChange {
     /// Add a voter, promote a non-voter, or change a voter's address.
     AddVoter {
-        /// The server's id.
+        /// The server to add, promote or move.
         id: ServerId,
-        /// The server's address.
+        /// Its Raft address from this change on.
         address: ServerAddress,
     },
     /// Add a non-voter, or change a member's address.
     AddNonvoter {
-        /// The server's id.
+        /// The server to add or move.
         id: ServerId,
-        /// The server's address.
+        /// Its Raft address from this change on.
         address: ServerAddress,
     },
     /// Demote a voter to non-voter.
     DemoteVoter {
-        /// The server's id.
+        /// The voter to demote.
         id: ServerId,
     },
     /// Remove a member.
     RemoveServer {
-        /// The server's id.
+        /// The member to remove.
         id: ServerId,
     },
 }
@@ -426,12 +427,12 @@ pub enum ConfigurationError {
     },
     /// Two servers have the same id.
     RepeatedId {
-        /// The id.
+        /// The id that they share.
         id: ServerId,
     },
     /// Two servers have the same address.
     RepeatedAddress {
-        /// The address.
+        /// The address that they share.
         address: ServerAddress,
         /// The server that already has the address.
         first: ServerId,

@@ -1,3 +1,5 @@
+//! Identifiers of servers, disks and log entries.
+
 use std::fmt;
 use std::sync::Arc;
 

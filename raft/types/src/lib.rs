@@ -1,6 +1,5 @@
 //! Basic Raft types, shared and re-exported by `raft` and `autopilot`. The crate has no dependencies unless a
-//! feature is enabled. The `clock` feature adds a clock for drivers, the code that runs a pure state machine in real
-//! time.
+//! feature is enabled. The `clock` feature adds a clock for drivers.
 //!
 //! Reading order: ids, configuration, time.
 
@@ -19,6 +18,5 @@ pub use configuration::{
     Configuration, ConfigurationChange, ConfigurationError, NAME_BYTES_MAX, Server, Suffrage, is_valid_name,
 };
 pub use deprecated::*;
-// An `Incarnation` is a random number that identifies a server's disk.
 pub use ids::{EntryId, Incarnation, LogIndex, ServerAddress, ServerId, Term};
 pub use time::Time;

@@ -1,3 +1,5 @@
+//! Monotonic time as a plain value.
+
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
