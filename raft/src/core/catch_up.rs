@@ -8,7 +8,7 @@
 //! a non-voter.
 //!
 //! An unchecked promotion allows the server to lag. It still waits for a first response, because the configuration
-//! must record the server's incarnation, a random number that identifies its disk.
+//! must record the server's incarnation.
 
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage, Time};
 
@@ -126,7 +126,6 @@ impl RaftCore {
         if progress.matched > catch_up.matched || snapshot_progressing {
             (catch_up.matched, catch_up.last_progress) = (progress.matched, now);
         }
-        // `adjusted_contact` is the time of the last contact, corrected for network latency.
         let is_responsive =
             progress.incarnation.is_some() && now.since(progress.adjusted_contact(timeout)) <= timeout;
         catch_up.done |= is_responsive && !catch_up.checked;

@@ -16,9 +16,6 @@
 //! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
 //!   that got its state from hashicorp/raft has the placeholder `ClusterId::UNKNOWN`. It learns the id from a leader,
 //!   or from a member that rejects it for having none.
-//!
-//! `BOOTSTRAP_ENTRY` is the only entry of a newly bootstrapped log. `self.configurations` holds the configurations in
-//! the log, and `self.reported_cluster` is the id that a member reported when it rejected this server.
 
 use raft_types::{ClusterId, Configuration, EntryId, LogIndex, ServerId};
 use rand::RngExt;

@@ -7,11 +7,10 @@
 //!                                                         evicted          last
 //! ```
 //!
-//! A restart continues from the *origin*: the newest snapshot or, if it is later, the checkpoint, which is the applied
-//! index that a state machine on disk has made durable. The disk keeps every entry after the origin. Applied entries
-//! can be *evicted* earlier, that is, dropped from memory only, so that a large state needs fewer snapshots. A follower
-//! that needs an evicted entry gets a new snapshot. `log.base()` is the last entry that was dropped from memory, and
-//! the *trailing* entries are the `trailing_logs` entries that are kept for lagging followers.
+//! A restart continues from the *origin*: the newest snapshot or, if it is later, the checkpoint. The disk keeps every
+//! entry after the origin. Applied entries can be *evicted* earlier, that is, dropped from memory only, so that a large
+//! state needs fewer snapshots. A follower that needs an evicted entry gets a new snapshot. The *trailing* entries are
+//! the `trailing_logs` entries that are kept for lagging followers.
 
 use std::time::Duration;
 
@@ -22,7 +21,6 @@ use super::message::SnapshotMeta;
 use super::progress::Mode;
 use super::role::RoleState;
 
-/// The number of entries compacted per step.
 const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The minimum time between compaction steps, needed because a busy server steps the core many times per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);

@@ -10,15 +10,6 @@
 //! * a leader that has transferred leadership gives the slowest voter time to sync its vote;
 //! * of two simultaneous pre-votes, one is abandoned;
 //! * the range of the timeout widens after each election without a leader.
-//!
-//! A vote is tied to the voter's *incarnation*, a random number that identifies its disk, so a server whose disk was
-//! replaced does not count as the voter that it was. A server does not campaign while it stores a user snapshot
-//! that is to replace the cluster's state (a restore), or while it rolls back such a restore.
-//!
-//! `RaftCore` does no I/O: it queues effects in `self.out` for the driver to perform. `self.writes` tracks the disk
-//! writes, and holds back each message until the state that it depends on is durable. A server is *bound by a lease*
-//! while a leader's read lease may rely on it not to vote for another server. After a leadership transfer,
-//! `self.successor_deadline` delays the old leader's election timer.
 
 use std::time::Duration;
 

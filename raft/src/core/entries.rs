@@ -17,7 +17,7 @@ use super::message::{Entry, EntryKind};
 pub(crate) struct StoredEntry {
     pub(crate) id: EntryId,
     data: Bytes,
-    /// The entry's kind and extensions (opaque metadata); `None` for a command without extensions.
+    /// The entry's kind and extensions; `None` for a command without extensions.
     metadata: Option<Box<(EntryKind, Bytes)>>,
     /// The total size of all earlier entries, including removed ones. May wrap around.
     offset: usize,
@@ -29,7 +29,6 @@ impl StoredEntry {
     }
 }
 
-/// The number of entries per block.
 const BLOCK_LEN: usize = 256;
 
 /// Every block is full but the first and the last. None is empty.

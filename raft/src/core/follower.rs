@@ -1,11 +1,4 @@
 //! The follower's side of replication.
-//!
-//! A follower that joins with an empty disk, or finds that it has lost acknowledged entries, picks a new
-//! *incarnation*: the random number that identifies its disk to the leader. `log.base()` is the last compacted entry.
-//!
-//! `self.out` collects the effects for the caller of the core to perform, and `Effect::Ignore` drops a request without
-//! a response. `respond_after_hard_state` responds once the term and vote are durable, and `self.writes` tracks the
-//! disk writes in progress. `Features` are the protocol extensions that a server supports.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -20,7 +13,6 @@ pub(super) struct RequestHeader {
     /// The server that claims to be leader.
     pub(super) from: Peer,
     pub(super) term: Term,
-    /// The identity that the sender expects this server to have.
     pub(super) expected_peer: Option<ExpectedPeer>,
     pub(super) reply: ReplyToken,
 }
@@ -51,7 +43,6 @@ impl RaftCore {
             self.set_leader(Some(from));
         }
         self.leader_contact = Some(self.now);
-        // Adopt the leader's cluster id, if this server's data lacks one.
         self.learn_cluster(expected_peer);
         self.reset_election_deadline();
         // An empty server contacted by the leader of a running cluster is not a bootstrap member.
@@ -81,7 +72,6 @@ impl RaftCore {
         let refusal = self.append_refusal(last_log);
         if self.follow(header, refusal) {
             self.record_leader_features(features);
-            // Remember the leader if it supports joint consensus.
             self.joint_leader = self
                 .leader
                 .as_ref()

@@ -9,9 +9,6 @@
 //! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
 //! close the connection. Reads wait until the leader's first heartbeat reveals its features, and fail with
 //! `ReadNotSpoken` if it does not support follower reads.
-//!
-//! `self.out` collects the effects for the caller to perform. `self.restore.installed_index()` is the index at which a
-//! snapshot last replaced the state.
 
 use std::collections::VecDeque;
 
@@ -72,7 +69,6 @@ impl FollowerReads {
         self.confirmed.drain(..count).collect()
     }
 
-    /// Takes the expired reads.
     fn take_expired(&mut self, now: Time) -> Vec<QueuedRead> {
         let due = |read: &&QueuedRead| read.deadline <= now;
         let count = self.waiting.iter().take_while(due).count();

@@ -1,6 +1,5 @@
-//! Detects servers that have lost their persistent state, by their *incarnation*: a random number that identifies a
-//! server's disk. Each request carries an [`ExpectedPeer`], with the incarnation and the match index that the sender
-//! has recorded for the receiver.
+//! Detects servers that have lost their persistent state, by their incarnation. Each request carries an
+//! [`ExpectedPeer`], with the incarnation and the match index that the sender has recorded for the receiver.
 //!
 //! Quorums count pairs of server id and [`Incarnation`]. Bootstrap members, and servers that report no
 //! incarnation, have [`Incarnation::BOOTSTRAP`]. A server starts a new incarnation when a running cluster
@@ -19,9 +18,6 @@
 //! * a wiped bootstrap member that, before any leader contacts it, gets a vote request from a member that has
 //!   only the first entry: this looks like the initial election;
 //! * a wiped server that an operator bootstraps again.
-//!
-//! A *user snapshot* is an external snapshot, such as a backup, that is restored into the cluster. `self.out` collects
-//! the effects for the caller to perform, and `self.writes` holds effects back until the writes they need are durable.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +65,6 @@ impl RaftCore {
                 other => self.out.extend(self.writes.after_entries(last, other)),
             }
         }
-        // `StartedOver` announces the new incarnation.
         self.out.push(Effect::Notify(Event::StartedOver { incarnation }));
     }
 
@@ -153,8 +148,7 @@ impl RaftCore {
             RoleState::Follower | RoleState::Candidate(_) => None,
         };
         let incarnation = progress.and_then(|progress| progress.incarnation).unwrap_or(configured);
-        // A follower has diverged if it restored a user snapshot that was never committed. Even once it has recovered,
-        // it may revert to the diverged state after a crash.
+        // Even once a diverged follower has recovered, it may revert to the diverged state after a crash.
         let not_diverged = progress.filter(|progress| progress.divergence == Divergence::No);
         let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
         let saved_match_indexes = self.saved_match_indexes.get(id).filter(|(known, _)| *known == incarnation);
@@ -202,7 +196,6 @@ impl RaftCore {
         }
         progress.incarnation = Some(incarnation);
         if voter.is_some_and(|configured| configured != incarnation) {
-            // `NotCounted`: this voter does not count towards quorums until it is readmitted.
             self.out.push(Effect::Notify(Event::NotCounted { id: from.clone() }));
         }
     }

@@ -30,7 +30,7 @@ pub struct RequestId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyToken(pub u64);
 
-/// Sequence number of an outgoing RPC, unique across all peers.
+/// The sequence number of an outgoing RPC, unique across all peers. It matches a response or failure to its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sequence(pub u64);
 
@@ -48,8 +48,7 @@ pub enum Input {
         from: Peer,
         request: Request,
         reply: ReplyToken,
-        /// The expected peer: the identity that the sender expects this server to have. `None` from other Raft
-        /// implementations.
+        /// The identity that the sender expects this server to have. `None` from other Raft implementations.
         regard: Option<ExpectedPeer>,
     },
     /// An RPC response from a peer.
@@ -72,7 +71,7 @@ pub enum Input {
     /// Replicate these commands, in this order, as one batch.
     Propose {
         request: RequestId,
-        /// The commands, each with its extensions (opaque metadata).
+        /// The commands, each with its extensions.
         commands: Vec<(Bytes, Bytes)>,
     },
     /// Append a barrier entry, which completes once all earlier entries are applied.
@@ -140,7 +139,6 @@ pub enum Input {
 
 #[cfg(any(feature = "tokio", test))]
 impl Input {
-    /// Creates an [`Input::Request`].
     pub(crate) const fn request(
         from: Peer,
         request: Request,
@@ -158,7 +156,7 @@ pub struct HardState {
     pub term: Term,
     /// The candidate that this server voted for in that term.
     pub voted_for: Option<ServerId>,
-    /// The incarnation (a random number that identifies this server's disk) that the log, term and vote belong to.
+    /// The incarnation that the log, term and vote belong to.
     pub incarnation: Incarnation,
 }
 
@@ -311,7 +309,7 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
-/// An action for the driver to perform.
+/// An output of the core: an action for the driver to perform.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Write this and report it with [`Input::Persisted`]. Writes are in order; several may share one sync.
@@ -322,7 +320,7 @@ pub enum Effect {
         sequence: Sequence,
         /// The request. For a snapshot, the driver reads the data from the snapshot store.
         request: Request,
-        /// The expected peer: the identity that the receiver should have.
+        /// The identity that the receiver should have.
         regard: ExpectedPeer,
     },
     /// Respond to an RPC.
@@ -348,7 +346,6 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Creates an [`Effect::Send`].
     pub(super) const fn send(
         to: Peer,
         sequence: Sequence,

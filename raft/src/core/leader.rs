@@ -1,12 +1,4 @@
 //! The leader's side of replication: appending, sending and committing entries.
-//!
-//! Followers normally get entries from the log. One that has *diverged*, by restoring a backup that was never
-//! committed, gets a snapshot instead. Heartbeats advertise the protocol extensions that this version supports
-//! (`Features::OURS`). Each request has a unique `Sequence` number, and an `ExpectedPeer` with which the receiver
-//! checks that the request is meant for it. An entry's `extensions` are opaque metadata.
-//!
-//! `self.out` collects the effects for the caller to perform. A follower's `Mode` is as in etcd: `Probe` searches for
-//! the match index one request at a time, and `Replicate` pipelines. A *catch-up* is a non-voter's wait for promotion.
 
 use std::time::Duration;
 

@@ -1,11 +1,5 @@
 //! Membership changes: one server at a time (Raft dissertation, chapter 4), or several through joint
 //! consensus (Raft paper, section 6).
-//!
-//! A configuration records each voter's *incarnation*, a random number that identifies its disk. A change is refused
-//! unless a quorum of the new voters has responded with the recorded incarnations.
-//!
-//! The methods of `RaftCore` do no I/O: they queue effects for the driver in `self.out`. `self.writes` tracks the
-//! pending disk writes, and can hold an effect back until entries are durable.
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 
@@ -225,7 +219,6 @@ impl RaftCore {
                 if self.can_commit_with(&next) {
                     self.begin_change(request, next);
                 } else {
-                    // No quorum of the new configuration is reachable.
                     self.refuse(request, Refusal::VotersUnheard);
                 }
             }

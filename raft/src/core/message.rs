@@ -139,7 +139,7 @@ impl Request {
 /// send nor check it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedPeer {
-    /// The incarnation (a random number that identifies a server's disk) that the sender counts towards quorums.
+    /// The incarnation that the sender counts towards quorums.
     pub incarnation: Incarnation,
     /// The match index: that incarnation is known to have stored the log durably up to here, with no truncation
     /// since. A receiver with a shorter log has lost data.

@@ -10,11 +10,6 @@
 //!
 //! Threads, sockets, files and the state machine belong to the driver, [`crate::Raft`].
 //!
-//! Three things go beyond the Raft paper. Each server has an *incarnation*, a random number that identifies its disk,
-//! so that a server that lost its data is not counted as a voter. An operator can *restore* a user snapshot, which
-//! replaces the state of the whole cluster. And a state machine on disk can report a *checkpoint*, its durable applied
-//! index, which replaces a snapshot for compaction.
-//!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
 //! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `integrity`.
@@ -33,40 +28,32 @@
 //! | `Snapshot`, `CondInstallSnapshot` | `ApplyStream::compact`, `ApplyStream::install_if_newer` |
 //! | `Persister` | `MemoryLog::copy` |
 
-// Tracks how far the state machine lags, and gives up leadership if it stalls.
 mod applied;
 mod catch_up;
-// Cluster ids, which keep the servers of different clusters apart.
 mod cluster;
 mod commit_stall;
 mod compaction;
 mod election;
-// The block storage behind `log`.
 pub(crate) mod entries;
 mod follower;
 mod follower_read;
 mod incarnation;
 mod integrity;
-// The inputs and effects of a step.
 mod io;
-// Estimates of round-trip and disk sync times.
 mod latency;
 mod leader;
 mod lease;
 mod log;
 mod membership;
 mod message;
-// The leader's replication state for one follower.
 mod progress;
 mod quorum;
 mod read;
 mod restore;
 mod role;
 mod snapshot;
-// Read-only accessors.
 mod status;
 mod transfer;
-// Holds back effects until the writes that they depend on are durable.
 mod writes;
 
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Term, Time};
@@ -162,16 +149,13 @@ pub struct RaftCore {
     last_leader_term: Term,
     /// The number of elections since then that this server voted in and that ended without a leader.
     failed_elections: u32,
-    /// The state of leader leases.
     lease: Lease,
     log: Log,
     commit: LogIndex,
     applied: LogIndex,
-    /// Detects a stalled state machine.
     apply_target: ApplyTarget,
     snapshot: Option<SnapshotMeta>,
     compaction: Compaction,
-    /// The state of user snapshot restores.
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
@@ -179,7 +163,6 @@ pub struct RaftCore {
     follower_reads: FollowerReads,
     /// The last leader that this server followed, if it advertised support for joint consensus.
     joint_leader: Option<ServerId>,
-    /// Measures how far the state machine lags behind the leader, in time.
     freshness: Freshness,
     /// The sequence number of the next outgoing request, which its response carries too.
     next_sequence: u64,
@@ -212,8 +195,7 @@ impl RaftCore {
     }
 
     /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. `prefix` describes the part of
-    /// the log in between: a checkpoint, which the state machine must hold, and *evicted* entries, which are on disk
-    /// but were not loaded.
+    /// the log in between. The state machine must hold its checkpoint.
     ///
     /// # Errors
     /// Entries are missing before the log, and the prefix does not account for them.
@@ -325,7 +307,7 @@ impl RaftCore {
         self.finish(effects);
     }
 
-    /// Like a step with [`Input::Barrier`], for an entry with extensions (opaque metadata). Older versions ignore them.
+    /// Like a step with [`Input::Barrier`], for an entry with extensions. Older versions ignore them.
     #[cfg(feature = "tokio")]
     pub(crate) fn step_barrier_with_extensions(
         &mut self,
@@ -386,10 +368,8 @@ impl RaftCore {
         match input {
             Input::Tick => {
                 self.assign_cluster_id();
-                // A voter that lost its disk is demoted, and later promoted again under its new incarnation.
                 self.readmit_restarted_voters();
             }
-            // `regard` is the identity that the sender expects this server to have.
             Input::Request { from, request, reply, regard: expected_peer } => {
                 self.on_request(from, request, reply, expected_peer);
             }
@@ -492,7 +472,6 @@ impl RaftCore {
             }
             Response::Append { success, last_log, features, .. } => {
                 self.record_features(from, features);
-                // A follower has diverged if it restored a user snapshot that the cluster never committed.
                 self.record_follower_divergence(from, sequence, success, features);
                 self.on_append_response(from, sequence, success, last_log);
             }

@@ -25,7 +25,6 @@ pub(super) enum Mode {
 /// Whether a follower's state has diverged, because it restored a user snapshot that was never committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
-    /// No known divergence.
     No,
     /// The follower reported divergence and needs a snapshot, even if the log could serve it.
     NeedsSnapshot,
@@ -53,7 +52,7 @@ pub(super) enum SentRequest {
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) peer: Peer,
-    /// The follower's incarnation (a random number that identifies its disk); `None` until it responds to this leader.
+    /// The follower's incarnation; `None` until it responds to this leader.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) mode: Mode,
     /// The next entry to send.
@@ -111,7 +110,6 @@ impl Progress {
         self.outstanding.insert(sequence, (now, request));
     }
 
-    /// Whether this request is still outstanding.
     pub(super) fn is_outstanding(&self, sequence: Sequence) -> bool {
         self.outstanding.contains_key(&sequence)
     }
@@ -194,7 +192,6 @@ impl Progress {
         });
     }
 
-    /// Advances the match index to `index`.
     pub(super) fn matched_through(&mut self, index: LogIndex) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());

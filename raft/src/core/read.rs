@@ -66,8 +66,7 @@ impl RaftCore {
         self.confirm_reads();
     }
 
-    /// Completes the reads of the current round once a quorum has responded to it. A reader is a local client, or a
-    /// follower (`Peer`) that asked for a read index.
+    /// Completes the reads of the current round once a quorum has responded to it.
     pub(super) fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(round) = leader.read_round else { return };

@@ -1,6 +1,4 @@
-//! Restoring the whole cluster from an external (user) snapshot, like `Restore` in hashicorp/raft. The *base* of the
-//! log is the entry before its first one.
-//! `RaftCore` does no I/O: it queues effects in `self.out`, and the *driver* performs them and reports the results.
+//! Restoring the whole cluster from an external (user) snapshot, like `Restore` in hashicorp/raft.
 //!
 //! The leader gives the snapshot a new entry id: the current term, and an index above everything in the log
 //! and the snapshot, so that indexes never decrease. The log restarts right after it, without a gap. No
@@ -190,7 +188,6 @@ impl RaftCore {
         self.reset_log(last);
         self.commit = last.index;
         self.configurations.replace(&meta, self.configuration().raw_cluster_id());
-        // The log now continues from this snapshot.
         self.set_origin_snapshot(&meta);
         self.restore.installed_index = last.index;
         self.integrity.restored = last.index;
@@ -222,7 +219,6 @@ impl RaftCore {
         }
     }
 
-    /// Whether a restore is in progress.
     pub(super) fn is_restoring(&self) -> bool {
         self.is_restore_pending()
             || matches!(&self.role, RoleState::Leader(leader) if leader.restoring.is_some())
@@ -271,8 +267,6 @@ impl RaftCore {
             return;
         }
         self.restore.diverged_in = self.hard_state.term;
-        // Report the divergence, along with this version's features (`OURS`) and the incarnation, which identifies
-        // this disk.
         let refusal = Response::Append {
             term: self.hard_state.term,
             success: false,

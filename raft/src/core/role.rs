@@ -29,9 +29,8 @@ impl RoleState {
 /// One round of vote or pre-vote requests. Responses count only for the round that sent the request.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
-    /// Whether this is a pre-vote round.
     pub(super) pre_vote: bool,
-    /// The servers that granted their vote, with their incarnations (the random numbers that identify their disks).
+    /// The servers that granted their vote, with their incarnations.
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
     /// The recipient of each request of this round.
     pub(super) requested: BTreeMap<Sequence, ServerId>,
@@ -61,7 +60,6 @@ pub(super) struct Leader {
     /// A restore of an external snapshot, such as a backup, that has not started yet, and the index that the snapshot
     /// must exceed.
     pub(super) restore_requested: Option<(RequestId, LogIndex)>,
-    /// The restore in progress.
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,
     /// The first sequence number of the read round in progress: the requests that confirm leadership for pending reads.

@@ -1,11 +1,4 @@
 //! Sending and installing snapshots.
-//!
-//! A follower that has *diverged*, by restoring a user snapshot that was never committed, rolls back to the leader's
-//! snapshot even if that is older. Responses carry the follower's *incarnation*, a random number that identifies its
-//! disk. `log.base()` is the last compacted entry.
-//!
-//! `Progress` is the leader's record of one follower, and a `Sequence` number matches a response to its request. A user
-//! snapshot is a backup that an operator restores. `self.out` queues effects for the driver, which does the I/O.
 
 use raft_types::{EntryId, ServerId};
 

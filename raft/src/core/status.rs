@@ -58,7 +58,7 @@ pub struct FollowerView {
     pub replicating: bool,
     /// Whether a snapshot is being sent to the follower.
     pub snapshotting: bool,
-    /// The follower's incarnation, a random number that identifies its disk; `None` until it responds in this term.
+    /// The follower's incarnation; `None` until it responds in this term.
     pub incarnation: Option<Incarnation>,
     /// Whether its incarnation matches the one in the configuration. Only then does a voter count towards quorums.
     pub counted: bool,
@@ -79,7 +79,7 @@ impl RaftCore {
         &self.me
     }
 
-    /// This server's incarnation, a random number that identifies its disk.
+    /// The incarnation under which this server votes and acknowledges entries.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         self.hard_state.incarnation

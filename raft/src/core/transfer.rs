@@ -1,7 +1,4 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
-//!
-//! `self.out` collects the effects (messages and request outcomes) for the caller of the core to perform. A `Sequence`
-//! numbers an outgoing request, and `expected_peer` is the identity that its receiver must have.
 
 use std::time::Duration;
 
@@ -30,7 +27,6 @@ impl RaftCore {
             self.refuse(request, Refusal::TransferInProgress);
             return;
         }
-        // A restore from a backup is replacing the cluster's state.
         if self.is_restoring() {
             self.refuse(request, Refusal::RestoreInProgress);
             return;
@@ -132,7 +128,6 @@ impl RaftCore {
         }
     }
 
-    /// Handles a failure to send `TimeoutNow`.
     pub(super) fn on_timeout_now_failed(&mut self, sequence: Sequence) {
         // Ignore failures from an earlier transfer.
         let is_current_transfer = |leader: &mut super::role::Leader| {

@@ -1,5 +1,4 @@
-//! Tracks in-flight storage writes, and holds back effects (the core's outputs, such as messages to send) until the
-//! writes they depend on are durable.
+//! Tracks in-flight storage writes, and holds back effects until the writes they depend on are durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -55,7 +54,6 @@ impl Writes {
         }
     }
 
-    /// The write being assembled.
     pub(super) fn pending(&mut self) -> &mut Write {
         let id = self.next;
         self.pending.get_or_insert_with(|| Write { id, ..Write::default() })
@@ -111,7 +109,6 @@ impl Writes {
         std::mem::replace(&mut self.held, later).into_values().flatten().collect()
     }
 
-    /// The last index known to be durable.
     pub(super) const fn durable(&self) -> LogIndex {
         self.durable
     }

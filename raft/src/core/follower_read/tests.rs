@@ -1,6 +1,4 @@
-//! Tests of follower reads. A leader advertises its protocol extensions in heartbeats: `Features::OURS` are all that
-//! this version supports. A read fails with `ReadNotSpoken` if the leader does not support follower reads, and with
-//! `ReadUnconfirmed` if the follower gets no usable read index in time.
+//! Tests of follower reads.
 
 use std::time::Duration;
 

@@ -1,9 +1,6 @@
 //! Clocks that go backwards, which violates the contract of `RaftCore::step`.
 //!
 //! The prefix `l06` is the id of this fault, clock errors under leases, in `tests/simulation/catalogue.md`.
-//!
-//! A lease rests on the followers' promise to vote for no other server for one election timeout. A leader is ready once
-//! it has committed an entry in its term.
 
 use super::*;
 

@@ -1,9 +1,4 @@
 //! Cluster ids, and which senders a server accepts.
-//!
-//! Every request carries the sender's cluster id. An id is either generated at bootstrap, or *assigned* later to a
-//! cluster that an older version created without one. A forced recovery from quorum loss generates a *recovered* id.
-//! A *legacy* leader runs hashicorp/raft, which has no ids. The raw id 0 means that the cluster has none, and
-//! `ClusterId::UNKNOWN` that this server has not learned it yet.
 
 use raft_types::ClusterId;
 

@@ -17,7 +17,6 @@ fn incremental_compaction_pauses_unless_log_is_full() {
         for input in [Input::SnapshotTaken { meta }, Input::Tick, Input::Tick] {
             core.step(now, input, &mut Vec::new());
         }
-        // `base` is the last compacted entry.
         assert_eq!(core.log.base() < last, pauses);
         for _ in 0..5 {
             core.step(core.next_wake(), Input::Tick, &mut Vec::new());

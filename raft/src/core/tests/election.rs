@@ -1,7 +1,4 @@
 //! Elections and step-down.
-//!
-//! `Cluster::new` takes the voters, and further running servers that are not members. `advance` takes milliseconds, and
-//! `run` delivers the queued inputs without advancing the time.
 
 use super::*;
 

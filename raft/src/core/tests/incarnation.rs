@@ -1,5 +1,4 @@
-//! Incarnations (random numbers that identify a server's disk) of wiped servers, and under a legacy (hashicorp/raft)
-//! leader that ignores them. The initial members share the fixed *bootstrap* incarnation.
+//! Incarnations of wiped servers, and under a legacy (hashicorp/raft) leader that ignores them.
 
 use super::*;
 

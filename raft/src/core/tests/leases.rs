@@ -1,5 +1,4 @@
-//! Quorum reads, leader leases, and the followers' promise behind a lease: to vote for no other server for one
-//! election timeout. The helper `lease` requests a lease read on a server and returns its outcome.
+//! Quorum reads, leader leases, and the followers' promise behind a lease.
 
 use super::*;
 

@@ -116,7 +116,6 @@ fn leader_transfers_leadership_after_removing_itself() {
     assert_ne!(cluster.leader(), "a");
 }
 
-/// `lagging_voter` returns a voter that the changes depend on but that is far behind, and how many entries it lacks.
 #[test]
 fn lagging_voter_reports_server_that_change_depends_on() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &["d"]);

@@ -10,23 +10,18 @@ use rand::RngExt;
 
 use super::*;
 
-// Leadership transfer when the leader's state machine stalls.
 mod apply_stall;
-// Clocks that go backwards.
 mod clock_rewind;
 mod cluster_id;
 mod commit_stall;
 mod compaction;
 mod election;
-// The random numbers that identify a server's disk, and servers whose disk was wiped.
 mod incarnation;
 mod leases;
 mod membership;
 mod promotion;
 mod replication;
-// Restoring the cluster from an external snapshot, such as a backup.
 mod restore;
-// A server that restored such a snapshot, which was never committed.
 mod rollback;
 mod startup;
 mod storage_failure;
@@ -142,7 +137,6 @@ impl Cluster {
             Effect::Send { request: Request::TimeoutNow { .. }, sequence, .. } if self.hold_timeout_now => {
                 self.held_requests.push(sequence);
             }
-            // `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 let partitioned = self.isolated.contains(id) || self.isolated.contains(&to.id);
                 let has_entries = matches!(&request, Request::Append { entries, .. } if !entries.is_empty());
@@ -227,7 +221,6 @@ fn with_two_nonvoters() -> Cluster {
     cluster
 }
 
-/// A cluster whose members all use leases.
 fn with_leases() -> Cluster {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     for core in cluster.cores.values_mut() {

@@ -1,10 +1,4 @@
-//! Promotion to voter. `Input::AddVoter` waits for the server to catch up. An *unchecked* promotion, through
-//! `Input::Change`, waits only for a first response, which carries the server's incarnation (a random number that
-//! identifies its disk).
-//!
-//! `Cluster::new` takes the voters, and further running servers that are not members yet. `advance` takes milliseconds,
-//! and `voter(id)` builds the change that makes a server a voter. `Refusal::ConfigurationMoved` means that the
-//! configuration changed while the request was pending.
+//! Promotion to voter, with and without catch-up.
 
 use super::*;
 

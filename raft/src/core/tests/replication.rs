@@ -62,7 +62,6 @@ fn restarted_follower_learns_commit_index_from_idle_leader() {
 #[test]
 fn staleness_grows_without_leader_contact() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
-    // `fresh_as_of` is the latest time at which a server's state is known to have been up to date.
     let age = |cluster: &Cluster, id| cluster.core(id).fresh_as_of().map(|at| cluster.now.since(at));
     assert_eq!(age(&cluster, "c"), None);
     cluster.advance(300);
@@ -173,7 +172,7 @@ fn inflight_requests_are_limited_by_count_and_bytes() {
 }
 
 /// A server of another implementation restarts without its log under the same leader. Its responses carry no
-/// incarnation (a random number that identifies a disk) that would reveal this.
+/// incarnation that would reveal this.
 #[test]
 fn wiped_legacy_follower_is_probed_from_log_start() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);

@@ -1,8 +1,4 @@
-//! Restoring the cluster from an external (user) snapshot. `BeginRestore` assigns it a log index that is greater than
-//! the field `above`. `RestoreStored` then reports the size of the stored snapshot, or `None` if storing it failed or
-//! it was deleted. A server has *diverged* if it restored a snapshot that the rest of the cluster never committed.
-//!
-//! `Cluster::new` takes the voters, and further running servers that are not members yet. `advance` takes milliseconds.
+//! Restoring the cluster from an external snapshot.
 
 use super::*;
 

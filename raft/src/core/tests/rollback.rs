@@ -1,8 +1,7 @@
 //! A server that has diverged because it restored a user snapshot that was never committed, under a leader that
 //! lacks the snapshot.
 //!
-//! It rolls back to the leader's snapshot. That is not data loss, so it keeps its *incarnation*, the random number
-//! that identifies its disk and is replaced when acknowledged entries are lost.
+//! It rolls back to the leader's snapshot. That is not data loss, so it keeps its incarnation.
 
 use super::*;
 

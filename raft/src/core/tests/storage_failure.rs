@@ -27,7 +27,7 @@ fn stalled_disk_prevents_campaign_after_won_pre_vote() {
     let election_deadline = b.next_wake();
     let disk_stall_limit = election_deadline.since(write_started) + Duration::from_millis(10);
     b.reload(&Config { disk_stall_limit, ..Config::default() });
-    // A vote carries the voter's incarnation (its disk id), which all initial voters share.
+    // All initial voters have the same incarnation.
     let (term, incarnation) = (b.term(), b.incarnation());
     let mut effects = Vec::new();
     b.step(election_deadline, Input::Tick, &mut effects);

@@ -1,7 +1,4 @@
 //! Leadership transfer.
-//!
-//! `Cluster` runs Raft cores in memory, with `a` as the leader. `advance` lets that many milliseconds pass, `run`
-//! delivers the inputs in `queue`, and `outcomes` has the result of each finished request.
 
 use super::*;
 
