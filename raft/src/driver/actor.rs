@@ -1,20 +1,7 @@
-//! The event loop of the actor, the one task that owns the core.
+//! The event loop of the actor.
 //!
 //! Each iteration waits for input, drains every queue in batches, steps the core and performs the effects.
 //! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
-//!
-//! While the server is *quarantined*, because its state machine has diverged from the cluster's, the actor serves no
-//! reads and sends no snapshots.
-//!
-//! The actor also holds the *backlog*, batched proposals that wait for capacity in the log, and guards against *foreign
-//! peers*, servers of other clusters: it rejects their requests, and probes a server for its cluster id before adding
-//! it.
-//!
-//! `Actor` is defined in `state`. Its `jobs` are the background threads or tasks, which send back a `Report` when they
-//! finish some work. `apply` is the handle of the state machine's thread, and `dispatched_index` is the last entry
-//! passed to it. `waiters` are the callers that wait for the core, `pending` the proposals that are in the log but not
-//! applied yet, and `deferred` those held back during a leadership transfer. To *publish* is to update the metrics and
-//! status that callers can watch.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -174,12 +161,10 @@ impl Actor {
             }
             Report::SnapshotStarted => self.apply_busy = false,
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
-            // A state machine on disk has made its applied index durable.
             Report::CheckpointStored { meta, removed_before, stored } => {
                 self.on_checkpoint_stored(meta, removed_before, stored);
             }
             Report::ReplayFailed { error } => self.on_replay_failed(&error),
-            // Repairs: another server's snapshot replaces the local state, or the log files are written anew.
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
             Report::LogRewritten { result } => self.repair.log_rewritten(result),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
@@ -214,8 +199,6 @@ impl Actor {
     }
 
     fn on_incoming(&mut self, incoming: Incoming) {
-        // `regard` is the identity that the sender expects this server to have, and `wanted` its request for the offset
-        // from which to resume a snapshot transfer.
         match incoming {
             Incoming::Request { from, request, regard: expected_peer, responder } => {
                 self.on_request(from, request, expected_peer, responder);

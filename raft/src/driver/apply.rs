@@ -1,12 +1,4 @@
-//! The apply thread, which runs the state machine. If the state machine never blocks, the actor (the task that owns the
-//! Raft core) applies entries itself.
-//!
-//! A state machine on disk commits a *checkpoint*, its applied index, with each batch. At a barrier entry that requests
-//! it, the thread also starts computing a *digest*, a hash of the state by which replicas are compared.
-//!
-//! `Persistence` says what the state machine keeps across a restart, and is `Checkpointed` if it commits checkpoints.
-//! `Jobs` starts the server's background threads, and a `Report` tells the actor the result of their work. `Evicted`
-//! reads the entries that were dropped from memory but are still on disk.
+//! The apply thread, which runs the state machine. If the state machine never blocks, the actor applies entries itself.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

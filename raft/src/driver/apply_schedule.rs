@@ -1,10 +1,5 @@
 //! Schedules the state machine's next work item: restoring a snapshot, replaying entries from the disk, taking a
 //! snapshot, or applying committed entries.
-//!
-//! These are methods of the `Actor`, the task that drives the Raft core. Its `apply` is the handle of the state
-//! machine's thread, and `dispatched_index` is the last entry passed to it. `restore` is the snapshot to restore next,
-//! and `replay` the entries that must still be applied from the disk. `pending` and `reads` hold the local proposals
-//! and reads that wait for the state machine.
 
 use std::time::Duration;
 
@@ -26,10 +21,9 @@ const SMALL_BATCH_ENTRIES: u64 = 64;
 
 impl Actor {
     /// The last entry that may be applied. A state machine on disk never gets ahead of the local log, so that the next
-    /// start can check its checkpoint (its stored applied index) against the log.
+    /// start can check its checkpoint against the log.
     pub(super) fn apply_limit(&self) -> LogIndex {
         match self.persistence {
-            // A repair of the state machine or the log files has paused applying.
             _ if self.repair.is_paused() => self.dispatched_index,
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
             Persistence::Memory | Persistence::DurableWithoutCheckpoint => self.core.commit_index(),

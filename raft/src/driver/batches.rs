@@ -2,10 +2,6 @@
 //!
 //! A batch is split into chunks. The core appends a chunk whole or not at all, and the next chunk is proposed
 //! only after the previous one was applied. So the applied commands are a prefix, whatever fails.
-//!
-//! `Raft` is the caller's handle, and `Actor` the server's event loop. The actor's `backlog` holds the chunks that wait
-//! for capacity in the log. A `ProposalBatch` is a different kind of batch: the commands, from any callers, that the
-//! actor passes to the Raft core in one step.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Builds a server and starts it from its persisted state.
-//!
-//! `resume` loads that state. The `Actor` is the task that runs the Raft core, and `views` is the state that it
-//! publishes for the `Raft` handle.
 
 use std::fmt;
 use std::sync::Arc;

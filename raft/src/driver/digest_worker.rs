@@ -1,4 +1,4 @@
-//! Computes the state machine's digest (a hash of its state) at barrier entries that request one.
+//! Computes the state machine's digest at barrier entries that request one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,10 +10,9 @@ use crate::core::{Entry, EntryKind};
 use crate::error::DigestError;
 use crate::state_machine::{Digester, StateMachine};
 
-/// The `extensions` (opaque metadata) that mark a barrier entry as a digest request.
+/// The `extensions` that mark a barrier entry as a digest request.
 pub(super) const DIGEST_REQUEST: &[u8] = b"RDg1";
 
-/// The latest digest and its index.
 pub(super) type LatestDigest = (LogIndex, Result<u64, DigestError>);
 
 pub(super) fn is_digest_request(entry: &Entry) -> bool {

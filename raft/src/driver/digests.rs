@@ -1,4 +1,4 @@
-//! The API of [`Raft`] for digests: hashes of the state machine, which reveal diverged replicas.
+//! The API of [`Raft`] for digests.
 
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex};

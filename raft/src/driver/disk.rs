@@ -1,7 +1,7 @@
 //! The disk thread: writes batches, with one sync each. On a full disk a batch waits for space; the core treats that as
 //! a stalled disk, and gives up leadership until the stall ends.
 //!
-//! A store that never blocks needs no thread: the actor (the task that runs the Raft core) writes to it directly.
+//! A store that never blocks needs no thread: the actor writes to it directly.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,8 +43,7 @@ impl Disk {
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
-        // Write inline if the store never blocks, except in tests, which may inject a write delay. `jobs` runs
-        // background work: on threads, or as tokio tasks in tests.
+        // Write inline if the store never blocks, except in tests, which may inject a write delay.
         let is_inline = store.never_waits() && !jobs.run_as_test_tasks();
         let store = Arc::new(Mutex::new(store));
         if is_inline {
@@ -64,7 +63,6 @@ impl Disk {
         }
         let through = record_batch(&batch);
         let since = std::time::Instant::now();
-        // `LogStore::take` is like `write`, but takes ownership of the batch.
         let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
         telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
         Some(write_report(through, result))
@@ -110,7 +108,6 @@ async fn write(store: &SharedLog, batch: &[Write], queue: &mpsc::Receiver<Job>, 
         info!("disk space is available again");
     }
     telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
-    // Tests can delay both a write (`Write`, above) and the report that it is done (`Written`).
     jobs.inject_delay(Operation::Written).await;
     write_report(through, result)
 }

@@ -175,7 +175,6 @@ impl Jobs {
         Self { executor, running: TaskTracker::new() }
     }
 
-    /// Starts long-running work.
     pub(super) fn start(
         &self,
         name: &'static str,
@@ -194,17 +193,14 @@ impl Jobs {
         &self.executor.clock
     }
 
-    /// Runs short work that may block.
     pub(super) fn run(&self, work: impl Future<Output = ()> + Send + 'static) {
         drop(self.executor.run(self.running.track_future(work)));
     }
 
-    /// Sleeps on the current thread, or on the runtime's clock in a test.
     pub(super) async fn sleep(&self, duration: Duration) {
         self.executor.sleep(duration).await;
     }
 
-    /// Waits for the delay that a test injects.
     pub(super) async fn inject_delay(&self, operation: Operation) {
         self.executor.inject_delay(operation).await;
     }

@@ -3,11 +3,6 @@
 //!
 //! A server is probed with a harmless request before it is added. If it belongs to another cluster, the
 //! change is refused. If it does not respond in time, it is added anyway, because it may not be running yet.
-//!
-//! `Actor` is the task that runs the Raft core. Its `foreign_peers` holds the servers that were already reported
-//! (`known`), the members that may still be learning the cluster id (`learning`), and the membership changes that wait
-//! for a probe (`probes`). An `ExpectedPeer` is the identity, including the cluster id, that the sender of a request
-//! expects of its receiver.
 
 use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term};
 use tracing::warn;

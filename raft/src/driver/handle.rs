@@ -75,7 +75,6 @@ pub(super) struct Inner {
     /// The maximum number of bytes that `propose_all` appends at once.
     pub(super) chunk_bytes: usize,
     pub(super) clock: Clock,
-    /// The state that the actor (the task that drives the Raft core) publishes, readable without a request.
     pub(super) views: Views,
     pub(super) stop: CancellationToken,
     pub(super) stopped: watch::Receiver<bool>,

@@ -53,7 +53,7 @@ impl Raft {
 
     /// Like [`Raft::add_voter`], but promotes immediately however far the server lags, so it may hold up commits until
     /// it has caught up. A server that is not responding must still respond and catch up first, because its incarnation
-    /// (a random number that identifies its disk) must be known.
+    /// must be known.
     ///
     /// If the server has just lost its disk, the leader may record the old disk's incarnation, so that the server's
     /// votes do not count. A change from one voter to two then leaves the cluster without a leader. [`Raft::add_voter`]

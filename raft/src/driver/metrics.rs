@@ -40,8 +40,7 @@ pub struct Metrics {
     pub snapshot_index: LogIndex,
     /// The term of that entry.
     pub snapshot_term: Term,
-    /// The last entry of its checkpoint (the position of a state machine on disk), if that has let it compact beyond
-    /// its snapshot; otherwise zero.
+    /// The last entry of its checkpoint, if that has let it compact beyond its snapshot; otherwise zero.
     pub checkpoint_index: LogIndex,
     /// The current configuration.
     pub configuration: Configuration,
@@ -58,13 +57,13 @@ pub struct Metrics {
     pub fresh_as_of: Option<Time>,
     /// The other members, as the leader sees them; empty elsewhere.
     pub peers: BTreeMap<ServerId, PeerMetrics>,
-    /// Its incarnation: a random number that identifies its disk, and changes when the data is lost.
+    /// The incarnation under which it votes and acknowledges entries.
     pub incarnation: Incarnation,
     /// Whether its storage failed. If so, it does not participate until it is restarted.
     pub storage_failed: bool,
     /// Why its last attempt to take a snapshot failed; `None` if it succeeded. The log grows until one does.
     pub snapshot_failure: Option<String>,
-    /// Whether its state has diverged and is [quarantined](crate::Raft::set_quarantined): it serves no clients.
+    /// Whether it is [quarantined](crate::Raft::set_quarantined).
     pub quarantined: bool,
     /// The recovered cluster that has replaced its own. If set, it no longer takes part. To keep that across a restart,
     /// store it and pass it to [`RaftBuilder::superseded`](crate::RaftBuilder::superseded).
@@ -125,7 +124,7 @@ pub enum Leadership {
     },
     /// Another server is the leader, or no leader is known.
     Follower {
-        /// The leader.
+        /// The leader, if one is known.
         leader: Option<Peer>,
     },
 }
@@ -186,7 +185,6 @@ impl fmt::Debug for LeadershipWatch {
     }
 }
 
-/// Collects the metrics from the core.
 pub(super) fn collect_metrics(
     core: &RaftCore,
     observers: &Observers,

@@ -1,4 +1,4 @@
-//! The `Raft` handle and the tasks behind it: one actor that owns the core, a disk thread, an apply thread.
+//! The `Raft` handle and the tasks behind it: one actor, a disk thread, an apply thread.
 //!
 //! Only the actor steps the core. Everything else reaches it through three bounded queues: client requests,
 //! messages from the transport, and reports from the disk and the state machine. This is the only part of the
@@ -16,20 +16,14 @@
 mod actor;
 mod apply;
 mod apply_schedule;
-// `Raft::propose_all`, which proposes many commands in order.
 mod batches;
 mod builder;
-// Computes digests: hashes of the state machine, which reveal diverged replicas.
 mod digest_worker;
-// The handle's methods for digests.
 mod digests;
 mod disk;
-// Runs blocking work on threads or, in tests, as tasks.
 mod executor;
-// Detects and rejects servers of other clusters.
 mod foreign_peers;
 mod handle;
-// Estimates the age of the oldest entry in the log.
 mod log_age;
 mod members;
 mod metrics;
@@ -37,16 +31,11 @@ mod observe;
 mod proposals;
 mod queues;
 mod reads;
-// Recovers a running server from quorum loss.
 mod recover;
-// Rewrites damaged files, and replaces a diverged state.
 mod repair;
 mod requests;
-// Restores an external snapshot, such as a backup, into the whole cluster.
 mod restores;
-// Reads the stores at start.
 mod resume;
-// Lets handles reuse the latest lease read without asking the actor.
 mod shared_lease;
 mod snapshot_schedule;
 mod snapshot_worker;

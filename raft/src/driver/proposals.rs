@@ -1,6 +1,4 @@
-//! The proposal API of [`Raft`], and how the actor (the task that owns the consensus core) handles proposals.
-//!
-//! [`Raft::propose_all`] splits its commands into *chunks*, each of which reaches the actor as one request.
+//! The proposal API of [`Raft`], and how the actor handles proposals.
 
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex, Term};
@@ -48,7 +46,6 @@ pub(super) struct ProposalBatch {
 }
 
 impl ProposalBatch {
-    /// Adds commands, each with its extensions (opaque metadata), and the clients that wait for them.
     pub(super) fn add(
         &mut self,
         commands: impl IntoIterator<Item = (Bytes, Bytes)>,
@@ -68,7 +65,6 @@ impl Actor {
         self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {
-                // A quarantined server, whose state has diverged, accepts no proposals.
                 Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined => {
                     let leader = self.core.leader().filter(|leader| *leader != self.core.me()).cloned();
                     command.refuse(ProposeError::NotLeader { leader });

@@ -1,5 +1,4 @@
-//! The inputs of the actor, the task that owns the Raft core: client requests, and reports from the disk and the state
-//! machine.
+//! The inputs of the actor: client requests, and reports from the disk and the state machine.
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
@@ -22,7 +21,6 @@ use crate::transport::Responder;
 pub(super) enum Command {
     Propose {
         data: Bytes,
-        /// Opaque metadata stored with the command.
         extensions: Bytes,
         client: Client,
     },
@@ -130,7 +128,7 @@ impl Command {
     }
 }
 
-/// Consecutive commands of a batch.
+/// Consecutive commands of one `propose_all` call, which reach the actor as one request.
 pub(super) struct Chunk {
     pub(super) commands: Vec<Bytes>,
     pub(super) reply: ApplyReply,
@@ -179,7 +177,7 @@ pub(super) enum Report {
     SnapshotTaken {
         result: Result<SnapshotMeta, StorageError>,
     },
-    /// A checkpoint, the applied index of a state machine on disk, was stored in place of a snapshot.
+    /// A checkpoint was stored in place of a snapshot.
     CheckpointStored {
         meta: SnapshotMeta,
         /// The snapshots that end before this index have been removed.
@@ -235,7 +233,6 @@ pub(super) enum RestoreOutcome {
 pub(super) struct ReceivedSnapshot {
     pub(super) from: Peer,
     pub(super) request: Request,
-    /// The identity that the sender expects this server to have.
     pub(super) expected_peer: Option<ExpectedPeer>,
     pub(super) last: EntryId,
     pub(super) responder: Responder,

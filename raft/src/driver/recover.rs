@@ -1,8 +1,8 @@
 //! [Recovery from quorum loss](crate::recovery) on a running server.
 //!
-//! The actor (the task that runs the Raft core) stops serving, changes the stores as an offline recovery would, and
-//! continues with a new core. Storing the snapshot is the commit point: a server that crashes before it restarts in the
-//! old cluster, and one that crashes after it restarts in the new cluster.
+//! The actor stops serving, changes the stores as an offline recovery would, and continues with a new core. Storing the
+//! snapshot is the commit point: a server that crashes before it restarts in the old cluster, and one that crashes
+//! after it restarts in the new cluster.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ impl Raft {
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
     pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
-        // A state machine on disk may have only a checkpoint (its applied index) and no current snapshot. The recovery
-        // changes that database before it is durable itself, so a crash needs a snapshot to fall back to.
+        // A state machine on disk may have only a checkpoint and no current snapshot. The recovery changes that
+        // database before it is durable itself, so a crash needs a snapshot to fall back to.
         if self.current_metrics().checkpoint_index > LogIndex::ZERO
             && let Err(SnapshotError::Storage(error)) = self.snapshot().await
         {
@@ -57,8 +57,7 @@ impl Raft {
     ///
     /// An initial voter (one that votes in the recovered configuration) votes at once. Pass `is_initial_voter` only
     /// right after that recovery, when this server cannot have taken part in the new cluster yet. Any other server
-    /// starts a new incarnation (the random number that identifies its disk), and cannot vote until a leader promotes
-    /// it.
+    /// starts a new incarnation, and cannot vote until a leader promotes it.
     ///
     /// # Errors
     /// As [`Raft::recover`].
@@ -117,7 +116,6 @@ impl Actor {
         }
         let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting();
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
-        // `restore` is a snapshot that is yet to be restored, and `replay` holds entries yet to be applied from disk.
         let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
         let needs_snapshot_first = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
         if is_writing || is_storing || is_applying || needs_snapshot_first || core.storage_failed() {
@@ -145,10 +143,7 @@ impl Actor {
         let last = persisted.base;
         self.fail_requests();
         self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
-        // `dispatched_index` is the last entry passed to the state machine. `membership` is whether this server is a
-        // member.
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
-        // The state is replaced, so end any quarantine for diverged state, resume applying, and reset the state hash.
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
@@ -185,8 +180,7 @@ impl Actor {
         })
     }
 
-    /// Fails all requests that wait for the old core: RPCs from peers (`replies`), client requests (`waiters`),
-    /// proposals (`pending`) and reads.
+    /// Fails all requests that wait for the old core.
     fn fail_requests(&mut self) {
         self.replies.clear();
         for waiter in std::mem::take(&mut self.waiters).into_values() {

@@ -1,9 +1,6 @@
 //! Repairs a running server: rewrites its files from memory, and replaces a state that has diverged.
 //!
-//! The log stays intact throughout, so the server keeps voting and acknowledging entries. A diverged server is
-//! *quarantined* (it serves no clients) until a *rebuild* has replaced its state with another server's snapshot.
-//!
-//! `Raft` is the caller's handle. It sends each repair as an `Action` to the `Actor`, the server's event loop.
+//! The log stays intact throughout, so the server keeps voting and acknowledging entries.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -21,8 +18,8 @@ use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
 use crate::storage::{Recovered, SnapshotSink, SnapshotStore, StorageError};
 
-/// A rebuild in progress: the server applies no entries and takes no snapshots while it waits for an intact state.
-/// Dropping this value resumes both.
+/// A rebuild in progress, which replaces a diverged state with another server's snapshot. The server applies no entries
+/// and takes no snapshots while it waits for an intact state. Dropping this value resumes both.
 #[derive(Debug)]
 pub struct Rebuild {
     raft: Raft,
@@ -84,8 +81,8 @@ impl Raft {
         self.repair(Action::RewriteLog).await
     }
 
-    /// Stores a new checkpoint (the applied index) of a [durable state machine](crate::StateMachine), and deletes the
-    /// log and the snapshots before it. This frees disk space, and repairs a damaged checkpoint.
+    /// Stores a new checkpoint of a [durable state machine](crate::StateMachine), and deletes the log and the snapshots
+    /// before it. This frees disk space, and repairs a damaged checkpoint.
     ///
     /// # Errors
     /// See [`RepairError`]. It is refused if this server needs snapshots; call [`Raft::snapshot`] then.
@@ -111,8 +108,6 @@ impl Raft {
     }
 }
 
-// The actor's `repair` field holds the repairs in progress, and `snapshot_tasks` the snapshots being taken, stored or
-// sent. `dispatched_index` is the last entry passed to the state machine.
 impl Actor {
     pub(super) fn on_repair(&mut self, RepairCommand { action, reply }: RepairCommand) {
         let result = match action {
@@ -176,7 +171,6 @@ impl Actor {
 
     /// Submits a requested rewrite once no write is waiting and the whole log is in memory.
     pub(super) fn begin_rewrite(&mut self) {
-        // An evicted entry has been dropped from memory, and is only on disk.
         let is_submitted = self.writes.is_empty() && self.effects.is_empty() && !self.core.has_evicted();
         let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
         let (core, first) = (&self.core, self.core.first_index());
@@ -196,7 +190,7 @@ impl Actor {
     }
 
     /// Checks that the snapshot that ends at `last` may replace the state now. It may not while the server stores a
-    /// backup (`pending_restore`), or rolls back one that was never committed (`is_abandoning_restore`).
+    /// backup, or rolls back one that was never committed.
     fn check_replacement(&self, last: EntryId) -> Result<(), RepairError> {
         if self.snapshot_tasks.is_storing()
             || self.pending_restore.is_some()
@@ -233,11 +227,9 @@ impl Actor {
             Ok(meta) if self.core.check_replacement(meta.last, self.dispatched_index).is_ok() => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.core.state_replaced(&meta);
-                // `pending` holds the proposals that are in the log but not applied yet.
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));
-                // The state machine restores this snapshot next, and `reply` is sent once it has.
                 self.restore = Some(meta);
             }
             Ok(_) => drop(reply.send(Err(STALE_SNAPSHOT))),

@@ -1,8 +1,4 @@
-//! Restores an external snapshot, such as a backup, into the whole cluster. `Raft` is the caller's handle, and `Actor`
-//! is the server's event loop.
-//!
-//! The actor passes inputs to the Raft core with `step`. A `Waiter` holds a caller's request until the core resolves
-//! it, and background jobs send their results to the actor as a `Report`.
+//! Restores an external snapshot, such as a backup, into the whole cluster.
 
 use std::io::{self, Read};
 use std::sync::Arc;

@@ -1,8 +1,4 @@
 //! Reads the stores at start and decides whether the state machine must be restored.
-//!
-//! A server resumes from its *origin*: the newest snapshot or, if it is later, the checkpoint, which is the applied
-//! index that a state machine on disk has made durable. Only the recent part of a long log is loaded. The older,
-//! *evicted* entries stay on disk and are replayed from there.
 
 use std::time::Instant;
 

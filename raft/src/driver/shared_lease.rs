@@ -1,5 +1,4 @@
-//! Lets `Raft` handles reuse the latest lease read, so that most reads need no round trip through the actor, the task
-//! that owns the Raft core. A lease read is a read index that stays valid for as long as the leader's lease.
+//! Lets `Raft` handles reuse the latest lease read, so that most reads need no round trip through the actor.
 //!
 //! A shared read is what the core would grant at that moment: its index is the commit index and is applied, and the
 //! lease covers it. After a step of the core that changes any of this, the actor withdraws the read before it performs

@@ -4,8 +4,7 @@
 //! its size, and servers take turns, because writing a snapshot slows a server down.
 //!
 //! A state machine on disk takes snapshots only on demand, as long as another voter has a copy of the state. It stores
-//! a *checkpoint*, its durable applied index, instead. Log growth is measured from `core.origin()`, the later of
-//! snapshot and checkpoint. The `Actor` is the task that drives the Raft core.
+//! a checkpoint instead.
 
 use raft_types::LogIndex;
 
@@ -96,12 +95,10 @@ impl Actor {
         if is_new && (snapshot_tasks.is_snapshot_requested() || is_rewrite_waiting) {
             return Some(CompactionKind::Snapshot);
         }
-        // A caller has asked to replace all snapshots with a checkpoint.
         if snapshot_tasks.checkpoint_reply.is_some() {
             return Some(CompactionKind::Checkpoint);
         }
         let must_replace_checkpoint = core.checkpoint().is_some() && !uses_checkpoints;
-        // The core wants a snapshot if a follower needs one, and the log in memory continues from none.
         let is_needed =
             is_new && (snapshot_tasks.is_latest_unusable || must_replace_checkpoint || core.wants_snapshot());
         let is_threshold_reached =

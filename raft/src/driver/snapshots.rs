@@ -1,11 +1,4 @@
-//! Takes, sends and receives snapshots on behalf of the actor, the task that owns the Raft core.
-//!
-//! Two cheaper forms of compaction start here too: a *checkpoint* stores only the applied index of a state machine on
-//! disk, and *eviction* drops applied entries from memory while the disk keeps them.
-//!
-//! The actor's `snapshots` is the snapshot store, `snapshot_tasks` tracks the snapshots in progress, and `jobs` runs
-//! background work, which sends back a `Report`. `expected_peer` is the identity that the sender of a request expects
-//! the receiver to have.
+//! Takes, sends and receives snapshots, and starts checkpoints and evictions.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -182,8 +175,7 @@ impl Actor {
         self.core.snapshot().map_or(LogIndex::ZERO, |meta| meta.last.index)
     }
 
-    /// Queues a user's request for a snapshot of everything up to `dispatched_index`, the last entry that was passed to
-    /// the state machine.
+    /// Queues a user's request for a snapshot of everything that was passed to the state machine.
     pub(super) fn request_snapshot(&mut self, reply: SnapshotReply) {
         self.apply_now();
         if self.core.storage_failed() {
@@ -199,8 +191,6 @@ impl Actor {
     /// work.
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
-        // Do not start during another snapshot, while a repair has paused the state machine, or while the restore of a
-        // user snapshot that never committed is being rolled back.
         let is_blocked =
             self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.

@@ -1,7 +1,4 @@
 //! Logs the core's events and passes them to the observers.
-//!
-//! Two events concern a server's *incarnation*, a random number that identifies its disk: `NotCounted` reports a voter
-//! that responds with an unexpected one, and `StartedOver` that this server has picked a new one.
 
 use raft_types::{LogIndex, ServerId};
 use tracing::{debug, info, warn};
@@ -14,7 +11,6 @@ use crate::telemetry;
 /// Terms from this one on cause a warning. The transport rejects terms from 2^63 on.
 const TERM_WARNING_THRESHOLD: u64 = 1 << 62;
 
-// `Actor` is the task that drives the Raft core of one server.
 impl Actor {
     /// Logs why a server to be promoted is behind, and publishes the reason in the metrics before the caller
     /// is refused.

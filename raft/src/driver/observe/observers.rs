@@ -45,7 +45,7 @@ pub enum Observation {
     },
     /// A server became a member.
     PeerAdded {
-        /// The member.
+        /// The member as it was added.
         server: Server,
     },
     /// A member's address or suffrage changed.
@@ -60,12 +60,12 @@ pub enum Observation {
     },
     /// The leader lost contact with a follower. Not repeated until the follower responds again.
     ContactFailed {
-        /// The follower.
+        /// The follower that stopped responding.
         id: ServerId,
     },
     /// A follower responds to the leader again.
     ContactResumed {
-        /// The follower.
+        /// The follower that had stopped responding.
         id: ServerId,
     },
     /// Another server requested this server's vote or pre-vote.
@@ -89,14 +89,14 @@ pub enum Observation {
     },
     /// A follower has installed the snapshot that this leader sent.
     SnapshotSent {
-        /// The follower.
+        /// The follower that installed it.
         to: ServerId,
     },
-    /// Incarnation mismatch: a voter responds with a different incarnation (a random number that identifies its disk)
-    /// than it voted with, and does not count toward the quorum. If the other voters form a quorum, the leader
-    /// demotes it and promotes it again once it has caught up.
+    /// Incarnation mismatch: a voter responds with a different incarnation than it voted with, and does not count
+    /// toward the quorum. If the other voters form a quorum, the leader demotes it and promotes it again once it has
+    /// caught up.
     NotCounted {
-        /// The member.
+        /// The voter that does not count.
         id: ServerId,
     },
     /// New incarnation: this server is new to the cluster that contacted it, or has learned that it lost its data.
@@ -129,7 +129,7 @@ pub enum Observation {
     },
     /// The store or the state machine failed; the server takes no part until it is restarted.
     StorageFailed {
-        /// The error.
+        /// The message of the error that stopped it.
         reason: String,
     },
     /// A request or response came from a server of another cluster. Each side rejects the other. Reported

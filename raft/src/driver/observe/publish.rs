@@ -1,4 +1,4 @@
-//! Publishes the metrics and the leadership state of the actor, the task that runs the Raft core.
+//! Publishes the metrics and the leadership state.
 
 use std::time::Duration;
 
@@ -55,7 +55,6 @@ impl Actor {
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
         let metrics = collect_metrics(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
-        // A quarantined server serves no clients, because its state has diverged.
         Metrics { quarantined: self.repair.is_quarantined, ..metrics }
     }
 

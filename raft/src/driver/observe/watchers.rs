@@ -1,4 +1,4 @@
-//! Publishes metrics so that a subscriber that holds a borrow cannot block the actor, the task that drives Raft.
+//! Publishes metrics so that a subscriber that holds a borrow cannot block the actor.
 //!
 //! Borrowing the value of a `watch` channel blocks writes to it. So helper threads, not the actor, write to
 //! the channels that applications hold. Each call of [`Raft::metrics`](crate::Raft::metrics) gets its own
@@ -48,7 +48,6 @@ struct State {
     current: Vec<Channel>,
     /// Channels that need an update.
     stale: VecDeque<Channel>,
-    /// The writes in progress.
     writing: Vec<ActiveWrite>,
     /// Calls that wait until the required version is visible.
     waiters: Vec<oneshot::Sender<()>>,

@@ -16,7 +16,6 @@ pub(in crate::driver) struct RepairCommand {
 }
 
 pub(in crate::driver) enum Action {
-    /// Sets whether the state has diverged, in which case the server serves no clients.
     Quarantine(bool),
     Supersede(ClusterId),
     /// Stops applying entries until this channel's receiver is dropped.
@@ -46,7 +45,6 @@ pub(in crate::driver) struct Recovery {
 pub(in crate::driver) enum Source {
     /// This server's own log, with this new configuration forced on it.
     OwnLog(Configuration),
-    /// A snapshot from another survivor, which has already recovered. An initial voter of the recovered cluster votes
-    /// at once; any other server has to be promoted by the leader.
+    /// A snapshot from another survivor, which has already recovered.
     Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_initial_voter: bool },
 }

@@ -18,7 +18,6 @@ pub struct Applied {
     pub response: Bytes,
 }
 
-/// The result of a command.
 pub(in crate::driver) type ProposalResult = Result<Applied, ProposeError>;
 
 /// The reply channel for consecutive commands. If it is dropped, their outcome is unknown.

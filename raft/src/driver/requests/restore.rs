@@ -8,10 +8,8 @@ use tokio::sync::oneshot;
 use crate::core::SnapshotMeta;
 use crate::error::RestoreError;
 
-/// The reply channel of a restore.
 pub(in crate::driver) type RestoreReply = oneshot::Sender<Result<EntryId, RestoreError>>;
 
-/// An external snapshot.
 pub(in crate::driver) struct ExternalSnapshot {
     /// Its metadata in the cluster that it came from.
     pub(in crate::driver) meta: SnapshotMeta,

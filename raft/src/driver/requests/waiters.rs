@@ -1,4 +1,4 @@
-//! Pending requests to the core, and the mapping from the core's refusals (rejections) to each request's error type.
+//! Pending requests to the core, and the mapping from the core's refusals to each request's error type.
 
 use raft_types::{EntryId, LogIndex, Term};
 use tokio::sync::oneshot;
@@ -90,7 +90,6 @@ fn read_error(refusal: &Refusal) -> ReadError {
     match refusal {
         Refusal::NotLeader { leader } => ReadError::NotLeader { leader: leader.clone() },
         Refusal::Overloaded => ReadError::Overloaded,
-        // The leader does not support follower reads.
         Refusal::ReadNotSpoken { leader } => ReadError::NotSpoken { leader: leader.clone() },
         Refusal::ReadUnconfirmed => ReadError::Unconfirmed,
         _ => ReadError::Stopped,
@@ -110,9 +109,7 @@ fn change_error(refusal: &Refusal) -> ChangeError {
         Refusal::ChangeInProgress { index } => ChangeError::ChangeInProgress { index: *index },
         Refusal::ConfigurationMoved { index } => ChangeError::ConfigurationMoved { index: *index },
         Refusal::Invalid(error) => ChangeError::Invalid(error.clone()),
-        // No quorum of the new configuration is reachable.
         Refusal::VotersUnheard => ChangeError::VotersUnheard,
-        // The server does not support joint consensus.
         Refusal::NotSpoken { server } => ChangeError::NotSpoken { server: server.clone() },
         Refusal::StorageFailed => ChangeError::Stopped,
         _ => ChangeError::OutcomeUnknown,

@@ -1,5 +1,4 @@
-//! The known servers of other clusters, and the membership changes that wait for a *probe*: a harmless request that
-//! reveals the cluster of a server before it is added.
+//! The known servers of other clusters, and the membership changes that wait to learn a new server's cluster.
 
 use std::collections::BTreeMap;
 

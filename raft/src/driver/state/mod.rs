@@ -1,10 +1,9 @@
-//! The state of the actor, the task that owns the Raft core and runs the server's event loop. The modules that handle
-//! its inputs add their methods to [`Actor`].
+//! The state of the actor. The modules that handle its inputs add their methods to [`Actor`].
 
-pub(super) mod foreign_peers; // Servers that belong to other clusters.
-pub(super) mod proposals; // Proposals that the core cannot accept yet.
-pub(super) mod repair; // Repairs of diverged state, damaged log files and quorum loss.
-pub(super) mod snapshots; // Snapshots that are being taken, received, sent or restored.
+pub(super) mod foreign_peers;
+pub(super) mod proposals;
+pub(super) mod repair;
+pub(super) mod snapshots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +39,7 @@ use crate::transport::{Responder, Transport};
 /// Capacity of the queue for completion reports from the background jobs.
 pub(super) const REPORTS: usize = 64;
 
+/// The one task that owns the core and runs the server's event loop.
 pub(super) struct Actor {
     pub(super) core: RaftCore,
     pub(super) config: Config,
@@ -49,17 +49,13 @@ pub(super) struct Actor {
     pub(super) spare_effects: Vec<Effect>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
-    /// The background threads or tasks.
     pub(super) jobs: Jobs,
     pub(super) disk: Disk,
     pub(super) disk_busy: bool,
     /// The writes for the disk's next batch.
     pub(super) writes: Vec<Write>,
-    /// The repairs of the state machine or the log files that are in progress.
     pub(super) repair: Repair,
-    /// The handle of the apply thread.
     pub(super) apply: Apply,
-    /// What the state machine keeps across a restart.
     pub(super) persistence: Persistence,
     pub(super) apply_busy: bool,
     /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
@@ -72,33 +68,22 @@ pub(super) struct Actor {
     pub(super) restore: Option<SnapshotMeta>,
     /// The entries up to `dispatched_index` that are still to be applied from the disk.
     pub(super) replay: Option<Replay>,
-    /// Which optional features the stores and the state machine support.
     pub(super) capabilities: StorageCapabilities,
     pub(super) snapshot_tasks: SnapshotTasks,
-    /// When entries were appended, for the metric of the oldest entry's age.
     pub(super) log_age: LogAge,
-    /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
     next_id: u64,
     /// The incoming RPCs that await a response from the core.
     pub(super) replies: BTreeMap<ReplyToken, Responder>,
     /// The client requests that await an outcome from the core.
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
-    /// The servers known to belong to other clusters.
     pub(super) foreign_peers: ForeignPeers,
-    /// The external snapshot that is being stored, and its request.
     pub(super) pending_restore: Option<PendingRestore>,
-    /// Proposals that are in the log but not applied yet.
     pub(super) pending: Pending,
-    /// Proposals held back during a leadership transfer.
     pub(super) deferred: Deferred,
-    /// Batched proposals that wait for capacity in the log.
     pub(super) backlog: Backlog,
-    /// Confirmed reads that wait for the state machine.
     pub(super) reads: Reads,
-    /// Shares the leader lease with the handles.
     pub(super) lease: LeasePublisher,
-    /// Completion reports from the background jobs.
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
     pub(super) metrics: MetricsPublisher,
@@ -135,7 +120,7 @@ pub(super) struct Parts {
 }
 
 impl Actor {
-    /// Creates the actor, and the views through which the handle reads its state, such as metrics and state hashes.
+    /// Creates the actor, and the views through which the handle reads its state.
     pub(super) fn new(
         core: RaftCore,
         config: Config,

@@ -23,7 +23,7 @@ impl Deferred {
     }
 }
 
-/// Chunks (parts of a large batch of proposals) that wait for capacity in the leader's log, oldest first.
+/// Chunks that wait for capacity in the leader's log, oldest first.
 #[derive(Default)]
 pub(in crate::driver) struct Backlog {
     pub(in crate::driver) chunks: VecDeque<Chunk>,

@@ -7,16 +7,14 @@ use crate::driver::requests::repair::{Recovery, RepairReply};
 use crate::error::RepairError;
 use crate::storage::StorageError;
 
-/// The server cannot compact its log to a checkpoint, the applied index of a state machine on disk.
+/// The server cannot compact its log to a checkpoint.
 pub(in crate::driver) const NO_CHECKPOINTS: RepairError =
     RepairError::Refused("this server compacts its log with snapshots");
 pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
     RepairError::Refused("the snapshot is not newer than this server's state");
 
-/// The actor's repair state.
 #[derive(Default)]
 pub(in crate::driver) struct Repair {
-    /// Whether the state has diverged, so that the server serves no clients.
     pub(in crate::driver) is_quarantined: bool,
     /// The successor and the conflict that were last logged.
     pub(in crate::driver) logged: (Option<ClusterId>, Option<LogIndex>),

@@ -20,7 +20,6 @@ use crate::transport::{Responder, ResumeOffset};
 
 pub(in crate::driver) type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
 
-/// The snapshot state of the actor, the task that owns the consensus core.
 pub(in crate::driver) struct SnapshotTasks {
     /// Whether a snapshot is being written.
     pub(in crate::driver) is_taking: bool,
@@ -35,7 +34,7 @@ pub(in crate::driver) struct SnapshotTasks {
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
     pub(in crate::driver) is_latest_unusable: bool,
     pub(in crate::driver) waiters: Vec<SnapshotWaiter>,
-    /// A pending request to replace all snapshots with a checkpoint (the log position of a state machine on disk).
+    /// A pending request to replace all snapshots with a checkpoint.
     pub(in crate::driver) checkpoint_reply: Option<RepairReply>,
     pub(in crate::driver) receiving: Option<InboundTransfer>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
@@ -44,7 +43,6 @@ pub(in crate::driver) struct SnapshotTasks {
     pub(in crate::driver) send_cancel_token: CancellationToken,
 }
 
-/// A pending snapshot request.
 pub(in crate::driver) struct SnapshotWaiter {
     /// The snapshot must include this index, the last one passed to the state machine before the request.
     pub(in crate::driver) min_index: LogIndex,
@@ -61,7 +59,6 @@ pub(in crate::driver) struct InboundTransfer {
 pub(in crate::driver) struct IncomingSnapshot {
     pub(in crate::driver) from: Peer,
     pub(in crate::driver) request: Request,
-    /// The identity that the sender expects this server to have; `None` from other Raft implementations.
     pub(in crate::driver) expected_peer: Option<ExpectedPeer>,
     pub(in crate::driver) meta: SnapshotMeta,
     pub(in crate::driver) state: mpsc::Receiver<io::Result<Bytes>>,
