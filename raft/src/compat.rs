@@ -12,9 +12,8 @@ use crate::error::{ChangeError, ReadError};
 async fn members(raft: &Raft) -> Result<ConfigurationState, ChangeError> {
     raft.verify_leader().await.map_err(|error| match error {
         ReadError::NotLeader { leader } => ChangeError::NotLeader { leader },
-        // The leader does not support follower reads.
         ReadError::NotSpoken { leader } => ChangeError::NotLeader { leader: Some(leader) },
-        // Temporary conditions. A quarantined server is one whose state has diverged.
+        // These conditions are temporary.
         ReadError::Unconfirmed
         | ReadError::Quarantined
         | ReadError::Overloaded

@@ -206,7 +206,7 @@ impl Config {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{name} must be {bound}")]
 pub struct ConfigError {
-    /// The field.
+    /// The name of the field in [`Config`].
     pub name: &'static str,
     /// The constraint that it violates.
     pub bound: &'static str,

@@ -1,4 +1,4 @@
-//! Finds replicas whose state has diverged, by comparing their digests (hashes of the state) at one log index.
+//! Finds replicas whose state has diverged, by comparing their digests at one log index.
 //!
 //! `Raft::request_digests` appends an entry at which every server calls
 //! [`StateMachine::digest`](crate::StateMachine::digest). The application collects the results with `Raft::digest`, and
@@ -11,7 +11,7 @@ use raft_types::{Configuration, ServerId};
 
 use crate::state_machine::{Digester, SnapshotWriter};
 
-/// One server's digest.
+/// A hash of one server's state at a log index, by which replicas are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Digest {

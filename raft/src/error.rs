@@ -25,7 +25,7 @@ pub enum StartError {
     /// state machine.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] std::io::Error),
-    /// The state machine cannot read its checkpoint (its applied index). Nothing was changed; a retry is safe.
+    /// The state machine cannot read its checkpoint. Nothing was changed; a retry is safe.
     #[error("the state machine cannot load its checkpoint: {0}")]
     Checkpoint(#[source] std::io::Error),
     /// Foreign state: a durable state machine holds entries that this server's log never had. Nothing was changed; a
@@ -139,7 +139,7 @@ pub enum ReadError {
     /// version. Read from the leader.
     #[error("the leader {} at {} is not known to support follower reads", leader.id, leader.address)]
     NotSpoken {
-        /// The leader.
+        /// The server to read from instead.
         leader: Peer,
     },
     /// The leader did not confirm the read in time, its committed entries did not arrive in time, or a
@@ -198,11 +198,11 @@ pub enum ChangeError {
     /// non-voter first.
     #[error("{server} is not known to support joint consensus (changing several servers at once)")]
     NotSpoken {
-        /// Which member.
+        /// The server that has not advertised support.
         server: ServerId,
     },
     /// Quorum unreachable: too few of the remaining voters have responded to this leader, or too many responded with
-    /// a different incarnation (disk) than they voted with. Certainly not applied; retry once they respond.
+    /// a different incarnation than they voted with. Certainly not applied; retry once they respond.
     #[error("too few of the voters that would remain have responded")]
     VotersUnheard,
     /// This server lags too far behind or does not respond, so as a voter it would hold up commits. It was
@@ -213,7 +213,7 @@ pub enum ChangeError {
     /// reason, such as a wrong port, an unknown host or another server at its address.
     #[error("{server} is not catching up: it is {behind} entries behind")]
     NotCaughtUp {
-        /// Which server.
+        /// The server that lags.
         server: ServerId,
         /// How many entries it is behind.
         behind: u64,
@@ -222,7 +222,7 @@ pub enum ChangeError {
     /// server; a retry fails until its data directory is cleared or the address is corrected.
     #[error("{}", other_cluster(server, *own, *theirs))]
     OtherCluster {
-        /// Which server.
+        /// The server that was to be added.
         server: ServerId,
         /// The leader's cluster.
         own: Option<ClusterId>,
@@ -366,7 +366,7 @@ pub enum RestoreError {
     Stopped,
 }
 
-/// Why a server has no digest (a hash of its state) at an index. Nothing was changed.
+/// Why a server has no digest at an index. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DigestError {

@@ -60,7 +60,7 @@ pub enum PeersError {
     /// The file cannot be read.
     #[error("cannot read {}: {source}", .path.display())]
     Io {
-        /// The file.
+        /// Where `peers.json` was read.
         path: PathBuf,
         /// The I/O error.
         source: io::Error,
@@ -68,7 +68,7 @@ pub enum PeersError {
     /// The file exceeds the size limit.
     #[error("{} has more than {PEERS_BYTES_MAX} bytes", .path.display())]
     TooLarge {
-        /// The file.
+        /// Where `peers.json` was read.
         path: PathBuf,
     },
     /// The file is in neither of the two formats.
@@ -77,7 +77,7 @@ pub enum PeersError {
         .path.display()
     )]
     Malformed {
-        /// The file.
+        /// Where `peers.json` was read.
         path: PathBuf,
         /// Where and why.
         source: serde_json::Error,
@@ -85,9 +85,9 @@ pub enum PeersError {
     /// The servers do not form a valid configuration.
     #[error("{}: {source}", .path.display())]
     Invalid {
-        /// The file.
+        /// Where `peers.json` was read.
         path: PathBuf,
-        /// Why.
+        /// The rule that they violate.
         source: ConfigurationError,
     },
 }
@@ -237,7 +237,7 @@ pub fn recover_cluster(
     configuration: &Configuration,
 ) -> Result<Recovery, RecoverError> {
     configuration.validate()?;
-    // An earlier configuration names incarnations (disk ids) of the old cluster, with which no server could vote.
+    // An earlier configuration names incarnations of the old cluster, with which no server could vote.
     let configuration = &configuration.for_bootstrap();
     let Stored { hard_state, origin, tail, last, log_matches_snapshot } = read(log, snapshots)?;
     if last.index == LogIndex::ZERO {
@@ -270,8 +270,6 @@ pub fn recover_cluster(
 /// The contents of a stopped server's stores.
 struct Stored {
     hard_state: HardState,
-    /// Where a restart continues: the newest snapshot, or the later checkpoint (applied index) of a state machine on
-    /// disk.
     origin: Origin,
     /// The entries after the origin.
     tail: Vec<Entry>,

@@ -25,8 +25,8 @@
 //! recently used one. Eviction depends only on the log, so it is the same on every server. A request of an
 //! evicted session is rejected and not applied.
 //!
-//! **State machines on disk** store the sessions as records of their [`Checkpoint`] (their applied index), in the
-//! same transaction as the commands.
+//! **State machines on disk** store the sessions as records of their [`Checkpoint`], in the same transaction as the
+//! commands.
 //!
 //! **Concurrency.** A session has one request in flight at a time. Open several sessions for more.
 
@@ -161,7 +161,6 @@ impl Reply {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SessionState {
-    /// The client's nonce.
     nonce: u64,
     /// The last applied sequence number; zero before the first.
     number: u64,

@@ -19,7 +19,7 @@ use crate::core::Entry;
 /// # State on disk
 /// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],
 /// [`StateMachine::load_checkpoint`] and [`StateMachine::commit_checkpoint`]. At start it is restored only if
-/// it is behind the newest snapshot, and it receives only the entries after its checkpoint (its applied index).
+/// it is behind the newest snapshot, and it receives only the entries after its checkpoint.
 /// `docs/guides/durable-state.md` is the guide.
 ///
 /// # Memory
@@ -177,7 +177,8 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> +
 /// Hashes the state captured by [`StateMachine::digest`].
 pub type Digester = Box<dyn FnOnce() -> io::Result<u64> + Send>;
 
-/// The position in the log of a durable state machine.
+/// The position in the log of a durable state machine, committed in one transaction with its state. The log can be
+/// compacted up to a checkpoint without a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Checkpoint {

@@ -57,7 +57,7 @@ pub enum ElectionError {
     /// The peer list contains a duplicate.
     #[error("{peer} is among the peers twice")]
     PeerTwice {
-        /// The name.
+        /// The name that is listed twice.
         peer: String,
     },
     /// A timeout is out of bounds.

@@ -36,7 +36,7 @@ pub enum Input {
         from: String,
         /// The time of the step that sent the request.
         sent: Time,
-        /// The response.
+        /// What the peer responded.
         response: Response,
     },
     /// Leave the election permanently.
@@ -50,7 +50,7 @@ pub enum Effect {
     Send {
         /// The recipient.
         to: String,
-        /// The request.
+        /// What to pass to the recipient's core.
         request: Request,
     },
     /// Respond to this step's request.
@@ -93,7 +93,6 @@ enum RoleState {
         /// The votes received; `None` until it requests them.
         votes: Option<BTreeSet<String>>,
     },
-    /// Won the election.
     Leader(LeaderState),
     Stopped,
 }
@@ -102,7 +101,6 @@ enum RoleState {
 struct LeaderState {
     /// The term in which it was elected.
     term: u64,
-    /// When it was elected.
     elected_at: Time,
     /// The start of the quorum timeout: the election, or the last quorum contact under an earlier peer list.
     since: Time,

@@ -46,7 +46,6 @@ struct Shared {
     /// Updated while the core is locked. Callers only get clones, so they cannot block an update.
     state: watch::Sender<State>,
     rpc: Box<dyn Fn(String, Request) -> ResponseFuture + Send + Sync>,
-    /// The request timeout.
     request_timeout: Duration,
     requests: TaskTracker,
     runtime: Handle,

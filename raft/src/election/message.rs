@@ -77,12 +77,12 @@ pub enum Response {
     },
     /// The peer list was replaced.
     SetPeers {},
-    /// The state.
+    /// The responder's view of the election.
     GetState(State),
     /// The request was rejected.
     #[serde(untagged)]
     Refused {
-        /// The reason.
+        /// Why, in human-readable form.
         error: String,
     },
 }

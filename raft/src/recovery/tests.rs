@@ -1,11 +1,7 @@
-//! Tests of recovery from quorum loss, which forces a new configuration on a surviving server. A recovery reports
-//! `repeated` if that configuration was already in place.
+//! Tests of recovery from quorum loss.
 //!
 //! The prefix `m16` is the id, in `tests/simulation/catalogue.md`, of the rule that clusters that were recovered
 //! separately must not merge.
-//!
-//! A recovery writes a snapshot at the next index, and raises the term by `RECOVERY_TERMS`: by more elections than any
-//! lost server can have held.
 
 use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;
@@ -165,7 +161,7 @@ fn recovery_keeps_data_and_forces_configuration() {
 }
 
 /// An operator takes the last configuration and removes the lost servers. Members that joined later have an
-/// incarnation (a random number that identifies a disk) in it, and a joint change may have been in progress.
+/// incarnation in it, and a joint change may have been in progress.
 #[test]
 fn survivor_leads_despite_old_incarnation_and_joint_configuration() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
@@ -327,7 +323,6 @@ fn log_superseded_by_snapshot_is_not_applied() {
     assert_eq!(start_core(&mut log, &snapshots).1, ["leader state"]);
 }
 
-/// A crash that loses all unsynced file contents (`kept`) and directory entries (`names`).
 const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
 
 const DATA: &str = "data";
@@ -358,8 +353,7 @@ fn run(fs: &MemoryFileSystem) -> Result<Option<Recovery>, RecoverError> {
     recover_from_file(&mut directory, &"a".into(), LogOptions::default(), 2, &mut Lines::default())
 }
 
-/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced changes. `file` selects how many of a file's
-/// unsynced bytes (`units`) survive, and `name` whether a directory entry does.
+/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced changes.
 struct CrashMode {
     mode: u32,
     dir_entry_count: u32,

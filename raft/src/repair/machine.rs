@@ -89,8 +89,6 @@ pub enum Change {
 }
 
 /// Decides when the replicas are verified, and when this server is quarantined and rebuilt.
-///
-/// A quarantined server neither leads nor serves requests. It keeps its log and its vote.
 #[derive(Clone, Debug)]
 pub struct Repair {
     /// The time between two verifications. All other delays are fractions of it.

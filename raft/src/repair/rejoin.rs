@@ -4,7 +4,7 @@ use raft_types::{ClusterId, EntryId, ServerId};
 
 use crate::core::{RestoreError, SnapshotMeta};
 
-/// What is left of the server's data.
+/// In a rejoin, a server that cannot start from its own data copies another's state. This is what is left of its data.
 #[derive(Clone, Debug)]
 pub struct Rejoin {
     /// The entry before the first one of the log, if the log is intact.

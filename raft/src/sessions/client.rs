@@ -72,8 +72,8 @@ impl Session {
         Self::opened(nonce, &applied.response)
     }
 
-    /// Returns the entry extensions (opaque metadata) of an empty command that opens a session, for a client that
-    /// reaches the leader by its own means. `nonce` is a random number.
+    /// Returns the entry extensions of an empty command that opens a session, for a client that reaches the leader by
+    /// its own means. `nonce` is a random number.
     #[must_use]
     pub fn opening(nonce: u64) -> Bytes {
         Header::Open { nonce }.encode()

@@ -1,5 +1,4 @@
-//! Stores the client sessions, which deduplicate requests, in a state machine on disk. They are key-value records of
-//! its checkpoint: the applied index, which it commits in one transaction with its state.
+//! Stores the sessions of a state machine on disk as records of its checkpoint.
 //!
 //! ```text
 //! "RSr1"           index:u64le of the checkpoint that these records belong to

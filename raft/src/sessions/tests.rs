@@ -1,9 +1,4 @@
-//! Tests of client sessions, which deduplicate requests. The session header travels in an entry's `extensions` (opaque
-//! metadata), and `answer_bytes_max` limits the size of a cached response.
-//!
-//! A session's id is the log index at which it was opened, and its nonce tells apart sessions with the same id. A
-//! request is `Superseded` if its session has since sent a later one, `Expired` if its session is unknown, and
-//! `NotCached` if it is a duplicate whose response was too large to keep.
+//! Tests of client sessions.
 
 use proptest::prelude::*;
 use raft_types::EntryId;
@@ -43,7 +38,6 @@ fn entry(index: u64, header: Header, data: &str) -> Entry {
     Entry { extensions: header.encode(), ..entry }
 }
 
-/// All sessions of a test use the same nonce.
 const NONCE: u64 = 7;
 const OPEN: Header = Header::Open { nonce: NONCE };
 

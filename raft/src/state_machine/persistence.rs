@@ -17,7 +17,7 @@ pub(crate) enum Persistence {
     /// Its state, but not its applied index. The snapshot store records which snapshots the state includes.
     #[cfg(feature = "tokio")]
     DurableWithoutCheckpoint,
-    /// Its state and a checkpoint: its applied index, committed in the same transaction.
+    /// Its state and a checkpoint.
     Checkpointed,
 }
 

@@ -190,10 +190,9 @@ impl DataDirectory {
     /// Replaces a damaged log or snapshot with a snapshot from another server. The old directories stay, as
     /// `log.SUFFIX` and `snapshots.SUFFIX`. No store may be open.
     ///
-    /// The server then starts a new [incarnation](raft_types::Incarnation) (a random number that identifies its disk),
-    /// and does not vote until a leader admits it. So take the snapshot after a leader has confirmed its quorum. The
-    /// directory is never empty, so the server cannot bootstrap. After a crash, it holds intact data or reports damage
-    /// again.
+    /// The server then starts a new [incarnation](raft_types::Incarnation), and does not vote until a leader admits it.
+    /// So take the snapshot after a leader has confirmed its quorum. The directory is never empty, so the server cannot
+    /// bootstrap. After a crash, it holds intact data or reports damage again.
     ///
     /// # Errors
     /// Any I/O error, or the state does not have the size in `meta`. A retry with another suffix is safe.

@@ -1,5 +1,4 @@
-//! A lazily recovered log: its older, evicted entries stay on disk instead of being loaded into memory. Also finds the
-//! log's origin, the snapshot or on-disk state to which its entries apply.
+//! Recovers a log without loading its older entries into memory, and finds its origin.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -10,7 +9,7 @@ use crate::core::{RestoreError, SnapshotMeta};
 /// The state loaded by [`LogStore::recover_lazily`](super::LogStore::recover_lazily).
 #[derive(Debug)]
 pub struct LazyLog {
-    /// The entries in memory. Their base (the entry before the first) is the last evicted entry, if there is one.
+    /// The entries in memory. Their base is the last evicted entry, if there is one.
     pub(crate) recent: Recovered,
     pub(crate) evicted: Option<Evicted>,
     /// Whether the store could leave entries on disk, so that a long log needs no memory at a restart.
@@ -18,8 +17,7 @@ pub struct LazyLog {
     pub(crate) is_lazy: bool,
 }
 
-/// The stored state to which the log's entries apply: a snapshot, or a checkpoint (the log position of a state
-/// machine that keeps its state on disk).
+/// The stored state to which the log's entries apply.
 #[derive(Debug)]
 pub(crate) struct Origin {
     pub(crate) snapshot: Option<SnapshotMeta>,

@@ -84,7 +84,6 @@ impl LogStore for MemoryLog {
         self.take(writes.to_vec())
     }
 
-    // Like `write`, but takes ownership of the entries.
     fn take(&mut self, writes: Vec<Write>) -> Result<(), StorageError> {
         let mut content = self.content();
         writes.into_iter().try_for_each(|write| content.apply(write))

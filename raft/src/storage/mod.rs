@@ -1,16 +1,13 @@
 //! Durable storage for the term and vote, the log, and snapshots.
 //!
 //! [`LogStore`] and [`SnapshotStore`] each have a file and an in-memory implementation. All calls block; the
-//! driver (the runtime that performs I/O for the Raft core) makes them from its disk thread. File access goes through
-//! [`FileSystem`], so the simulator can run the same code on faulty disks. Start with [`DataDirectory`], which locks a
-//! directory and opens the stores in it.
+//! driver makes them from its disk thread. File access goes through [`FileSystem`], so the simulator can run the same
+//! code on faulty disks. Start with [`DataDirectory`], which locks a directory and opens the stores in it.
 
 mod directory;
 mod fs;
-// Recovers a log without loading its older entries into memory.
 mod lazy;
 mod memory;
-// Rereads the files of a running server, to find corruption early.
 mod scrub;
 mod snapshot_file;
 mod validation;
@@ -258,9 +255,9 @@ pub trait SnapshotStore: Send + Sync + 'static {
         false
     }
 
-    /// Atomically and durably replaces the checkpoint: the log position and configuration of a
-    /// [state machine](crate::StateMachine) that keeps its state on disk, recorded instead of a snapshot. Returns
-    /// false, the default, if the store does not support checkpoints; the server then takes snapshots instead.
+    /// Atomically and durably replaces the checkpoint of a [durable state machine](crate::StateMachine), with the
+    /// configuration at that entry. Returns false, the default, if the store does not support checkpoints; the server
+    /// then takes snapshots instead.
     ///
     /// # Errors
     /// The store holds the old checkpoint or the new one.

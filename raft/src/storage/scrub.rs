@@ -1,4 +1,5 @@
-//! Rereads the files of a running server, so that damage is found while the server still has its state in memory.
+//! Scrubbing rereads the files of a running server, so that damage is found while the server still has its state in
+//! memory.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +20,7 @@ pub struct Scrubber {
     pub(super) newest: snapshot_file::Newest,
 }
 
-/// A log segment, the directory of a snapshot, or the checkpoint file (the log position of an on-disk state machine).
+/// A log segment, the directory of a snapshot, or the checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredFile {
@@ -41,7 +42,7 @@ pub enum StoredKind {
     SealedSegment,
     /// A snapshot.
     Snapshot,
-    /// The [checkpoint](super::SnapshotStore::store_checkpoint): the log position of a state machine on disk.
+    /// The file that [`store_checkpoint`](super::SnapshotStore::store_checkpoint) writes.
     Checkpoint,
 }
 

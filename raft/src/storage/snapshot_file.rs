@@ -16,10 +16,8 @@
 //! checksum, write and sync state.bin, rewrite and sync meta.json and meta.crc, sync the directory, rename
 //! it, sync `snapshots`, and only then remove old snapshots.
 
-// Verifies the size and checksums of a stored snapshot.
 mod check;
 pub(super) mod checkpoint;
-// Receives a snapshot from the leader, resumably. A "partial" is the directory of an unfinished transfer.
 mod incoming;
 mod meta;
 

@@ -7,12 +7,11 @@
 //! log/synced                     how far the log is durable (`wal/watermark.rs`)
 //! ```
 //!
-//! Each call to [`write`](LogStore::write) produces one frame (a checksummed batch of records), with one write and
-//! one `fdatasync`, however many entries, votes and truncations it holds. Truncation appends a record and nothing is
-//! overwritten, so the call is atomic across a crash. A call with more than 16 MiB is split into several frames, and a
-//! crash may keep only a prefix of its writes. Each segment starts with the term, vote and log bounds at that moment,
-//! and is renamed into place only once those are durable. A fully compacted segment is deleted after the compaction
-//! record is synced.
+//! Each call to [`write`](LogStore::write) produces one frame, with one write and one `fdatasync`, however many
+//! entries, votes and truncations it holds. Truncation appends a record and nothing is overwritten, so the call is
+//! atomic across a crash. A call with more than 16 MiB is split into several frames, and a crash may keep only a prefix
+//! of its writes. Each segment starts with the term, vote and log bounds at that moment, and is renamed into place only
+//! once those are durable. A fully compacted segment is deleted after the compaction record is synced.
 //!
 //! After each write is synced, it is sealed: a sync marker (an empty frame) or the start of a new segment records that
 //! it is durable, so that recovery can tell corruption from a torn write.
@@ -23,14 +22,14 @@
 //!
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
-mod check; // Verifies the segments of a log that is in use.
-mod evicted; // Committed entries that recovery leaves on disk, to be read later.
+mod check;
+mod evicted;
 mod frame;
 mod preallocation;
 mod record;
 mod recovery;
-mod rewrite; // Repairs the log by writing it again from memory.
-mod sealed; // Reads the finished segments: all but the last.
+mod rewrite;
+mod sealed;
 mod segment;
 mod watermark;
 
@@ -167,7 +166,7 @@ impl Segments {
         }
     }
 
-    /// The oldest segment with an entry after `base` (the last compacted entry), or the current one if there is none.
+    /// The oldest segment with an entry after `base`, or the current one if there is none.
     fn first_needed(&self, base: EntryId) -> u64 {
         self.list
             .iter()

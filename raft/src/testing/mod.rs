@@ -13,7 +13,6 @@ use raft_types::EntryId;
 use crate::core::{SnapshotMeta, Write};
 use crate::storage::{LazyLog, LogStore, Recovered, SnapshotSink, SnapshotStore, StorageError};
 
-// The simulated disk, and the types that select which unsynced changes survive a crash.
 pub use crash_disk::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 
 /// A store operation that can be made to fail.

@@ -1,8 +1,7 @@
 //! Conversion between hashicorp/raft's wire messages and those of the Raft core.
 //!
 //! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
-//! out-of-range numbers and names that are not valid text. An incarnation is a random number that identifies a
-//! server's disk. On the wire, `epoch` is the cluster ID and `held` the receiver's match index.
+//! out-of-range numbers and names that are not valid text.
 
 use std::str;
 
@@ -421,7 +420,6 @@ pub(crate) struct InboundRequest {
     pub(crate) request: Request,
     /// The ID of the intended receiver. Go servers do not send it.
     pub(crate) to: Option<Bytes>,
-    /// The receiver's expected identity.
     pub(crate) expected_peer: Option<ExpectedPeer>,
 }
 

@@ -234,7 +234,6 @@ where
     }
 }
 
-/// Dials peers.
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) layer: Arc<dyn StreamLayer>,

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::{Answer as RpcResult, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
-/// The response timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -362,7 +361,7 @@ impl Transport for MemoryTransport {
         self.deliver(to, sequence, is_append, |from, responder| Incoming::Request {
             from,
             request,
-            regard: Some(expected_peer), // the identity that the receiver must have
+            regard: Some(expected_peer),
             responder,
         });
     }

@@ -1,11 +1,9 @@
 //! Transports that carry Raft requests and responses between servers.
 //!
-//! The driver, which performs I/O for the Raft core, passes a request to [`Transport::send`] and receives the outcome
-//! through an [`Inbox`]. Requests from peers arrive through the same inbox, each with a [`Responder`].
+//! The driver passes a request to [`Transport::send`] and receives the outcome through an [`Inbox`]. Requests from
+//! peers arrive through the same inbox, each with a [`Responder`].
 
-// Converts between hashicorp/raft's wire messages and those of the Raft core.
 mod convert;
-// Stream layers, which accept, dial and optionally wrap connections, for example in TLS.
 mod layer;
 mod memory;
 mod tcp;
@@ -23,7 +21,6 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta}
 
 #[doc(hidden)]
 pub use crate::deprecated::transport::*;
-// The `retell_` functions re-encode a decoded message, for round-trip checks in tests and fuzz targets.
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};
@@ -44,8 +41,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a request. Exactly one [`Incoming::Response`] or [`Incoming::SendFailed`] follows within the
     /// transport's timeout. Append requests to one peer may be lost, but are never reordered.
     ///
-    /// `expected_peer`, the identity that the receiver should have, is sent with the request. A server whose ID differs
-    /// from `to` must reject the request.
+    /// `expected_peer` is sent with the request. A server whose ID differs from `to` must reject the request.
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer);
 
     /// Sends a snapshot with its `meta.size` bytes of state. The outcome is reported as for
@@ -83,10 +79,10 @@ pub enum Incoming {
     Request {
         /// The sender, according to the request header.
         from: Peer,
-        /// The request.
+        /// What the peer asks for.
         request: Request,
-        /// The expected peer: the identity that the sender expects this server to have. `None` from other
-        /// implementations, such as hashicorp/raft.
+        /// The identity that the sender expects this server to have. `None` from other implementations, such as
+        /// hashicorp/raft.
         regard: Option<ExpectedPeer>,
         /// Sends the response.
         responder: Responder,
@@ -97,8 +93,8 @@ pub enum Incoming {
         from: Peer,
         /// The leader's request; always [`Request::InstallSnapshot`].
         request: Request,
-        /// The expected peer: the identity that the sender expects this server to have. `None` from other
-        /// implementations, such as hashicorp/raft.
+        /// The identity that the sender expects this server to have. `None` from other implementations, such as
+        /// hashicorp/raft.
         regard: Option<ExpectedPeer>,
         /// The snapshot's metadata.
         meta: SnapshotMeta,
@@ -117,7 +113,7 @@ pub enum Incoming {
         from: ServerId,
         /// The request's sequence number.
         sequence: Sequence,
-        /// The response.
+        /// What the peer responded.
         response: Response,
     },
     /// A request failed without a response.
@@ -235,7 +231,7 @@ pub enum SendError {
     /// The send queue for this peer is full. The request was not executed.
     #[error("too many requests queued for {}", to.as_str().escape_debug())]
     QueueFull {
-        /// The peer.
+        /// The peer whose queue is full.
         to: ServerId,
     },
     /// The request timed out.

@@ -526,7 +526,7 @@ pub enum TlsError {
     /// A file cannot be read or exceeds 1 MiB.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
-        /// The file.
+        /// The PEM file that could not be read.
         path: PathBuf,
         /// The cause. It is part of the message, so it is not also returned as the error's source.
         cause: io::Error,
@@ -534,7 +534,7 @@ pub enum TlsError {
     /// A file contains no valid certificate.
     #[error("no certificate in {}: {cause}", path.display())]
     NoCertificate {
-        /// The file.
+        /// The file that should hold the certificate.
         path: PathBuf,
         /// The cause, included in the message.
         cause: rustls::pki_types::pem::Error,
@@ -542,7 +542,7 @@ pub enum TlsError {
     /// A file contains no valid private key.
     #[error("no private key in {}: {cause}", path.display())]
     NoKey {
-        /// The file.
+        /// The file that should hold the key.
         path: PathBuf,
         /// The cause, included in the message.
         cause: rustls::pki_types::pem::Error,
@@ -550,7 +550,7 @@ pub enum TlsError {
     /// The private key is protected by a passphrase.
     #[error("the key in {0} is encrypted; decrypt it with: openssl pkey -in {0} -out plain-key.pem", path.display())]
     EncryptedKey {
-        /// The file.
+        /// The file that holds the key.
         path: PathBuf,
     },
     /// The [`crypto_provider`] cannot sign with this key.
@@ -559,7 +559,7 @@ pub enum TlsError {
         path.display()
     )]
     UnsupportedKey {
-        /// The file.
+        /// The file that holds the key.
         path: PathBuf,
     },
     /// The certificate and key do not match, or are of an unsupported type.

@@ -87,14 +87,12 @@ fn declared_lost_servers_must_match_unreachable_ones() {
     assert!(refusal(&reports, &["c", "d"]).contains("e does not respond, and is not named"));
     assert!(refusal(&reports, &["x"]).contains("no survivor knows"));
     let mut frozen = responses(&reports);
-    // A server that is running but sends no report, with the reason.
     frozen.insert("c".into(), Response::Running("frozen"));
     assert!(decide(&"a".into(), &frozen, &[]).unwrap_err().contains("c is still running"));
 }
 
 #[test]
 fn repeated_recovery_resumes_from_any_survivor() {
-    // A recovery raises the term by `RECOVERY_TERMS`.
     let (mut recovered, straggler) =
         (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
     for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {

@@ -1,4 +1,4 @@
-//! The checkpoint file, which records the log position of a state machine that keeps its state on disk.
+//! The checkpoint file.
 //!
 //! It has two lines: metadata in the format of meta.json, with size zero, and its checksum in the format of meta.crc.
 

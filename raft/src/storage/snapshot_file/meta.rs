@@ -54,7 +54,7 @@ struct ServerJson<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     address: &'a str,
-    /// The random number that identifies the server's disk. An extension to hashicorp/raft, omitted when zero.
+    /// An extension to hashicorp/raft, omitted when zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     incarnation: Option<u64>,
 }

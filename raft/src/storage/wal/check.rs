@@ -1,4 +1,4 @@
-//! Verifies the frames (checksummed batches of records) in a segment of a log that is in use.
+//! Verifies the frames in a segment of a log that is in use.
 
 use std::path::{Path, PathBuf};
 

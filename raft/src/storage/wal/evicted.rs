@@ -1,5 +1,4 @@
-//! Evicted entries: committed entries that recovery verifies but does not keep in memory. They are read from disk
-//! again, in batches, to be applied.
+//! Reads evicted entries from disk, in batches, to be applied. Recovery verifies them but does not keep them in memory.
 
 use std::collections::VecDeque;
 use std::fmt;

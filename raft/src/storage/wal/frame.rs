@@ -24,9 +24,7 @@
 
 use super::super::StorageError;
 
-/// The length of the preamble that starts every segment.
 pub(super) const PREAMBLE_LEN: usize = 16;
-/// The length of a frame header.
 pub(super) const HEADER_LEN: usize = 40;
 const ALIGNMENT: usize = 8;
 const ZEROS: [u8; 4096] = [0; 4096];
@@ -46,7 +44,6 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(word)
 }
 
-/// Appends the preamble of a segment.
 pub(super) fn put_preamble(out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(SEGMENT_MAGIC);
@@ -55,7 +52,6 @@ pub(super) fn put_preamble(out: &mut Vec<u8>) {
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Checks the preamble of a segment.
 pub(super) fn check_preamble(path: &str, bytes: &[u8]) -> Result<(), StorageError> {
     let corrupt =
         |detail: &str| StorageError::Corrupt { path: path.to_owned(), offset: 0, detail: detail.to_owned() };
@@ -169,7 +165,6 @@ pub(super) fn was_synced(bytes: &[u8], sequence: u64, offset: u64) -> bool {
     })
 }
 
-/// Whether the bytes are all zeros, as in unused preallocated space.
 pub(super) fn is_zeroed(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
 }

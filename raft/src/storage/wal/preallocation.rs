@@ -21,7 +21,6 @@ pub(super) struct PreallocatedSegment {
     cancelled: Arc<AtomicBool>,
 }
 
-/// The state of a [`PreallocatedSegment`].
 pub(super) enum Progress {
     Filling,
     Ready(Box<dyn File>),

@@ -1,4 +1,4 @@
-//! Encoding of the records that make up the body of a frame, one checksummed batch in the write-ahead log.
+//! Encoding of the records that make up the body of a frame in the write-ahead log.
 //!
 //! ```text
 //! hard state     │01│term u64│flags u8│length u32│id ..│incarnation u64│  flags: 1 a vote (length, id), 2 an incarnation
@@ -12,8 +12,8 @@
 //! members        │14│ .. as a configuration, with incarnation u64 after each address and cluster ID u64 at the end
 //! ```
 //!
-//! An incarnation is a random number that identifies a server's disk. The shorter configuration record is used if all
-//! incarnations and the cluster ID are zero. Numbers are little-endian; suffrage is 0 (voter) or 1 (non-voter).
+//! The shorter configuration record is used if all incarnations and the cluster ID are zero. Numbers are little-endian;
+//! suffrage is 0 (voter) or 1 (non-voter).
 
 use std::ops::Range;
 

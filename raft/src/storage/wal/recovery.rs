@@ -1,7 +1,4 @@
 //! Log recovery: verifies every frame, truncates a torn write at the end, and reports corruption.
-//!
-//! Each segment file is a sequence of frames, checksummed batches of records. After each sync the log appends a sync
-//! marker, an empty frame that records that all earlier frames are durable.
 
 use std::collections::VecDeque;
 use std::io;
@@ -54,7 +51,6 @@ pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Resul
     Ok(found)
 }
 
-/// The result of recovery.
 pub(super) struct Recovery {
     pub(super) recovered: LazyLog,
     pub(super) active: ActiveSegment,
@@ -193,7 +189,6 @@ struct Replay {
     /// The size of `entries`, and the size beyond which committed ones move to `summary`.
     bytes: usize,
     bytes_max: usize,
-    /// What is remembered about the entries that were evicted from memory.
     summary: EvictedSummary,
     /// The sequence number of the oldest segment that is still needed.
     first_segment: u64,

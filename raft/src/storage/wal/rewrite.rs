@@ -10,10 +10,10 @@ use super::super::{Recovered, StorageError};
 use super::{ActiveSegment, FileLog, Segments, first_frame, recovery, remove_segment};
 use crate::core::{Entry, Write};
 
-/// A frame (one checksummed batch of records) ends with the entry that takes it past this size.
+/// A frame ends with the entry that takes it past this size.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// Replaces the log on disk with `state`. `log.active` is the open segment, to which the log appends.
+/// Replaces the log on disk with `state`.
 pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageError> {
     let Some(current) = log.active.as_ref().filter(|_| !log.poisoned).map(|active| active.segments.current())
     else {
@@ -56,7 +56,6 @@ fn write_segment(
     state: &Recovered,
 ) -> Result<ActiveSegment, StorageError> {
     let failed = |error| StorageError::io("rewrite", path.display(), error);
-    // `base` is the last compacted entry.
     let Recovered { hard_state, base, entries, commit } = state;
     let log_state =
         LogState { hard_state: hard_state.clone(), base: *base, last: base.index, commit: *commit };

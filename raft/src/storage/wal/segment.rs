@@ -1,5 +1,5 @@
-//! Reads the frames (checksummed batches of records) of a log segment. It reads in chunks that fit the CPU cache, so
-//! that each entry is fetched from main memory only once.
+//! Reads the frames of a log segment. It reads in chunks that fit the CPU cache, so that each entry is fetched from
+//! main memory only once.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -94,7 +94,6 @@ impl Segment {
         Ok(())
     }
 
-    /// Returns the buffer.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }

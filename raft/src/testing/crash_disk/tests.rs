@@ -1,7 +1,7 @@
+//! Tests of the simulated disk.
+
 use super::*;
 
-// Crash outcomes that apply to every file alike (`Always`). `kept` selects the unsynced file contents that survive, and
-// `names` says whether unsynced directory entries do.
 const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
 const KEEP_UNSYNCED: Always = Always { kept: Kept::ALL, names: true };
 
@@ -84,13 +84,11 @@ fn torn_sector_matches_crash_choice() {
     ] {
         let (fs, mut file) = with_file();
         file.write_at(0, &[7; 5]).unwrap();
-        // Only the first three bytes (`units`) reach the disk; `torn` selects what the rest of their sector holds.
         fs.crash(&mut Always { kept: Kept { units: 3, torn, hole: false }, names: false });
         assert_eq!(fs.content(Path::new("d/f")).unwrap(), expected);
     }
     let (fs, mut file) = with_file();
     file.write_at(0, &[7; 600]).unwrap();
-    // `hole` loses the first sector, although the second one reaches the disk.
     fs.crash(&mut Always { kept: Kept { hole: true, ..Kept::ALL }, names: false });
     let content = fs.content(Path::new("d/f")).unwrap();
     assert_eq!((content[511], content[512], content.len()), (0, 7, 600));

@@ -1,5 +1,4 @@
-//! Tests of the conversion between wire messages and the core's. Beyond hashicorp/raft's fields, messages carry the
-//! cluster ID (`epoch`), the receiver's match index (`held`), and incarnations, random numbers that identify disks.
+//! Tests of the conversion between wire messages and the core's.
 
 use proptest::prelude::*;
 
@@ -234,7 +233,7 @@ fn response_from_wrong_server_is_rejected() {
         term: Term(1),
         success: true,
         last_log: LogIndex(9),
-        features: Features::OURS, // all protocol extensions that this version supports
+        features: Features::OURS,
         incarnation: Incarnation::BOOTSTRAP,
     };
     assert_eq!(read_response(local().response(&response), &"n1".into(), None), Ok(response));

@@ -45,7 +45,6 @@ pub(super) struct Target {
 pub(super) struct Job {
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    /// The identity that the receiver must have.
     pub(super) expected_peer: ExpectedPeer,
 }
 

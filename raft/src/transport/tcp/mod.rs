@@ -10,7 +10,6 @@
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
 mod lane;
-// Avoids rescheduling a task when the read and write halves of its connection wake each other.
 mod repoll;
 mod server;
 mod snapshot;
@@ -168,7 +167,6 @@ struct Context {
     options: TcpOptions,
     dialer: Dialer,
     senders: SenderFilter,
-    /// This server's identity, as sent in message headers.
     local: Local,
     inbox: Inbox,
     stop: CancellationToken,
@@ -194,7 +192,6 @@ impl Context {
 /// The send queues and connection state for one peer.
 #[derive(Debug)]
 struct PeerConnections {
-    /// The peer's address, and a count of control timeouts (`resets`), each of which reconnects the entries lane too.
     target: Arc<watch::Sender<Target>>,
     entries: mpsc::Sender<Job>,
     control: mpsc::Sender<Job>,
@@ -419,7 +416,6 @@ impl Drop for TcpTransport {
     }
 }
 
-/// An error reading a response.
 #[derive(Debug, thiserror::Error)]
 enum ResponseError {
     #[error(transparent)]

@@ -3,10 +3,6 @@
 //! A connection may have several requests in flight, so that a follower can write them to disk in one batch.
 //! Responses are sent in request order. Memory use is bounded: message size, pending requests, connections
 //! and concurrent large messages are all limited, and stalled connections are closed.
-//!
-//! `Context` is the transport's shared state. Its `local` is this server's identity, and `senders` is a filter that
-//! decides whose requests are accepted. A request's `expected_peer` is the identity that the sender expects this server
-//! to have; other Raft implementations omit it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -72,7 +68,6 @@ pub(super) async fn accept(context: Arc<Context>) {
     }
 }
 
-/// The connections that are open.
 #[derive(Debug)]
 struct Connections {
     open: Mutex<OpenConnections>,
@@ -363,11 +358,9 @@ impl<'a> RequestReader<'a> {
         let permit = Arc::clone(&self.pending_bytes).acquire_many_owned(permits).await.ok();
         let (responder, result) = Responder::with_refusals();
         self.enqueue(Pending::Response(result, permit)).await?;
-        // `regard` is the identity that the sender expects this server to have.
         self.deliver(Incoming::Request { from, request, regard: expected_peer, responder }).await
     }
 
-    /// Queues a pending response.
     async fn enqueue(&self, pending: Pending) -> Result<(), CloseReason> {
         self.pending.send(pending).await.map_err(|_| CloseReason::RequestDropped)
     }
@@ -401,7 +394,7 @@ impl<'a> RequestReader<'a> {
             regard: expected_peer,
             meta,
             state,
-            wanted: resume, // asks the receiver for the offset to resume from
+            wanted: resume,
             responder,
         })
         .await?;
@@ -520,8 +513,7 @@ async fn write_responses(
     }
 }
 
-/// Builds the frame for the core's result. An error means that the sender belongs to another cluster, and holds this
-/// server's cluster id.
+/// Builds the frame for the core's result.
 fn response_frame(context: &Context, result: RpcResult) -> ResponseFrame {
     match result {
         Ok(response) => context.local.response(&response),

@@ -1,7 +1,7 @@
 //! Sends one snapshot over a connection of its own.
 //!
-//! The request (`head`) is followed by the snapshot's data (`state`). A peer that supports resuming first responds with
-//! the offset from which it needs the data.
+//! The request is followed by the snapshot's data. A peer that supports resuming first responds with the offset from
+//! which it needs the data.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -30,7 +30,6 @@ pub(super) struct Transfer {
     pub(super) to: Peer,
     pub(super) sequence: Sequence,
     pub(super) request: Request,
-    /// The identity that the receiver must have.
     pub(super) expected_peer: ExpectedPeer,
     pub(super) state: SnapshotState,
     /// Set if the peer supports resuming from an offset.

@@ -26,7 +26,7 @@ struct Node {
     next: u64,
 }
 
-/// A non-default incarnation (the random number that identifies a server's disk), to check that it is transmitted.
+/// A non-default incarnation, to check that it is transmitted.
 const INCARNATION: Incarnation = Incarnation(0xfeed_0000_0000_0007);
 
 impl Node {
@@ -97,7 +97,6 @@ impl Node {
 
     async fn resumable_snapshot(&mut self) -> (ResumeOffset, mpsc::Receiver<io::Result<Bytes>>, Responder) {
         match self.next().await {
-            // `wanted` is the sender's request for the offset to resume from.
             Incoming::Snapshot { state, wanted: Some(resume), responder, .. } => (resume, state, responder),
             other => panic!("expected a resumable snapshot, got {other:?}"),
         }
@@ -172,7 +171,7 @@ const fn append_response(last_log: u64) -> Response {
         term: Term(1),
         success: true,
         last_log: LogIndex(last_log),
-        features: Features::OURS, // all protocol extensions that this version supports
+        features: Features::OURS,
         incarnation: INCARNATION,
     }
 }

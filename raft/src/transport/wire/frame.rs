@@ -1,9 +1,7 @@
 //! Request and response frames, and splitting a byte stream into them.
 //!
 //! As in hashicorp/raft, a request is a byte for its RPC type (`Call`) followed by a `MessagePack` map. A response is
-//! two `MessagePack` values: an error string, and a map or nil (0xc0). A header's extensions are the fields that this
-//! crate adds to the protocol. The `extensions` of a log entry are unrelated: they are hashicorp/raft's opaque
-//! metadata.
+//! two `MessagePack` values: an error string, and a map or nil (0xc0).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -107,7 +105,6 @@ impl RequestFrame {
         }
     }
 
-    /// The request's header.
     pub(crate) const fn header(&self) -> &super::Header {
         match self {
             Self::AppendEntries(request) => &request.header,

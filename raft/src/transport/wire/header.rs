@@ -15,8 +15,7 @@ pub struct Header {
     pub addr: Option<Bytes>,
     /// In requests, the ID of the intended receiver. This crate always sets it.
     pub to: Option<Bytes>,
-    /// The random number that identifies a server's disk. In requests, the one expected of the receiver; in responses,
-    /// the responder's own.
+    /// In requests, the incarnation expected of the receiver; in responses, the responder's own.
     pub incarnation: u64,
     /// The match index: in requests, the last log index that the receiver is known to have.
     pub held: u64,

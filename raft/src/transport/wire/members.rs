@@ -1,7 +1,4 @@
-//! Configurations and peer lists, as encoded in log entries and InstallSnapshot requests.
-//!
-//! The encoding is the `MessagePack` format of hashicorp/raft ("Go" below), in which 0xc0 is nil. An extension is a
-//! field that only this crate writes.
+//! Configurations and peer lists, as hashicorp/raft encodes them in log entries and InstallSnapshot requests.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,7 +12,7 @@ pub struct Server {
     pub suffrage: i64,
     pub id: Bytes,
     pub address: Bytes,
-    /// The random number that identifies the server's disk. An extension, omitted when zero.
+    /// An extension, omitted when zero.
     pub incarnation: u64,
 }
 

@@ -46,7 +46,7 @@ pub enum MsgpackError {
     TooLarge {
         /// A lower bound on the declared size.
         announced: u64,
-        /// The limit.
+        /// The largest accepted size, in bytes.
         limit: usize,
     },
     /// A list's declared length exceeds the limit.
@@ -54,7 +54,7 @@ pub enum MsgpackError {
     TooMany {
         /// The declared length.
         announced: u32,
-        /// The limit.
+        /// The largest accepted number of items.
         limit: usize,
     },
 }
@@ -130,7 +130,6 @@ pub(crate) fn put_signed(out: &mut BytesMut, value: i64) {
     }
 }
 
-/// Writes a boolean.
 pub(crate) fn put_bool(out: &mut BytesMut, value: bool) {
     out.put_u8(if value { 0xc3 } else { 0xc2 });
 }

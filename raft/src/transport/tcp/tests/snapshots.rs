@@ -1,8 +1,4 @@
-//! Snapshot transfers: complete, resumed, declined and truncated. `state(n)` generates `n` bytes of snapshot data.
-//!
-//! A `Node` is a transport with its inbox. Its methods `snapshot`, `resumable_snapshot`, `response` and `failure` wait
-//! for the next message, which must be of that kind. A snapshot is resumable if it is sent with a checksum; the
-//! receiver then replies with the offset to start from.
+//! Snapshot transfers: complete, resumed, declined and truncated.
 
 use tokio::net::TcpListener;
 
