@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Answer as RpcResult, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
+use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -305,7 +305,7 @@ async fn deliver_with_faults(
     to: &Peer,
     faults: MessageFaults,
     incoming: Incoming,
-    response: oneshot::Receiver<RpcResult>,
+    response: oneshot::Receiver<Answer>,
 ) -> Result<Response, SendError> {
     tokio::time::sleep_until(faults.arrival).await;
     if faults.request_lost {
@@ -323,7 +323,7 @@ async fn deliver_with_faults(
     result
 }
 
-async fn await_response(response: oneshot::Receiver<RpcResult>) -> Result<Response, SendError> {
+async fn await_response(response: oneshot::Receiver<Answer>) -> Result<Response, SendError> {
     match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
         Ok(response) => to_send_result(response.ok()),
         Err(_) => Err(SendError::TimedOut),
@@ -331,7 +331,7 @@ async fn await_response(response: oneshot::Receiver<RpcResult>) -> Result<Respon
 }
 
 /// The receiver either responded, rejected the sender's cluster ID, or dropped the request (`None`).
-fn to_send_result(response: Option<RpcResult>) -> Result<Response, SendError> {
+fn to_send_result(response: Option<Answer>) -> Result<Response, SendError> {
     match response {
         Some(response) => response.map_err(|cluster| SendError::OtherCluster { cluster }),
         None => Err(SendError::Broken(io::ErrorKind::ConnectionReset.into())),

@@ -24,7 +24,7 @@ use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadHalf, WriteHalf};
-use crate::transport::{Answer as RpcResult, Incoming, Responder, ResumeOffset};
+use crate::transport::{Answer, Incoming, Responder, ResumeOffset};
 
 /// Responses are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 64 << 10;
@@ -138,7 +138,7 @@ enum CloseReason {
 #[derive(Debug)]
 enum Pending {
     /// The core will respond. The permit bounds the total size of pending requests.
-    Response(oneshot::Receiver<RpcResult>, Option<OwnedSemaphorePermit>),
+    Response(oneshot::Receiver<Answer>, Option<OwnedSemaphorePermit>),
     /// The request is invalid, for this reason.
     Refused(String),
     /// Asks the sender to resume a snapshot at this offset.
@@ -514,7 +514,7 @@ async fn write_responses(
 }
 
 /// Builds the frame for the core's result.
-fn response_frame(context: &Context, result: RpcResult) -> ResponseFrame {
+fn response_frame(context: &Context, result: Answer) -> ResponseFrame {
     match result {
         Ok(response) => context.local.response(&response),
         Err(cluster) => ResponseFrame::refused(convert::other_cluster(cluster)),
