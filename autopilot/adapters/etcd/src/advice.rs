@@ -4,8 +4,8 @@ use autopilot::{Finding, NodeStatus, Reason, State};
 
 pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
 
-/// Adapts a finding (a condition that needs an operator) to etcd. Replaces advice to drain a voter, because etcd
-/// cannot demote one, and drops advice about a standby (a learner that is kept in reserve).
+/// Adapts a finding to etcd. Replaces advice to drain a voter, because etcd cannot demote one, and drops advice about a
+/// standby.
 pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
     let mut finding = finding.clone();
     let server = finding.server.as_ref().and_then(|id| state.server(id));
@@ -17,8 +17,7 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
             server.name
         );
     }
-    // `NotWanted`: the voter selection policy does not promote this learner. Other messages to the operator, with the
-    // codes `standby` and `version-refused`, already explain why.
+    // The notes `standby` and `version-refused` already explain why such a learner is not promoted.
     let is_standby =
         server.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NotWanted { .. }));
     (!is_standby).then_some(finding)
@@ -58,8 +57,6 @@ mod tests {
 
     #[test]
     fn running_voter_gets_etcd_specific_remedy() {
-        // Build a two-voter cluster (`Situation`), and run one control loop iteration (`Round`) on it with the default
-        // voter selection policy.
         let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
         let text = |code| {
             adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)

@@ -1,5 +1,4 @@
-//! An [`ApplicationIntegration`] backed by etcd itself. It keeps the ledger (autopilot's state that survives a
-//! failover) in an etcd key, shared by all watchers (the processes that run autopilot beside the cluster).
+//! An [`ApplicationIntegration`] backed by etcd itself. It keeps the ledger in an etcd key, shared by all watchers.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,8 +16,8 @@ pub(crate) const LEDGER_KEY: &str = "/autopilot/ledger";
 /// The maximum clock skew between two watchers.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-/// The integration for one autopilot instance. It stores the ledger only if `is_active`, which means that its watcher
-/// holds the etcd lock that permits changes.
+/// The integration for one autopilot instance. It stores the ledger only if `is_active`, that is, while its watcher
+/// holds the lock.
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,

@@ -1,4 +1,4 @@
-//! [`Cluster`] for etcd. It is used directly, or through a watcher: a process that runs autopilot beside the cluster.
+//! Implements [`Cluster`] for etcd.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,7 +47,6 @@ pub struct EtcdCluster {
     pub(crate) lock: Option<Lock>,
     /// Set for a watcher that only observes, and must append nothing to the log.
     pub(crate) read_only: bool,
-    /// What each member's metrics show about its process, such as its start time and disk sync time.
     processes: Mutex<BTreeMap<ServerId, Process>>,
     /// Each member's zone, by member name or id.
     pub(crate) zones: Mutex<BTreeMap<String, String>>,
@@ -205,7 +204,6 @@ impl Cluster for EtcdCluster {
             .collect()
     }
 
-    /// Returns etcd's alarms and any split brain as findings: conditions that need an operator.
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
         Ok(self.status().await?.alarms())
     }

@@ -1,5 +1,4 @@
-//! A lease-based lock in etcd. Of the watchers (the processes that run autopilot beside the cluster), only its holder
-//! may make changes.
+//! A lease-based lock in etcd. Only the watcher that holds it may make changes.
 
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ pub(crate) const KEY: &str = "/autopilot/lock";
 /// The lock expires after this time unless its holder renews it.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
 
-/// The holder of the lock.
 pub(crate) enum Holder {
     /// This watcher. If the lease has changed, another watcher may have held the lock in between.
     Local {

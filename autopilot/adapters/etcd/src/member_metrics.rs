@@ -48,7 +48,7 @@ impl Process {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Database {
-    /// The member.
+    /// The id of the member that stores it.
     pub member: ServerId,
     /// The size of the file, which counts against the quota.
     pub size: u64,
@@ -59,7 +59,6 @@ pub struct Database {
 }
 
 impl Database {
-    /// Returns a warning for the operator if the database of the member `name` is near its quota.
     pub(crate) fn note(&self, name: &str) -> Option<Note> {
         let quota = self.quota.filter(|quota| self.size >= quota / 100 * QUOTA_WARNING_PERCENT)?;
         let remedy = if self.in_use < self.size / 2 {

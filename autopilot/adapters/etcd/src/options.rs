@@ -24,7 +24,7 @@ const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; 
 pub struct Options {
     /// Client URLs of members, or `HOST:PORT`. The other members are discovered through them.
     pub endpoints: Vec<String>,
-    /// The CA certificate: the PEM file of the CA that signed the members' certificates. If set, only HTTPS is used.
+    /// The PEM file of the CA that signed the members' certificates. If set, only HTTPS is used.
     #[doc(alias = "CA")]
     pub authority: Option<PathBuf>,
     /// The client certificate and its key, as PEM files, for mutual TLS.

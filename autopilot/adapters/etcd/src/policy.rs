@@ -1,5 +1,5 @@
-//! The promoter (the policy that selects voters) for etcd. It promotes conservatively, because etcd cannot demote a
-//! voter: learners beyond the target number of voters are kept in reserve, as standbys, until a voter is dead.
+//! The promoter for etcd. It promotes conservatively, because etcd cannot demote a voter: learners beyond the target
+//! number of voters stay standbys until a voter is dead.
 
 use autopilot::promoter::ProposedChange;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
@@ -7,9 +7,10 @@ use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, Stabl
 use crate::cluster::ZONE;
 use crate::versions::forbids_promotion;
 
-/// The target number of voters, and the names or ids of the preferred leaders. See [`Settings`](crate::Settings).
 pub(crate) struct Policy {
+    /// The target number of voters.
     pub(crate) voters: Option<usize>,
+    /// The names or ids of the preferred leaders.
     pub(crate) leaders: Vec<String>,
 }
 
@@ -62,8 +63,6 @@ impl Promoter for Policy {
 
         let preferred =
             || servers().filter(|server| self.leaders.iter().any(|name| has_name_or_id(server, name)));
-        // A healthy, stable voter that passed its latest health check (`is_undoubted_voter`), and is neither much
-        // slower than the others nor partly partitioned (`is_outlier`).
         let is_eligible = |server: &&ServerState| {
             server.is_undoubted_voter()
                 && !server.is_outlier()
@@ -96,7 +95,6 @@ mod tests {
     #[test]
     fn standby_is_chosen_from_zone_with_fewest_voters() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
-        // A `Situation` builds the inputs of a round (one control loop iteration). `hand` is the operator overrides.
         let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
         let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
         for (server, zone) in state.servers.values_mut().zip(["east", "west", "east", "north"]) {

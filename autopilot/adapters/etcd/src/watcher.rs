@@ -1,7 +1,5 @@
-//! The watcher runs autopilot alongside etcd. Of several watchers, only the holder of a lock in etcd makes changes.
-//!
-//! It starts a new autopilot instance (a run) for each term, and whenever it acquires or loses the lock. Each run loads
-//! the ledger, the autopilot state that survives a failover, such as operator overrides.
+//! Follows etcd's leader and lock. It starts a new run of autopilot for each term, and whenever it acquires or loses
+//! the lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +31,7 @@ pub struct Settings {
     pub config: Config,
     /// Autopilot's intervals and timeouts.
     pub intervals: Intervals,
-    /// The target number of voters. Further learners are kept in reserve as standbys, until a voter has been dead for
-    /// long enough.
+    /// The target number of voters. Further learners stay standbys until a voter has been dead for long enough.
     pub voters: Option<usize>,
     /// Names or ids of the preferred leaders, if any.
     pub leaders: Vec<String>,
@@ -64,24 +61,26 @@ pub enum WatcherMode {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// The mode: whether this watcher is making changes.
+    /// Whether this watcher is making changes.
     pub duty: WatcherMode,
     /// The members and their health.
     pub state: Arc<State>,
-    /// The decisions of the last control loop iteration, with their reasons.
+    /// The decisions of the last round, with their reasons.
     pub plan: Arc<Plan>,
-    /// The dry-run plan: the steps that autopilot would take. If `None`, a note says why.
+    /// The steps that autopilot would take. If `None`, a note says why.
     pub proposal: Option<DryRunPlan>,
     /// Warnings and advice for the operator.
     pub notes: Vec<Note>,
-    /// The findings: conditions that need an operator ([`Autopilot::findings`]), except those that have a note with
-    /// their code.
+    /// The [`Autopilot::findings`], except those that have a note with their code.
     pub findings: Vec<Finding>,
     /// The databases of the members that respond.
     pub databases: Vec<Database>,
 }
 
-/// Runs autopilot alongside an etcd cluster. Call [`Watcher::poll`] in a loop, and [`Watcher::stop`] at the end.
+/// A watcher runs autopilot beside an etcd cluster, and is unrelated to etcd's watch API. Of several watchers, only the
+/// holder of a lock in etcd makes changes.
+///
+/// Call [`Watcher::poll`] in a loop, and [`Watcher::stop`] at the end.
 #[derive(Debug)]
 pub struct Watcher {
     cluster: Arc<EtcdCluster>,
@@ -251,7 +250,6 @@ impl Watcher {
             );
             notes.push(Note { code: "standby", text });
         }
-        // `Floor`: removing a dead voter would leave fewer voters than the cluster had when all were healthy.
         let unreplaced =
             plan.decisions.iter().any(|decision| matches!(decision.reason, Reason::Floor { .. }));
         if unreplaced && servers().all(|server| server.is_voter()) {

@@ -43,7 +43,6 @@ pub struct OpenRaftCluster<R: RaftApi> {
     noop: Option<Box<dyn Fn() -> R::Request + Send + Sync>>,
     /// Infers the time of last contact from replication progress on 0.9, which does not report it.
     progress: Mutex<Progress>,
-    /// Detects that this leader is stuck: it cannot commit, because it is partitioned or its disk hangs.
     watchdog: Mutex<Watchdog>,
     /// The current members, and the index at which they were first seen.
     members: Mutex<Option<(Configuration, LogIndex)>>,
@@ -318,7 +317,6 @@ impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
             && self.raft.status().is_ok_and(|status| status.needing_snapshot().next().is_some())
     }
 
-    /// Reports a stuck leader as a finding: a condition that needs an operator.
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
         let status = self.raft.status()?;
         if !self.is_stuck(&status) {

@@ -24,12 +24,12 @@
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock and starts tasks")]
 
 mod cluster;
-mod progress; // Infers the last contact on 0.9.
-mod raft_api; // The interface common to all supported versions.
+mod progress;
+mod raft_api;
 #[cfg(feature = "v0-10")]
 mod v0_10;
 #[cfg(feature = "v0-9")]
 mod v0_9;
-mod watchdog; // Detects a leader that cannot commit.
+mod watchdog;
 
 pub use cluster::OpenRaftCluster;

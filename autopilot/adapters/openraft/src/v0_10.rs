@@ -23,7 +23,6 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftApi for Raft<C, M> {
     const BLANK_ENTRIES: bool = true;
 
     fn capabilities() -> Capabilities {
-        // `atomic`: several members can change in one step.
         Capabilities { atomic: true, ..Capabilities::default() }
     }
 

@@ -1,4 +1,4 @@
-//! Implements [`RaftApi`], this adapter's interface to all supported versions of openraft, for openraft 0.9.
+//! Implements [`RaftApi`] for openraft 0.9.
 
 use async_trait::async_trait;
 use autopilot::membership::EntryId;

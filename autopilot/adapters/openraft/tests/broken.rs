@@ -1,4 +1,4 @@
-//! The fault conformance suite must reject an adapter that hides faults. The `CutOff` scenarios are partitions.
+//! The fault conformance suite must reject an adapter that hides faults.
 
 use std::sync::Arc;
 

@@ -1,6 +1,4 @@
 //! Fault tests for both openraft versions. Apart from the conformance suite, autopilot runs at its default intervals.
-//!
-//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added.
 
 use std::time::Duration;
 
@@ -53,7 +51,6 @@ pub(crate) fn server(id: &str) -> Server {
 }
 
 pub(crate) async fn start_healthy(servers: &impl VersionedCluster) -> Supervisor {
-    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
     application
         .set_config(Some(Config { last_contact_threshold: Duration::from_secs(2), ..Config::default() }));
@@ -88,8 +85,7 @@ async fn autopilot_ends_when_the_core_crashes<V: VersionedCluster>() {
 async fn leader_raises_alarm_while_without_quorum<V: VersionedCluster>() {
     let mut servers = V::start_three_voters().await;
     let autopilot = start_healthy(&servers).await.current().unwrap();
-    // The alarm must be raised even without the no-op entries that reconciliation writes. It appears among the
-    // findings, the conditions that need an operator.
+    // The alarm must be raised even without the no-op entries that reconciliation writes.
     autopilot.disable_reconciliation();
     let has_alarm = || autopilot.findings().iter().any(|finding| finding.code == "leader-unconfirmed");
     servers.cut_off(&server("0")).await;

@@ -1,11 +1,8 @@
 //! Tests autopilot's openraft adapter on real servers of openraft 0.9 and 0.10, with in-memory stores and network.
 #![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 
-// Checks that the conformance suite rejects an adapter that hides faults.
 mod broken;
-// Fault tests for both versions.
 mod faults;
-// The state of the in-memory network.
 mod links;
 mod v0_10;
 mod v0_9;
@@ -14,8 +11,8 @@ use std::time::Duration;
 
 use autopilot::{Cluster, ClusterView};
 
-/// Waits until the server is a ready leader (it has committed an entry of its term) with a committed configuration, and
-/// its view of the cluster satisfies `condition`.
+/// Waits until the server is a ready leader with a committed configuration, and its view of the cluster satisfies
+/// `condition`.
 async fn wait_until(adapter: &dyn Cluster, condition: impl Fn(&ClusterView) -> bool) -> ClusterView {
     for _ in 0..3000 {
         match adapter.view().await {

@@ -1,8 +1,4 @@
 //! A test cluster of openraft 0.9, and the tests specific to that version.
-//!
-//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added. An
-//! adapter is a server's implementation of `Cluster`, the trait through which autopilot controls Raft. A `Supervisor`
-//! runs autopilot while its server leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,7 +32,6 @@ type Running = (Raft<Types>, Arc<dyn Cluster>);
 pub(crate) struct Servers {
     running: Arc<Mutex<BTreeMap<u64, Running>>>,
     stores: Arc<Mutex<BTreeMap<u64, Store>>>,
-    /// Whether to wrap the adapters in [`Broken`], which hides faults.
     pub(crate) broken: bool,
     links: Links,
     from: u64,
@@ -230,10 +225,8 @@ async fn change_is_refused_if_members_changed_since_view() {
 #[tokio::test(start_paused = true)]
 async fn leader_drain_is_refused_without_leadership_transfer() {
     let servers = Servers::start_three_voters().await;
-    // The application reports these servers as alive.
     let supervisor = servers.supervise(FakeApplication::knowing(&["0", "1", "2"]));
     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    // A drain asks a server to give up its vote and leadership.
     for error in [
         autopilot.drain("0", "").await.unwrap_err().to_string(),
         autopilot.transfer_leadership(None).await.unwrap_err().to_string(),
@@ -250,7 +243,6 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     let (raft, interval) = (servers.peer().unwrap(), Duration::from_millis(300));
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
     let mut config = autopilot::Config { server_stabilization_time: interval, ..Default::default() };
-    // `suspension` is how long a leader that may itself be faulty refrains from removals.
     (config.removal.voter_after, config.health.suspension) = (Some(interval), interval);
     application.set_config(Some(config));
     let cluster = OpenRaftCluster::new(raft.clone());
@@ -272,8 +264,8 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     assert!(tokio::time::timeout(Duration::from_secs(60), instances.wait_for(|_| false)).await.is_ok());
 }
 
-/// Autopilot checks which servers can persist by writing a no-op. On 0.9 that is an empty membership change, unless a
-/// concurrent write serves the purpose or the application supplies its own no-op.
+/// On 0.9 the no-op is an empty membership change, unless a concurrent write serves the purpose or the application
+/// supplies its own no-op.
 #[tokio::test(start_paused = true)]
 async fn application_write_or_noop_avoids_membership_entry() {
     let servers = Servers::start_three_voters().await;

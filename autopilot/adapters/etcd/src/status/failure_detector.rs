@@ -24,8 +24,8 @@ pub(crate) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// `link` is the leader's view of its connection to the member; `None` when the leader's metrics are unavailable.
-    /// Returns `Failed` if there is recent evidence that the member is dead, and otherwise `Unknown`.
+    /// `link` is `None` when the leader's metrics are unavailable. Returns `Failed` if there is recent evidence that
+    /// the member is dead, and otherwise `Unknown`.
     pub(super) fn observe(&mut self, link: Option<Link<'_>>, now: Instant) -> NodeStatus {
         if let Some(link) = link {
             self.received.take_if(|(before, _)| before != link.received);

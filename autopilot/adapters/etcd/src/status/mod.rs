@@ -143,7 +143,6 @@ impl ClusterStatus {
         self.members.iter().map(known).collect()
     }
 
-    /// Returns the alarms as findings: conditions that need an operator.
     pub(crate) fn alarms(&self) -> Vec<Finding> {
         self.alarm_notes().map(|note| Finding::new(note.code, note.text)).collect()
     }
@@ -165,7 +164,6 @@ impl ClusterStatus {
         alarms.chain(self.split_brain.clone().map(|text| Note { code: "two-leaders", text }))
     }
 
-    /// Returns the warnings for the operator.
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Err(reason) = &self.leader {

@@ -18,12 +18,10 @@ use crate::wire::{MemberInfo, Members, Number, Status};
 
 /// A member counts as alive until it has been silent for this many timeouts, so one late response is tolerated.
 const ALIVE_TIMEOUT_MULTIPLIER: u32 = 6;
-/// For this long after the start of a probe (no-op writes that test which members can persist), results are cached only
-/// briefly, or the cache would look like a slow disk.
+/// For this long after the start of a probe, results are cached only briefly, or the cache would look like a slow disk.
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
 /// The minimum time between two attempts to replace an etcd auth token that may be stale.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The watcher in this message is the process that runs autopilot beside the etcd cluster.
 const OTHER_CLUSTER: &str =
     "a different cluster responds at this URL (restart the watcher if etcd was restored or rebuilt)";
 
@@ -41,7 +39,6 @@ struct MemberList {
 }
 
 pub(crate) struct Poller {
-    /// The options, TLS settings and auth token that all member clients share.
     shared: Arc<Shared>,
     endpoints: Vec<String>,
     /// The clients for the configured endpoints and for the advertised client URLs.
@@ -79,8 +76,8 @@ impl Poller {
         Ok(poller)
     }
 
-    /// Returns the last result if it is recent. Autopilot queries several times per control loop iteration, and a hung
-    /// member would delay each query.
+    /// Returns the last result if it is recent. Autopilot queries several times per round, and a hung member would
+    /// delay each query.
     pub(crate) fn recent(&self) -> Option<Arc<ClusterStatus>> {
         let probing = self.latest_probe.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
         let age_max = self.shared.options.timeout / if probing { 16 } else { 1 };
@@ -307,7 +304,6 @@ async fn apply_leader_metrics(list: &MemberList, members: &mut [Member]) -> Opti
     };
     let now = Instant::now();
     for member in &mut *members {
-        // What the leader's metrics say about its connection to this member.
         let link = metrics.as_ref().and_then(|metrics| Some(metrics.as_ref().ok()?.link(&member.id())));
         if unknown(member) {
             member.liveness = member.failure_detector.observe(link, now);

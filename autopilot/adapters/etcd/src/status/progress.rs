@@ -1,8 +1,8 @@
 //! Derives a member's durable index from its status.
 //!
 //! etcd publishes the commit index of a batch before it syncs the batch, and starts the next batch only after the sync.
-//! A member with a hung disk can therefore advance once more, but not twice. So a probe (a no-op write that tests which
-//! members can persist) has two entries, and the first one does not count as progress.
+//! A member with a hung disk can therefore advance once more, but not twice. So a probe has two entries, and the first
+//! one does not count as progress.
 
 use autopilot::LogIndex;
 

@@ -5,8 +5,7 @@ use serde_json::json;
 use crate::client::MemberClient;
 use crate::wire::{Number, Status};
 
-/// Returns a description of the split brain if one of `others` follows a different leader than `source`, the member
-/// that the member list was read from.
+/// Returns a description of the split brain if one of `others` follows a different leader than `source`.
 ///
 /// A deposed leader that is partitioned or hung still claims to lead, so both sides must prove a quorum. `source` goes
 /// last, which rules out an election between the two proofs.

@@ -1,7 +1,5 @@
 //! An in-process openraft cluster with autopilot: a learner is promoted, a dead voter is removed, and leadership is
-//! transferred. Each server has a supervisor, which runs autopilot while that server leads.
-//!
-//! `cargo run -p autopilot-openraft --all-features --example heal`
+//! transferred.
 #![allow(clippy::disallowed_methods, reason = "an application starts its own tasks")]
 
 mod network;
@@ -29,7 +27,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         min_quorum: 3,
         ..Config::default()
     };
-    // `suspension` is how long a leader that may itself be faulty refrains from removals.
     (config.removal.voter_after, config.health.suspension) = (Some(second), second);
     application.set_config(Some(config));
 

@@ -1,6 +1,4 @@
 //! A test cluster of openraft 0.10, and the tests specific to that version.
-//!
-//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added.
 
 mod network;
 mod store;
