@@ -45,7 +45,7 @@ pub enum DurationError {
     /// A number has no unit, and could mean seconds or nanoseconds.
     #[error("{text:?} has no unit; write {hint} (units: ns, us, ms, s, m, h)")]
     NoUnit {
-        /// The input.
+        /// The rejected text.
         text: String,
         /// The suggested spelling.
         hint: String,
@@ -53,7 +53,7 @@ pub enum DurationError {
     /// A unit has a capital letter.
     #[error("{text:?} is not a duration: units are lower-case; write {hint}")]
     Capitals {
-        /// The input.
+        /// The rejected text.
         text: String,
         /// The suggested spelling.
         hint: String,

@@ -1,6 +1,4 @@
 //! A buffer of the local autopilot's recent events, and of the audit log of earlier leaders.
-//!
-//! Autopilot runs only on the leader, so one run of it lasts from an election to the loss of leadership.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -101,8 +99,7 @@ impl EventLog {
             by: by.to_string(),
             term,
             change: true,
-            // The configuration index on which a decision was based, and the hash of its inputs, apply only to
-            // autopilot.
+            // These apply only to autopilot's own decisions.
             decided_on: None,
             configuration_index: None,
             inputs: None,

@@ -37,7 +37,7 @@ impl History {
         self.0.lock().iter().copied().collect()
     }
 
-    /// Adds a sample. `state` is autopilot's view of the cluster, which exists only on the leader.
+    /// Adds a sample. Only the leader has a `state`.
     pub(crate) fn record(&self, state: Option<&State>, progress: LogProgress) {
         let contact = state.map_or(progress.leader_contact, |state| {
             state.voters.iter().filter_map(|id| state.server(id)?.stats.last_contact).max()

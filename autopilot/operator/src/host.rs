@@ -1,7 +1,4 @@
-//! What the operator API needs from its host, the program that runs autopilot.
-//!
-//! The host may select voters with a built-in promoter (voter selection policy), which [`Rules`] configure, or with one
-//! of its own.
+//! What the operator API needs from its host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +55,8 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
-    /// Returns why this autopilot must not write to the cluster, if so. It then accepts no operator overrides, such as
-    /// drains, and does not approve stopping a server.
+    /// Returns why this autopilot must not write to the cluster, if so. It then accepts no operator overrides and does
+    /// not approve stopping a server.
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
         let _ = autopilot;
         None
@@ -75,8 +72,7 @@ pub trait Host: Send + Sync + 'static {
         autopilot.state()
     }
 
-    /// Returns autopilot's findings: conditions that need an operator, such as a slow disk. A host may adapt their
-    /// advice to its Raft implementation.
+    /// Returns autopilot's findings. A host may adapt their advice to its Raft implementation.
     fn findings(&self, autopilot: &Autopilot) -> Vec<Reason> {
         autopilot.findings().iter().map(|finding| Reason::new(&finding.code, &finding.text)).collect()
     }
@@ -138,7 +134,7 @@ impl Host for Supervisor {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerName {
-    /// The id.
+    /// The id to which the name resolves.
     pub id: ServerId,
     /// The name; empty if unknown.
     pub name: String,
@@ -158,7 +154,7 @@ impl ServerName {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct LogProgress {
-    /// The commit index.
+    /// The highest index that this server knows to be committed.
     pub commit_index: u64,
     /// On a follower, the time since the last contact with the leader.
     pub leader_contact: Option<Duration>,

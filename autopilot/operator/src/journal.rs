@@ -1,5 +1,5 @@
-//! An on-disk journal of this server's autopilot rounds (control loop iterations), so that they can be replayed under
-//! another configuration even after a failover.
+//! An on-disk journal of this server's autopilot rounds, so that they can be replayed under another configuration even
+//! after a failover.
 //!
 //! It is a directory of gzip files with one round per line, each named after its creation time in milliseconds. Rounds
 //! are similar, so each takes a few hundred bytes. Nothing is synced: a power failure loses the last seconds.
@@ -22,7 +22,6 @@ use crate::clock::unix_ms;
 
 /// The journal's subdirectory of the data directory.
 const DIRECTORY: &str = "autopilot-rounds";
-/// The file name suffix.
 const SUFFIX: &str = ".jsonl.gz";
 /// The file size limit, small enough to read a file at once.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -38,7 +37,7 @@ struct Line<'a> {
     inputs: &'a Inputs,
     evidence: &'a Evidence,
     step: &'a Option<PlannedStep>,
-    /// The policy settings ([`Rules`](crate::settings::Rules)), unless they are the default.
+    /// Omitted if they are the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<Value>,
 }
@@ -65,7 +64,6 @@ impl ClockReading {
     }
 }
 
-/// A journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JournalFile {
     /// The creation time in Unix milliseconds, also its name.
@@ -168,7 +166,7 @@ impl Journal {
     }
 }
 
-/// Journals rounds until the server stops. `runs` holds the autopilot instance that is running while this server leads.
+/// Journals rounds until the server stops.
 pub(crate) async fn record(directory: &Path, mut runs: watch::Receiver<Option<Autopilot>>) {
     let mut journal = Journal::new(directory);
     loop {
@@ -217,7 +215,6 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
-        // The inputs of a round in a three-voter cluster, decided by the default voter selection policy.
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let step = Round::run(&inputs, &StablePromoter).plan.step;
         Record { inputs, step }

@@ -1,7 +1,6 @@
 //! The operator HTTP API, events, metrics and web UI of autopilot, for any Raft implementation.
 //!
-//! An [`Operator`] serves them for a [`Host`], the program that runs autopilot. The simplest host is a
-//! [`Supervisor`](autopilot::Supervisor):
+//! An [`Operator`] serves them for a [`Host`]. The simplest host is a [`Supervisor`](autopilot::Supervisor):
 //!
 //! ```
 //! use std::sync::Arc;
@@ -29,15 +28,12 @@ pub mod clock;
 pub mod duration;
 pub mod http;
 pub mod settings;
-// Cleans up values that a user typed into a shell or a text file.
 pub mod typed;
 
 mod endpoints;
 mod events;
-// The metrics of the last hour, for the web UI's charts.
 mod history;
 mod host;
-// An on-disk record of the control loop's iterations, from which they can be replayed.
 mod journal;
 mod metrics;
 mod operator;

@@ -1,8 +1,4 @@
-//! The entry point: the routes and background tasks that the operator API adds to its host, the program that runs
-//! autopilot.
-//!
-//! Each route has a [`Place`], which says which server responds. One task records autopilot's rounds (control loop
-//! iterations) in a journal on disk. The path `orders` lists the operator overrides, such as cordons and drains.
+//! The entry point: the routes and background tasks that the operator API adds to its host.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -56,8 +52,7 @@ impl Operator {
         }))
     }
 
-    /// Records events, history (samples for the web UI's charts), metrics and rounds until [`Operator::stop`] is
-    /// called. It follows [`Host::runs`], which yields the running autopilot whenever this server leads.
+    /// Records events, history, metrics and rounds until [`Operator::stop`] is called.
     pub async fn run(self: Arc<Self>) {
         let Context { host, events, history, metrics, journal, stopping, .. } = &*self.0;
         let sample = async {

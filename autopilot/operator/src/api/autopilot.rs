@@ -1,7 +1,6 @@
-//! The JSON responses of the autopilot endpoints: health, state, reasons, events, and operator overrides (cordons,
-//! drains, pauses and maintenance windows, which the API calls orders).
+//! The JSON responses of the autopilot endpoints: health, state, reasons, events, and operator overrides.
 //!
-//! Fields marked "Extension" are not in Consul's schema. A round is one iteration of autopilot's control loop.
+//! Fields marked "Extension" are not in Consul's schema.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +87,7 @@ pub struct AutopilotState {
     pub severity: String,
     /// Extension: the quorum size.
     pub quorum: usize,
-    /// Extension: the name of the promoter, the policy that selects voters.
+    /// Extension: the name of the promoter.
     pub promoter: String,
     /// Extension: the log index of the configuration.
     pub configuration_index: u64,
@@ -121,7 +120,6 @@ pub struct DomainTolerance {
 pub struct Domain {
     pub voters: usize,
     pub healthy_voters: usize,
-    /// The standbys: healthy non-voters that are eligible for promotion.
     pub standbys: usize,
     /// Whether the cluster tolerates the loss of this domain.
     pub expendable: bool,
@@ -257,7 +255,7 @@ pub struct ServerState {
     /// Extension: the round trip from the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip: Option<GoDuration>,
-    /// Extension: whether it is an outlier: much slower than most voters, or unable to reach a member that they reach.
+    /// Extension: whether it is an outlier.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub outlier: bool,
     /// Extension: how long the server has been healthy.
@@ -266,7 +264,7 @@ pub struct ServerState {
     /// Extension: why the server is unhealthy.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Reason>,
-    /// Extension: why the server is suspect: failed health checks that do not make it unhealthy yet.
+    /// Extension: the failed health checks for which the server is in doubt.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<Reason>,
     /// Extension: how much longer it counts as a new server that is still catching up.
@@ -370,12 +368,10 @@ pub struct RoundsPart {
 #[non_exhaustive]
 pub struct Orders {
     pub paused: Option<Paused>,
-    /// The cordoned servers, which are neither promoted nor given leadership.
     pub cordoned: Vec<Ordered>,
-    /// The drained servers, which give up leadership and their vote.
     pub drained: Vec<Ordered>,
     pub maintenance: Vec<Maintenance>,
-    /// The servers that were approved for stopping. Safety checks for other servers count them as down.
+    /// The servers that were approved to stop.
     pub leaving: Vec<Leaving>,
 }
 
@@ -425,7 +421,7 @@ pub struct Maintenance {
     pub given: Given,
 }
 
-/// A stop approval: the server counts as down until it restarts or the approval expires.
+/// A hold on a server that was approved to stop.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -446,7 +442,7 @@ pub struct Stop {
     pub reasons: Vec<Reason>,
 }
 
-/// A tombstone, the record of a removed server: one entry of `operator/autopilot/tombstones`.
+/// A tombstone: one entry of `operator/autopilot/tombstones`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -460,8 +456,7 @@ pub struct Removed {
     /// The log index of the removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The server's generation at its removal: a number that each start of its process raises. The server may rejoin
-    /// with a later one.
+    /// The server's generation at its removal. The server may rejoin with a later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
 }

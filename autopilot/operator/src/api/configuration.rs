@@ -50,11 +50,11 @@ pub(crate) struct Health {
     /// with `flap_half_life`.
     flap_limit: u32,
     flap_half_life: GoDuration,
-    /// How long removals and demotions are suspended when the leader itself may be faulty.
+    /// How long a suspension lasts.
     suspension: GoDuration,
     /// How long a new server may catch up without progress before it counts as dead.
     joining: GoDuration,
-    /// How many witnesses (other servers) must confirm a failure.
+    /// How many witnesses must confirm a failure.
     witnesses: usize,
 }
 
@@ -327,7 +327,6 @@ mod tests {
 
     #[test]
     fn settings_round_trip_through_json() {
-        // `reference()` has the values of hashicorp/raft-autopilot.
         let settings = AutopilotSettings {
             health: HealthPolicy { flap_limit: 7, witnesses: 2, ..HealthPolicy::reference() },
             removal: RemovalPolicy { only_when_replaced: true, ..RemovalPolicy::default() },

@@ -23,9 +23,9 @@ pub struct ReplicaDigest {
     #[serde(rename = "ID")]
     pub id: String,
     pub node: String,
-    /// The hash of the state, in hex; empty after an error.
+    /// In hex; empty after an error.
     pub digest: String,
-    /// Identifies the server's executable: it is equal on servers that run the same one.
+    /// The server's build id.
     pub build: String,
     /// Why there is no digest.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -1,4 +1,4 @@
-//! Converts autopilot's state to its API form. A domain is a failure domain, such as a zone.
+//! Converts autopilot's state to its API form.
 
 use autopilot::health::NodeType;
 use autopilot::plan::Plan;
@@ -34,7 +34,6 @@ impl AutopilotState {
             domain_tolerance: state.domain_tolerance.as_ref().map(domain_tolerance),
             severity: state.severity.as_str().to_owned(),
             quorum: state.quorum,
-            // The name of the policy that selects voters.
             promoter: state.promoter.clone(),
             configuration_index: state.configuration_index.0,
             decisions: decisions.collect(),
@@ -43,14 +42,11 @@ impl AutopilotState {
     }
 }
 
-/// Converts how many domains the cluster can lose, in the worst and in the best case.
 fn domain_tolerance(tolerance: &autopilot::health::DomainTolerance) -> DomainTolerance {
     let domain = |domain: &autopilot::health::DomainState| Domain {
         voters: domain.voters,
         healthy_voters: domain.healthy_voters,
-        // Healthy non-voters that are eligible for promotion.
         standbys: domain.standbys,
-        // Whether the cluster tolerates the loss of this domain.
         expendable: domain.expendable,
     };
     DomainTolerance {
@@ -86,13 +82,10 @@ fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
         node_type: server.node_type.to_string(),
         sync_time: server.latency().sync_time.map(GoDuration),
         round_trip: server.latency().round_trip.map(GoDuration),
-        // Much slower than most voters, or unable to reach a member that they reach.
         outlier: server.is_outlier(),
         stable_for: healthy.then(|| GoDuration::of_millis(stable_for)),
-        // How long it remains in the grace period of a new server.
         joining_for: server.joining_for(now).map(GoDuration::of_millis),
         reasons: reasons(&server.health.reasons),
-        // Failed health checks that do not make the server unhealthy yet.
         doubts: reasons(&server.health.doubts),
         blocked_by: server.blocked_by.as_ref().map(|blocked| Reason::new(blocked.code(), blocked)),
     }

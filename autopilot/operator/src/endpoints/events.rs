@@ -5,8 +5,7 @@ use std::sync::Arc;
 use super::Context;
 use crate::http::{ApiError, Call, Reply};
 
-/// Returns the leader's events after `index`. `wait` blocks until there are any. `audit` selects the audit log:
-/// membership changes, failed attempts and operator overrides.
+/// Returns the leader's events after `index`. `wait` blocks until there are any. `audit` selects the audit log.
 pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let after = request.params.number("index")?.unwrap_or(0);
     let audit = request.params.flag("audit");
@@ -21,7 +20,6 @@ pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     let mut last_index = context.events.watch();
-    // Autopilot runs only on the leader. This changes whenever the embedding program (`host`) starts or stops it.
     let mut autopilot_changes = context.host.runs();
     // Ignore earlier leader changes.
     autopilot_changes.mark_unchanged();

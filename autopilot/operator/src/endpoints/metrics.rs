@@ -9,7 +9,6 @@ use crate::http::{ApiError, Call, Reply};
 
 /// Returns the metrics as JSON, or in the Prometheus text format.
 pub(crate) async fn metrics(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
-    // `host`, the program that runs autopilot, adds its own gauges.
     context.metrics.record(|| {
         crate::metrics::report_health(context.state().as_deref());
         crate::metrics::report_memory();

@@ -2,18 +2,12 @@
 
 pub(crate) mod events;
 pub(crate) mod metrics;
-// Cordons, drains, pauses, maintenance windows and safe-to-stop checks.
 pub(crate) mod overrides;
-// Explanations of autopilot's decisions, and dry runs of its next changes.
 pub(crate) mod plan;
-// A dry run of a configuration change.
 pub(crate) mod preview;
-// Coordinates a rolling restart.
 pub(crate) mod restart;
-// The status, member and Raft endpoints, for programs that do not use `autopilot-node`.
 pub(crate) mod standalone;
 pub(crate) mod state;
-// Resolves the server that a request names.
 pub(crate) mod target;
 pub(crate) mod ui;
 
@@ -34,12 +28,11 @@ use crate::metrics::Metrics;
 
 /// The state shared by the handlers.
 pub(crate) struct Context {
-    /// The program that runs autopilot.
     pub(crate) host: Arc<dyn Host>,
     pub(crate) events: EventLog,
     pub(crate) history: History,
     pub(crate) metrics: Metrics,
-    /// The directory in which autopilot's control loop iterations are recorded, if enabled.
+    /// The directory of the journal, if it is enabled.
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
     pub(crate) blocking_queries: Arc<Semaphore>,
@@ -49,7 +42,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Returns the running autopilot, which the host publishes through `runs`. Only the leader has one.
+    /// Returns the running autopilot. Only the leader has one.
     pub(crate) fn autopilot(&self) -> Result<Autopilot, ApiError> {
         self.host.runs().borrow().clone().ok_or(ApiError::NoLeader)
     }
@@ -68,8 +61,7 @@ impl Context {
         Some(self.host.state(&self.autopilot().ok()?)).filter(|state| !state.is_empty())
     }
 
-    /// Adds an operator's action to the audit log, both locally and in the state that autopilot passes to the next
-    /// leader.
+    /// Adds an operator's action to the audit log, both locally and in the ledger.
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
         let leader = state.leader.as_ref().map(ToString::to_string).unwrap_or_default();

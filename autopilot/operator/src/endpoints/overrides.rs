@@ -1,8 +1,6 @@
-//! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones (the records of removed servers).
-//! Consul has no equivalent.
+//! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones. Consul has no equivalent.
 //!
-//! An override is a cordon, drain, pause or maintenance window. Its response is sent once it is replicated, so that it
-//! survives a failover.
+//! The response to an override is sent once it is replicated, so that it survives a failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +11,6 @@ use autopilot::overrides::{Override, OverrideRequest, StopResponse};
 use autopilot::{Autopilot, Overrides, ServerId, Time};
 use axum::http::StatusCode;
 
-// `Call` is an HTTP request, and `Context` the state that the handlers share.
 use super::Context;
 use super::target::{self, stated_reason};
 use crate::api::Reason;
@@ -28,13 +25,10 @@ use crate::http::{ApiError, Call, Reply};
 /// The default length of a pause or maintenance window.
 const DEFAULT_DURATION: Duration = Duration::from_secs(30 * 60);
 
-/// Returns who set an override, why and when.
 fn attribution(entry: &Override, now: Time) -> Attribution {
     Attribution { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
 }
 
-/// Converts overrides to their API form. An `order` (`given` in the API) holds the author and reason, `left` is the
-/// remaining time, and `leaving` lists the servers that are approved to stop.
 fn overrides_response(overrides: &Overrides, now: Time) -> ActiveOverrides {
     let remaining = |until: Time| GoDuration::of_millis(until.since(now));
     let server_override = |(server, entry): (&ServerId, &Override)| ServerOverride {
@@ -66,7 +60,6 @@ fn overrides_response(overrides: &Overrides, now: Time) -> ActiveOverrides {
     }
 }
 
-/// Returns the request's target server.
 pub(super) fn required_server(
     context: &Context,
     autopilot: &Autopilot,
@@ -108,7 +101,6 @@ pub(crate) async fn list(context: Arc<Context>, request: Arc<Call>) -> Result<Re
     Ok(Reply::json(&request, &overrides_response(&*autopilot.overrides().await?, autopilot.now())))
 }
 
-/// Excludes a server from promotion and leadership.
 pub(crate) async fn cordon(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
@@ -116,14 +108,12 @@ pub(crate) async fn cordon(context: Arc<Context>, request: Arc<Call>) -> Result<
         .await
 }
 
-/// Lifts a cordon.
 pub(crate) async fn uncordon(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
     apply_override(&request, &autopilot, OverrideRequest::Uncordon { server }).await
 }
 
-/// Moves leadership and the vote off a server.
 pub(crate) async fn drain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
@@ -131,14 +121,12 @@ pub(crate) async fn drain(context: Arc<Context>, request: Arc<Call>) -> Result<R
         .await
 }
 
-/// Cancels a drain.
 pub(crate) async fn undrain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
     apply_override(&request, &autopilot, OverrideRequest::Undrain { server }).await
 }
 
-/// Suspends automatic changes for a time.
 pub(crate) async fn pause(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let lasts = duration_param(&request, "for", DEFAULT_DURATION)?;
@@ -146,13 +134,11 @@ pub(crate) async fn pause(context: Arc<Context>, request: Arc<Call>) -> Result<R
         .await
 }
 
-/// Ends a pause.
 pub(crate) async fn resume(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     apply_override(&request, &autopilot, OverrideRequest::Resume).await
 }
 
-/// Sets a maintenance window for a server or the cluster.
 pub(crate) async fn schedule(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = optional_server(&context, &autopilot, &request)?;
@@ -163,7 +149,6 @@ pub(crate) async fn schedule(context: Arc<Context>, request: Arc<Call>) -> Resul
     apply_override(&request, &autopilot, override_request).await
 }
 
-/// Cancels maintenance windows.
 pub(crate) async fn unschedule(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let server = optional_server(&context, &autopilot, &request)?;
@@ -175,7 +160,7 @@ pub(crate) async fn unschedule(context: Arc<Context>, request: Arc<Call>) -> Res
 pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?.acting_as(request.actor()?);
     let server = required_server(&context, &autopilot, &request)?;
-    // The program that runs autopilot may forbid writes, and then no approval can be recorded.
+    // The host may forbid writes, and then no approval can be recorded.
     let read_only = context.host.read_only(&autopilot);
     let StopResponse { server, safe, failure_tolerance, reasons } = match read_only {
         None => autopilot.safe_to_stop(server).await?,
@@ -206,7 +191,6 @@ fn tombstone_response(tombstone: &Tombstone, now: Time) -> TombstoneResponse {
         since: date(tombstone.at, now, true),
         term: tombstone.term.0,
         index: tombstone.index.map(|index| index.0),
-        // The restart counter of the server's process.
         incarnation: tombstone.incarnation,
     }
 }

@@ -1,8 +1,5 @@
-//! `/v1/operator/autopilot`: explanations of a server's status, dry-run plans, and the journal of past rounds (control
-//! loop iterations). Consul has no equivalent.
-//!
-//! An explanation is a list of facts, each a statement with a reason code. For a removed server it comes from the
-//! tombstone, the record of that removal.
+//! `/v1/operator/autopilot`: explanations of a server's status, dry-run plans, and the journal of past rounds. Consul
+//! has no equivalent.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -93,7 +90,7 @@ fn to_sentence(phrase: &str) -> String {
     chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
 }
 
-/// The key in a server's `details` under which the voter selection policy says why it is a non-voter.
+/// The key in a server's `details` under which the promoter says why it is a non-voter.
 const NO_VOTE: &str = "no-vote";
 
 /// Returns the steps that autopilot would take next.
@@ -138,7 +135,6 @@ pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<
     let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
     let rounds = autopilot.rounds().await?;
-    // Relates autopilot's monotonic clock to the wall clock, for the timestamp of each line.
     let clock = ClockReading::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
     // A large cluster yields tens of thousands of entries, too many for an async worker.

@@ -2,8 +2,8 @@
 //!
 //! It is not a parameter of the configuration endpoint, because an older leader would ignore that and store the change.
 //!
-//! The dry run uses the promoter (voter selection policy) that the change would put in force: the one that the policy
-//! settings ([`Rules`]) describe, or the custom one of the host, the program that runs autopilot.
+//! The dry run uses the promoter that the change would put in force: the one that the [`Rules`] describe, or the host's
+//! own.
 
 use std::sync::Arc;
 
@@ -17,7 +17,6 @@ use crate::http::{ApiError, Call, Reply};
 use crate::settings::{ByRules as ConfiguredPromoter, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
-    // `false` rules out a stale read.
     let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
     let proposed = requested(&context, &current, &request.body)?;
     let changes = current.changes_to(&proposed);
@@ -26,7 +25,6 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let sets_rules =
         Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
     let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ConfiguredPromoter::custom);
-    // What autopilot would run with if the change were stored.
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules
         .clone()
@@ -34,7 +32,6 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
         .or(custom_promoter)
         .map(|promoter| Arc::new(promoter) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
-    // `proposal` is the dry-run plan, and `state` the state after its steps.
     let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
 
     let rule_warnings = rules.iter().flat_map(|rules| rules.warnings(&state));

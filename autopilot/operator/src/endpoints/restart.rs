@@ -32,7 +32,7 @@ fn claim_reason(request: &Call) -> Result<String, ApiError> {
 pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, why) = (context.autopilot_for_write(&request)?, claim_reason(&request)?);
     let server = required_server(&context, &autopilot, &request)?;
-    // The program that runs autopilot (`host`) reports an alarm while the cluster refuses writes.
+    // The host reports an alarm while the cluster refuses writes.
     if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
     {
         return Err(ApiError::Conflict(format!(
@@ -42,7 +42,6 @@ pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<R
     }
     let _guard = context.restart_claim_lock.lock().await;
     let (overrides, now) = (autopilot.overrides().await?, autopilot.now());
-    // A window's `order` holds its author and reason.
     let is_other_claim = |window: &&MaintenanceWindow| {
         window.until > now && window.order.why.starts_with(CLAIM_REASON_PREFIX) && window.order.why != why
     };
@@ -70,12 +69,11 @@ pub(crate) async fn release(context: Arc<Context>, request: Arc<Call>) -> Result
     apply_override(&request, &autopilot, OverrideRequest::EndWindow { server, why }).await
 }
 
-/// Observes a server now, instead of returning the state of the last control loop iteration.
+/// Observes a server now, instead of returning the state of the last round.
 pub(crate) async fn status(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let id = required_server(&context, &autopilot, &request)?;
-    // Each start of the server's process raises its generation (`incarnation`). Read it first, so that the state is at
-    // least as new.
+    // Read the generation first, so that the state is at least as new.
     let generation = autopilot.known_server(id.clone()).await?.and_then(|known| known.incarnation);
     let state = autopilot.compute_state().await?;
     let mut status =
@@ -83,7 +81,6 @@ pub(crate) async fn status(context: Arc<Context>, request: Arc<Call>) -> Result<
     match state.server(&id) {
         None => status.problems.push(Reason::new("not-member", &autopilot::Reason::NotMember)),
         Some(server) => {
-            // `doubts` are failed health checks that do not make the server unhealthy yet.
             let problems = server.health.reasons.iter().chain(&server.health.doubts);
             status.problems = problems.map(|reason| Reason::new(reason.code(), reason)).collect();
             status.last_index = server.stats.last_index.0;

@@ -1,7 +1,6 @@
 //! The status, member and Raft endpoints for programs that use the operator API standalone: without `autopilot-node`.
 //!
-//! That crate serves them from Raft and gossip; here they are derived from autopilot's state. `context.host` is the
-//! program that runs autopilot.
+//! That crate serves them from Raft and gossip; here they are derived from autopilot's state.
 
 use std::sync::Arc;
 

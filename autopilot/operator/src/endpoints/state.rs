@@ -1,8 +1,5 @@
 //! The handlers under `/v1/operator/autopilot` that serve the cluster-wide configuration, the health summary, and
-//! autopilot's full state with the reasons for its decisions. A `Call` is an HTTP request.
-//!
-//! The host (the program that runs autopilot) stores the configuration, and may have a custom promoter (voter selection
-//! policy) with settings of its own.
+//! autopilot's full state with the reasons for its decisions.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -108,7 +105,6 @@ pub(super) fn invalid_configuration(error: impl Display) -> ApiError {
 }
 
 pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettings, Policy), ApiError> {
-    // `unpacked` decodes the settings that the stored form embeds for compatibility with earlier versions.
     let policy = body.policy.clone().unpacked();
     let settings = AutopilotSettings::from(body);
     settings.validate().and_then(|()| policy.validate()).map_err(invalid_configuration)?;
@@ -176,7 +172,6 @@ pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<
         healthy: state.healthy,
         failure_tolerance: state.failure_tolerance,
         servers: servers.collect(),
-        // Running servers that were refused membership.
         locked_out: context.host.locked_out(),
         notes: notes(&context, &autopilot, &state),
         oldest_release: context.host.oldest_release(),
@@ -202,7 +197,6 @@ fn severity_threshold(request: &Call) -> Result<Option<Severity>, ApiError> {
 /// Returns autopilot's full state, with the reasons for its decisions.
 pub(crate) async fn state(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, state) = current_state(&context)?;
-    // The policy settings, which define zones and upgrades.
     let rules = context.host.rules();
     let policies = rules.policies();
     let mut body = AutopilotState {
@@ -230,8 +224,7 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
     policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
 }
 
-/// Returns what needs an operator's attention, most urgent first: autopilot's findings, such as a slow disk, then the
-/// host's notes and the policy's warnings.
+/// Returns what needs an operator's attention, most urgent first.
 fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
     let mut notes = context.host.findings(autopilot);
     notes.extend(context.host.notes(state));

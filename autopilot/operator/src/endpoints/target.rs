@@ -1,4 +1,4 @@
-//! Resolves the target server and the stated reason of an HTTP request (a `Call`), for all endpoints.
+//! Resolves the target server and the stated reason of an HTTP request, for all endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,15 +47,14 @@ impl NameIndex {
     }
 }
 
-/// Resolves `id_or_name` among members, servers known to gossip and targets of operator overrides, such as cordons. An
-/// id takes precedence over a name, and an ambiguous name matches nothing.
+/// Resolves `id_or_name` among members, servers known to gossip and targets of operator overrides. An id takes
+/// precedence over a name, and an ambiguous name matches nothing.
 pub(crate) fn find(
     context: &Context,
     autopilot: Option<&Autopilot>,
     id_or_name: &str,
 ) -> Result<ServerId, ApiError> {
     let mut index = NameIndex::default();
-    // The program that runs autopilot may know further servers.
     for server in context.host.names() {
         index.add(server.id.as_str(), &server.name);
         if server.gone {
@@ -78,7 +77,6 @@ pub(crate) fn find(
     }
 }
 
-/// Returns the targets of overrides.
 fn override_targets(overrides: &Overrides) -> impl Iterator<Item = &ServerId> {
     let windows = overrides.windows.iter().filter_map(|window| window.server.as_ref());
     overrides.cordoned.keys().chain(overrides.drained.keys()).chain(windows)

@@ -1,5 +1,4 @@
-//! [`Call`], an HTTP request that has been read in full. The gateway (the middleware that authorizes requests) fills in
-//! its permissions.
+//! Reads an HTTP request in full, and rejects cross-origin writes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,7 +26,7 @@ pub const DRAIN_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Call {
-    /// The method.
+    /// The HTTP method that the client used.
     pub method: Method,
     /// The path as it was sent, without the query.
     pub path: String,
@@ -35,7 +34,7 @@ pub struct Call {
     pub query: String,
     /// The parsed query.
     pub params: Params,
-    /// The headers.
+    /// The request headers, which may hold a token.
     pub headers: HeaderMap,
     /// The extensions of the request.
     pub extensions: Extensions,
@@ -136,8 +135,7 @@ impl Call {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// Returns how long the request may block. As in Consul, a blocking query waits up to `wait` for a change after
-    /// `index`.
+    /// Returns how long the request may block.
     ///
     /// # Errors
     /// `index` or `wait` is malformed.

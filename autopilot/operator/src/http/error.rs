@@ -158,7 +158,7 @@ impl From<RequestError> for ApiError {
             RequestError::NotRunning | RequestError::Cluster(ClusterError::NotLeader { .. }) => {
                 Self::NoLeader
             }
-            // Each guarantees that nothing was changed. The ledger is autopilot's state that survives a failover.
+            // Each guarantees that nothing was changed.
             RequestError::Overloaded
             | RequestError::LedgerUnread { .. }
             | RequestError::Cluster(

@@ -1,4 +1,4 @@
-//! [`Reply`], an HTTP response to a request ([`Call`]) before it is sent.
+//! Builds HTTP responses, and bounds the memory of those that are still unsent.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -51,14 +51,14 @@ impl AsRef<[u8]> for BudgetedBody {
     }
 }
 
-/// A response.
+/// An HTTP response before it is sent.
 #[derive(Debug)]
 #[non_exhaustive]
 #[must_use]
 pub struct Reply {
-    /// The status.
+    /// The HTTP status to send.
     pub status: StatusCode,
-    /// The content type.
+    /// The value of the `Content-Type` header, if any.
     pub content_type: Option<HeaderValue>,
     /// The body, or its prefix if the rest is streamed.
     pub body: Bytes,

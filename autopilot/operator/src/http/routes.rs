@@ -1,5 +1,5 @@
 //! Endpoints, and the router that serves them. The router reads each request into a [`Call`] and passes that to a
-//! [`Gateway`], the middleware that authorizes and forwards it.
+//! [`Gateway`].
 
 use std::fmt;
 use std::pin::Pin;

@@ -9,7 +9,6 @@ use serde::Serialize;
 use crate::clock::unix_ms;
 
 /// Parts of metric names that keep their underscores; any other underscore becomes a dot in Consul's spelling.
-/// `short_of_room` is the gauge for low disk space.
 const WITH_UNDERSCORE: [&str; 4] = ["applied_index", "last_index", "failure_tolerance", "short_of_room"];
 
 /// All metrics at one moment. Counters and samples count from the start of the process; `Min` and `Max` are those of

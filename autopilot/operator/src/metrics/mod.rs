@@ -76,8 +76,7 @@ pub(crate) fn count_event(event: &Event) {
     counter!(EVENTS, &labels).increment(1);
 }
 
-/// Counts each step that autopilot's control loop chose, deferred or refused. `instances` yields the autopilot instance
-/// that currently runs on this server, if any.
+/// Counts the decisions of each round on this server.
 pub(crate) async fn count_decisions(mut instances: watch::Receiver<Option<Autopilot>>) {
     loop {
         let current = instances.borrow_and_update().clone();

@@ -1,5 +1,4 @@
-//! The autopilot configuration and policy that all servers of a cluster share. [`ByRules`] is the promoter (voter
-//! selection policy) that the configured [`Rules`] describe.
+//! The autopilot configuration and policy that all servers of a cluster share.
 
 pub mod policy;
 

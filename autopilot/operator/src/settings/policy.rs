@@ -1,6 +1,5 @@
-//! The policy that all servers share: which servers should vote, and which should lead. It is JSON in the log, in
-//! snapshots, in the journal of autopilot's decisions and over HTTP. The configuration file uses the same names in
-//! snake case.
+//! The policy and its stored form. It is JSON in the log, in snapshots, in the journal of autopilot's decisions and
+//! over HTTP. The configuration file uses the same names in snake case.
 
 use std::time::Duration;
 
@@ -30,7 +29,8 @@ struct Extension {
     canary: Option<GoDuration>,
 }
 
-/// The `Policy` section of the autopilot configuration. The default is no policy.
+/// The policy says which servers should vote, and which should lead. It is the `Policy` section of the autopilot
+/// configuration, which all servers share. The default is no policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -50,8 +50,7 @@ pub struct Policy {
     #[serde(alias = "upgrade")]
     /// How new versions replace old ones.
     pub upgrade: Upgrade,
-    /// The settings of the program's own promoter (its policy for selecting voters), by field. An omitted field keeps
-    /// the program's value.
+    /// The settings of the program's own promoter, by field. An omitted field keeps the program's value.
     #[serde(alias = "promoter", skip_serializing_if = "Map::is_empty")]
     pub promoter: Map<String, Value>,
 }

@@ -1,4 +1,4 @@
-//! Selects the promoter (the policy that picks voters): the one the server started with, or the configured policies.
+//! Selects the promoter: the one the server started with, or the configured policies.
 
 use std::sync::Arc;
 
@@ -62,17 +62,14 @@ impl Rules {
         let mut policies = Policies::default();
         policies.read_replicas = policy.read_replicas || self.promoter == PromoterKind::ReadReplicas;
         policies.upgrade = self.upgrade();
-        // The desired number of voters.
         policies.target = policy.target;
         policies.zones = non_blank(&self.redundancy_zone_tag).map(Zones::by);
-        // The failure domains over which to spread the voters.
         policies.spread = (!policy.spread.is_empty()).then(|| Spread::over(policy.spread.clone()));
         let [preferred, avoided] =
             [&policy.leader.preferred, &policy.leader.avoided].map(|selectors| selectors.iter());
         let mut leader = LeaderPreference::default();
         leader.preferred = preferred.map(|text| parse_selector(text)).collect();
         leader.avoided = avoided.map(|text| parse_selector(text)).collect();
-        // The minimum time that a leader keeps leadership.
         leader.settle = policy.leader.settle.0;
         policies.leader =
             Some(leader).filter(|leader| !leader.preferred.is_empty() || !leader.avoided.is_empty());
@@ -94,7 +91,6 @@ impl Rules {
         let mut upgrade = Upgrade::default();
         upgrade.mode = mode;
         upgrade.tag = tag.map(str::to_owned);
-        // How long the first upgraded server must be healthy before others follow.
         upgrade.canary = configured.canary.map(|canary| canary.0);
         upgrade.tolerance = configured.tolerance;
         upgrade.target_version.clone_from(&configured.target_version);
@@ -174,7 +170,7 @@ impl ByRules {
     #[must_use]
     pub fn custom(inner: Arc<dyn Promoter>) -> Self {
         let mut rules = Rules::default();
-        // Recorded with each control loop iteration, for replay.
+        // Recorded with each round, for replay.
         let settings = inner.settings().and_then(|json| serde_json::from_str(&json).ok());
         rules.policy.promoter = settings.unwrap_or_default();
         Self { rules, inner }
@@ -273,7 +269,6 @@ mod tests {
 
     #[test]
     fn zone_is_default_failure_domain() {
-        // `Situation` builds the inputs of a `Round`, one control loop iteration.
         let mut inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         for (id, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
             let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
@@ -282,7 +277,6 @@ mod tests {
         let state = autopilot::core::Round::run(&inputs, &Rules::default().promoter()).state;
         let domains = state.domain_tolerance.expect("servers have zones");
         assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
-        // A zone is expendable if the quorum survives its loss.
         assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);
     }
 }

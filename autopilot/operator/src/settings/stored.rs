@@ -11,7 +11,7 @@ pub const TAG_BYTES_MAX: usize = 256;
 /// A value with the log indexes of its creation and last change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned<T> {
-    /// The value.
+    /// The value as of `modify_index`.
     pub value: T,
     /// The log index at which it was created.
     pub create_index: u64,
@@ -49,12 +49,11 @@ pub struct AutopilotSettings {
 impl AutopilotSettings {
     /// Returns the default removal policy. As in Consul, a dead server is removed after `server_stabilization_time`,
     /// even without a replacement, if the quorum and `min_quorum` allow. Removals are rate-limited, and a healthy
-    /// non-voter replaces a voter in one step (`swap`). With only three voters, a dead one is removed without a
-    /// replacement only if `min_quorum` is set and allows that.
+    /// non-voter replaces a voter in one step. With only three voters, a dead one is removed without a replacement only
+    /// if `min_quorum` is set and allows that.
     #[must_use]
     pub fn removal_default() -> RemovalPolicy {
         let library = RemovalPolicy::default();
-        // `reference()` behaves like `hashicorp/raft-autopilot`.
         RemovalPolicy {
             swap: library.swap,
             budget: library.budget,

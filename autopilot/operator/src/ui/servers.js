@@ -2,7 +2,7 @@
 
 import { HOUR_MS, byId, capitalize, createElement, describeMaintenance, describeOverride, formatDuration, formatLatency, nameOf, parseDurationMs } from "./format.js";
 
-/// The codes of facts (the statements that explain a server's status) that only repeat its card.
+/// The codes of facts that only repeat a server's card.
 const REDUNDANT = ["already-voter", "not-dead", "is-leader"];
 
 export const isVoter = (server) => ["leader", "voter"].includes(server.Status);
@@ -13,7 +13,6 @@ function role(server, overrides) {
   if (isVoter(server)) return server.Status;
   if (server.ReadReplica || server.NodeType === "read-replica") return "read replica";
   const eligible = server.Healthy && !has(overrides.Cordoned, server) && !has(overrides.Drained, server);
-  // A standby is a healthy non-voter that may be promoted.
   return eligible ? "standby" : "non-voter";
 }
 
@@ -35,7 +34,6 @@ function reason(server, facts, overridden) {
       ? `failed: no response for ${formatDuration(lastContact)}` : server.Reasons?.[0]?.Text ?? "no data yet";
     return server.JoiningFor ? { level: "warning", text: `Joining: ${cause}` } : { level: "bad", text: `✕ ${capitalize(cause)}` };
   }
-  // `Doubts` are failed health checks that do not make the server unhealthy yet.
   if (server.Doubts?.length) return { level: "warning", text: `Suspect: ${server.Doubts[0].Text}` };
   const why = isVoter(server) || overridden ? undefined : facts.findLast((fact) => fact.Topic === "vote");
   return { level: "good", text: `✓ ${why?.Text ?? `Healthy for ${formatDuration(parseDurationMs(server.StableFor ?? ""))}`}` };
@@ -51,7 +49,7 @@ function latency(server) {
 function details(server, facts, line, newest) {
   const lag = newest - server.LastIndex;
   const texts = [
-    // Health comes from the state alone: the explanation may be from a later control loop iteration.
+    // Health comes from the state alone: the explanation may be from a later round.
     ...(server.Reasons ?? []).slice(1).map((reason) => capitalize(reason.Text)),
     ...facts.filter((fact) => fact.Topic !== "health").map((fact) => fact.Text).filter((text) => !line.includes(text)),
     `Address ${server.Address}`,
