@@ -23,8 +23,6 @@ pub fn log_to_stderr(level: LogLevel) {
     let _ = LOG.set(Log::to_stderr(level).expect("no logger is installed yet"));
 }
 
-/// Returns the builder of the node. `Controlled` means that the store also holds autopilot's replicated state, and
-/// `format` declares the newest version of the commands and snapshots that this binary supports.
 pub(crate) fn builder() -> Builder<Controlled<KvStore>> {
     let (machine, store) = KvMachine::new();
     let builder = Node::controlled_builder(Application::AGENT, machine, store)

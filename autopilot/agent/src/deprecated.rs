@@ -21,7 +21,6 @@ impl KvStore {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `removed_generation`")]
     #[must_use]
-    // "Life" was the name for a process generation, a number that each start raises.
     pub fn removed_life(&self, id: &str) -> Option<u64> {
         self.removed_generation(id)
     }

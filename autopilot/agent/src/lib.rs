@@ -35,9 +35,7 @@ pub mod kv;
 mod agent;
 mod cli;
 mod deprecated;
-// `autopilot dev`: a local demo cluster.
 mod dev;
-// Parses the command line and runs the subcommand.
 mod dispatch;
 
 #[cfg(test)]
@@ -46,6 +44,5 @@ mod tests;
 pub use agent::{Agent, log_to_stderr, run, run_with, run_with_reloads};
 pub use autopilot_node::gossip as members;
 pub use autopilot_node::{Addresses, Setup, StartError, address, config, gossip};
-// `typed` cleans up values that a user typed into a shell or a text file.
 pub use autopilot_operator::{duration, typed};
 pub use dispatch::command_line;

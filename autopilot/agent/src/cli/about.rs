@@ -12,7 +12,6 @@ use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 
-/// Runs `version`.
 pub(crate) fn version() -> Outcome {
     Outcome::line(concat!("autopilot ", env!("CARGO_PKG_VERSION")))
 }
@@ -24,7 +23,6 @@ struct SelfResponse {
     stats: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// Runs `info`.
 pub(crate) fn info(common: &CommonArgs) -> Result<Outcome, CommandError> {
     info_from(&common.client()?, common.format())
 }
@@ -55,7 +53,7 @@ pub(crate) struct ValidateArgs {
     quiet: bool,
 }
 
-/// Runs `validate`: performs every check that startup does before it opens a port or a directory.
+/// Performs every check that startup does before it opens a port or a directory.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, CommandError> {
     let note = (!Setup::from_file(&args.file)?.check_security()?).then_some(
         "Note: a certificate is valid for one server only; set node_id, or pass --node-id at startup",

@@ -34,7 +34,6 @@ pub(crate) enum RequestError {
     Address {
         /// The address as the user entered it.
         address: String,
-        /// What is wrong with it.
         problem: String,
     },
     /// The environment selects a namespace or partition. Nothing was sent.
@@ -44,7 +43,6 @@ pub(crate) enum RequestError {
     Scope {
         /// The variable, without its prefix.
         name: &'static str,
-        /// Its value.
         value: String,
     },
     /// A token, certificate or key file is unusable. Nothing was sent.
@@ -52,52 +50,29 @@ pub(crate) enum RequestError {
     File(#[from] FileError),
     /// The TLS handshake failed. Nothing was sent.
     #[error("TLS handshake with {base_url} failed: {reason}; {hint}")]
-    Tls {
-        /// The server's base URL.
-        base_url: String,
-        /// What is wrong.
-        reason: String,
-        /// What to do.
-        hint: &'static str,
-    },
+    Tls { base_url: String, reason: String, hint: &'static str },
     /// The connection failed. Nothing changed; retry when the server is running.
     #[error(
         "cannot reach {base_url}: {reason}; is the server running there? \
          Start one with \"autopilot agent\", or set another address with --http-addr"
     )]
-    Unreachable {
-        /// The server's base URL.
-        base_url: String,
-        /// The OS error.
-        reason: String,
-    },
+    Unreachable { base_url: String, reason: String },
     /// The request timed out. A write may have been applied: read before retrying.
     #[error(
         "{base_url} did not respond within {after:?}; a change may still have been made, so check before you retry"
     )]
-    TimedOut {
-        /// The server's base URL.
-        base_url: String,
-        /// The limit.
-        after: Duration,
-    },
+    TimedOut { base_url: String, after: Duration },
     /// The connection broke or the response is not HTTP. A write may have been applied: read before retrying.
     #[error(
         "request to {base_url} failed: {reason}; a change may still have been made, so check before you retry"
     )]
-    Broken {
-        /// The server's base URL.
-        base_url: String,
-        /// What happened.
-        reason: String,
-    },
+    Broken { base_url: String, reason: String },
     /// The cluster has no leader. Nothing changed; retry.
     #[error(
         "{base_url} has no cluster leader; {}",
         .detail.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
     )]
     NoLeader {
-        /// The server's base URL.
         base_url: String,
         /// The server's explanation, if any.
         detail: Option<String>,
@@ -105,37 +80,27 @@ pub(crate) enum RequestError {
     /// The server refused. Codes below 500 mean that nothing changed.
     #[error("{base_url} refused {endpoint}: {status} {body}")]
     Refused {
-        /// The server's base URL.
         base_url: String,
         /// Method and path.
         endpoint: String,
-        /// The HTTP status.
         status: u16,
-        /// The server's explanation.
         body: String,
     },
     /// The response does not match the API. A write may have been applied.
     #[error("unexpected response from {base_url} to {endpoint} ({problem}); is this an autopilot server?")]
     Malformed {
-        /// The server's base URL.
         base_url: String,
         /// Method and path.
         endpoint: String,
-        /// The decoding error.
         problem: String,
     },
 }
 
-/// An HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
-    /// `GET`.
     Get,
-    /// `PUT`.
     Put,
-    /// `POST`.
     Post,
-    /// `DELETE`.
     Delete,
 }
 
@@ -181,7 +146,6 @@ impl Request {
         self
     }
 
-    /// Sets the request body.
     pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
         self.body = body.into();
         self
@@ -205,12 +169,9 @@ impl Request {
     }
 }
 
-/// An HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct Response {
-    /// The HTTP status.
     pub(crate) status: u16,
-    /// The response body.
     pub(crate) body: Vec<u8>,
 }
 
@@ -364,12 +325,10 @@ impl Client {
         Err(self.refused(request, &Response { status, body }))
     }
 
-    /// Builds the error for a stalled transfer.
     pub(crate) fn timed_out(&self, after: Duration) -> RequestError {
         RequestError::TimedOut { base_url: self.base_url.clone(), after }
     }
 
-    /// Whether reads may be answered by a server that is not the leader.
     pub(crate) const fn is_stale(&self) -> bool {
         self.stale
     }
@@ -407,7 +366,6 @@ impl Client {
         serde_json::from_slice(body).map_err(|error| self.malformed(request, &error.to_string()))
     }
 
-    /// Builds the error for a malformed response.
     pub(crate) fn malformed(&self, request: &Request, problem: &str) -> RequestError {
         RequestError::Malformed {
             base_url: self.base_url.clone(),

@@ -31,7 +31,6 @@ pub(crate) struct LeaveArgs {
     common: CommonArgs,
 }
 
-/// Runs `join`.
 pub(crate) fn join(args: &JoinArgs) -> Result<Outcome, CommandError> {
     join_via(&args.common.client()?, &args.addresses, args.common.format())
 }
@@ -67,7 +66,6 @@ fn join_via(client: &Client, addresses: &[String], format: Format) -> Result<Out
     }
 }
 
-/// Runs `leave`.
 pub(crate) fn leave(args: &LeaveArgs) -> Result<Outcome, CommandError> {
     leave_via(&args.common.client()?, args.force, args.common.format())
 }
@@ -102,7 +100,6 @@ pub(crate) struct ForceLeaveArgs {
     common: CommonArgs,
 }
 
-/// Runs `force-leave`.
 pub(crate) fn force_leave(args: &ForceLeaveArgs) -> Result<Outcome, CommandError> {
     force_leave_via(&args.common.client()?, &args.node, args.prune, args.common.format())
 }
@@ -119,7 +116,6 @@ fn force_leave_via(
     Ok(Outcome::from_response(format, &body, format!("{} {result}", sanitize(node))))
 }
 
-/// Runs `reload`.
 pub(crate) fn reload(common: &CommonArgs) -> Result<Outcome, CommandError> {
     let body = common.client()?.fetch(&Request::new(Method::Put, "/agent/reload"))?;
     Ok(Outcome::from_response(common.format(), &body, "Configuration reload triggered"))

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::client::Client;
 
-/// A request that the fake server received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReceivedRequest {
     pub(crate) method: String,
@@ -16,7 +15,7 @@ pub(crate) struct ReceivedRequest {
     pub(crate) body: Vec<u8>,
 }
 
-/// The fake server. It runs until the test process exits.
+/// Runs until the test process exits.
 pub(crate) struct FakeServer {
     address: SocketAddr,
     received: Arc<Mutex<Vec<ReceivedRequest>>>,
@@ -55,7 +54,6 @@ impl FakeServer {
         received.iter().map(|request| format!("{} {}", request.method, request.target)).collect()
     }
 
-    /// The body of the last request.
     pub(crate) fn last_body(&self) -> Vec<u8> {
         self.received.lock().expect("the mutex is not poisoned").last().expect("a request").body.clone()
     }

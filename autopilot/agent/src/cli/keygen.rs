@@ -2,7 +2,6 @@
 
 use super::outcome::{CommandError, Outcome};
 
-/// Runs `keygen`.
 pub(crate) fn run() -> Result<Outcome, CommandError> {
     autopilot_node::gossip::generate_key().map(Outcome::line).ok_or(CommandError::NoRandom)
 }

@@ -112,7 +112,6 @@ pub(crate) struct CompareArgs {
     modify_index: Option<u64>,
 }
 
-/// Runs a `kv` subcommand.
 pub(crate) fn run(command: &KvCommand) -> Result<Outcome, CommandError> {
     match command {
         KvCommand::Get(args) => get(&args.common.client()?, args, io::stdout().is_terminal()),

@@ -79,7 +79,6 @@ struct ImportedEntry {
     _session: IgnoredAny,
 }
 
-/// Runs `kv export`.
 pub(crate) fn export(args: &ExportArgs) -> Result<Outcome, CommandError> {
     export_from(&args.client.client()?, &args.prefix)
 }
@@ -107,7 +106,6 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
     Ok(Outcome { out, ..Outcome::default() })
 }
 
-/// Runs `kv import`.
 pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
     let (what, data) = match args.data.strip_prefix('@') {
         Some(file) => (file, read_text(file)),

@@ -44,7 +44,6 @@ fn states(text: &str) -> Result<States, String> {
         .map(States)
 }
 
-/// Runs `members`.
 pub(crate) fn run(args: &MembersArgs, palette: Palette) -> Result<Outcome, CommandError> {
     list(&args.common.client()?, args, palette)
 }

@@ -28,7 +28,6 @@ pub(crate) struct Outcome {
     pub(crate) out: Vec<u8>,
     /// One line for standard error.
     pub(crate) stderr: Option<String>,
-    /// The exit code.
     pub(crate) code: u8,
 }
 
@@ -77,7 +76,6 @@ pub(crate) enum CommandError {
     KeyChanged {
         /// The attempted operation.
         verb: &'static str,
-        /// The key.
         key: String,
     },
     /// The configuration has changed since it was read. Nothing was written; run the command again.
@@ -91,9 +89,7 @@ pub(crate) enum CommandError {
          cancel it with: operator autopilot uncordon {server}"
     )]
     NotDrained {
-        /// The server.
         server: String,
-        /// The timeout.
         after: Duration,
         /// What blocks the drain.
         waiting: String,
@@ -108,7 +104,6 @@ pub(crate) enum CommandError {
     Gossip {
         /// The address as the user entered it.
         address: String,
-        /// What is wrong with it.
         problem: AddressError,
     },
     /// The OS random number generator failed. Nothing was created.
@@ -119,7 +114,6 @@ pub(crate) enum CommandError {
     Input {
         /// The name to show in the message.
         what: String,
-        /// The I/O error.
         error: io::Error,
     },
     /// A file cannot be written.
@@ -127,7 +121,6 @@ pub(crate) enum CommandError {
     Output {
         /// The name to show in the message.
         what: String,
-        /// The I/O error.
         error: io::Error,
     },
     /// A file is not a valid snapshot. Nothing was sent.
@@ -135,7 +128,6 @@ pub(crate) enum CommandError {
     Snapshot {
         /// The name to show in the message.
         file: String,
-        /// What is wrong with it.
         error: ArchiveError,
     },
     /// The configuration is invalid.
@@ -146,10 +138,5 @@ pub(crate) enum CommandError {
     Make(#[from] MakeError),
     /// A text is not base64. Nothing was written.
     #[error("{what} is not base64: {problem}")]
-    Base64 {
-        /// Which text.
-        what: String,
-        /// The decoding error.
-        problem: String,
-    },
+    Base64 { what: String, problem: String },
 }

@@ -8,7 +8,6 @@ use std::io::IsTerminal;
 /// How a piece of text is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Style {
-    /// Unstyled.
     #[default]
     Plain,
     /// Healthy: green.
@@ -55,7 +54,6 @@ impl Palette {
     }
 }
 
-/// One cell of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Cell {
     text: String,
@@ -63,7 +61,6 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// A cell with a style.
     pub(crate) fn styled(text: impl AsRef<str>, style: Style) -> Self {
         Self { text: sanitize(text.as_ref()), style }
     }
@@ -93,7 +90,6 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A table without rows.
     pub(crate) fn new(header: &[&'static str]) -> Self {
         Self { header: header.to_vec(), rows: Vec::new() }
     }

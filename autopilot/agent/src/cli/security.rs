@@ -76,7 +76,6 @@ fn name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Joins the paths for display.
 fn display_paths(paths: &[&Path]) -> String {
     paths.iter().map(|path| sanitize(&path.display().to_string())).collect::<Vec<_>>().join(" ")
 }
@@ -84,7 +83,6 @@ fn display_paths(paths: &[&Path]) -> String {
 pub(crate) fn tls(command: &TlsCommand) -> Result<Outcome, CommandError> {
     let TlsCommand::Init(InitArgs { servers, clients, dir, days }) = command;
     let issued = issue_certificates(dir, servers, clients, *days)?;
-    // `authority` is the CA certificate, and `known` means that it existed already.
     let (ca, key) = (issued.authority.as_path(), issued.authority_key.as_path());
     let mut text = if issued.known {
         format!("Signed by the existing CA in {}\n", display_paths(&[ca]))

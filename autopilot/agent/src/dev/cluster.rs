@@ -1,5 +1,4 @@
-//! The cluster that `autopilot dev` runs as child processes, with its observer and display. A server's label is its
-//! zone or version in a scripted scenario.
+//! The cluster that `autopilot dev` runs as child processes, with its observer and display.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -192,13 +191,11 @@ impl LocalCluster {
         server_infos.collect()
     }
 
-    /// The name of a server.
     pub(crate) fn name(&self, id: &str) -> String {
         let known = self.children.iter().find(|child| child.process.id == id);
         known.map_or_else(|| id.to_owned(), |child| child.process.name.clone())
     }
 
-    /// The names of several servers.
     pub(crate) fn names<'a>(&self, ids: impl IntoIterator<Item = &'a String>) -> String {
         let names: Vec<String> = ids.into_iter().map(|id| self.name(id)).collect();
         match names.split_last() {

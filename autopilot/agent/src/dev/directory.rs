@@ -7,12 +7,7 @@ use std::path::{Path, PathBuf};
 pub(crate) enum DirectoryError {
     /// An I/O operation failed.
     #[error("cannot use {} for the servers' data: {error}; choose another directory with --data-dir", path.display())]
-    System {
-        /// Which directory.
-        path: PathBuf,
-        /// The OS error.
-        error: std::io::Error,
-    },
+    System { path: PathBuf, error: std::io::Error },
     /// The directory has contents, which must be neither mixed with the servers' data nor deleted.
     #[error("{} is not empty; choose a new directory with --data-dir", .0.display())]
     NotEmpty(PathBuf),

@@ -1,4 +1,4 @@
-//! Writes keys during a scripted demo scenario, and verifies that acknowledged writes survive.
+//! Writes keys during a scenario, and verifies that acknowledged writes survive.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::http::entry::KvEntry;
 
-/// The prefix of all keys that a scenario (`dev --story`) writes.
+/// The prefix of all keys that a scenario writes.
 const PREFIX: &str = "story/";
 
 /// Delay between writes: the writer checks availability, and is not a load test.
@@ -42,7 +42,6 @@ pub(crate) fn write(http: &str, name: &str) -> Result<(String, String), RequestE
     }
 }
 
-/// The read consistency mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
     /// Reflects every write that was acknowledged before the read.

@@ -5,16 +5,12 @@
 
 mod cluster;
 mod directory;
-// Writes keys during a scenario, and verifies that acknowledged writes survive.
 mod keys;
-// Polls the servers for the cluster state.
 mod observe;
 mod process;
 mod report;
 mod scenario;
-// Writes the display to the terminal.
 mod screen;
-// Renders the display as text, without I/O.
 mod view;
 
 use std::path::PathBuf;
@@ -92,7 +88,7 @@ fn create_cluster(args: &DevArgs) -> Result<LocalCluster, DevError> {
 }
 
 /// Plain `dev`: starts the initial voters, adds more servers once they have formed a cluster, and displays the cluster
-/// until Ctrl-C. `Origin::Dev` marks a log line as coming from this command.
+/// until Ctrl-C.
 fn watch(mut cluster: LocalCluster) -> Result<ExitCode, DevError> {
     for _ in 0..INITIAL_VOTERS {
         cluster.start(None)?;

@@ -1,5 +1,4 @@
-//! Polls the servers of `autopilot dev` for the cluster state, frequently and with short timeouts. The demo shows the
-//! result as a headline, a table of servers and a timeline of changes.
+//! Polls the servers of `autopilot dev` for the cluster state, frequently and with short timeouts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,11 +19,8 @@ const QUERIES_MAX: usize = 2;
 /// A server that can be queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerEndpoint {
-    /// Its server id.
     pub(crate) id: String,
-    /// Its name.
     pub(crate) name: String,
-    /// Its HTTP address.
     pub(crate) http: String,
 }
 
@@ -191,7 +187,6 @@ pub(crate) fn nonvoter_explanation(http: &str, id: &str) -> Result<Option<String
     find_explanation(http, id, |fact| fact.code == "no-vote")
 }
 
-/// Returns the text of the first statement ([`Fact`]) in autopilot's explanation of a server that matches `predicate`.
 fn find_explanation(
     http: &str,
     id: &str,
@@ -217,9 +212,7 @@ pub(crate) fn followed_leader(http: &str) -> Result<String, RequestError> {
 pub(crate) struct Change {
     /// The kind of autopilot event that reports the same change, if any.
     pub(crate) kind: Option<&'static str>,
-    /// The affected server.
     pub(crate) server: String,
-    /// The description.
     pub(crate) text: String,
 }
 
@@ -309,7 +302,6 @@ mod tests {
     #[test]
     fn changes_are_reported_once() {
         let (leader, voter) = (server("n1", "leader"), server("n2", "voter"));
-        // "probation" is the reason code of the stabilization period.
         let mut waiting = server("n3", "non-voter");
         waiting.blocked_by =
             Some(with_fields!(Reason { code: "probation".into(), text: "probation, 2s left".into() }));
@@ -395,8 +387,6 @@ mod tests {
 
     #[test]
     fn plan_shows_server_names_and_delays() {
-        // `Situation` builds autopilot's inputs. They have a failed voter, which `Config::reference()` removes
-        // immediately, as `hashicorp/raft-autopilot` does. `StablePromoter` is the default promotion policy.
         let builder = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
         let mut inputs = builder.failed("id-n3").inputs;
         inputs.config = Some(autopilot::Config::reference());

@@ -25,38 +25,16 @@ const LOG_TAIL_BYTES: u64 = 16 << 10;
 pub(crate) enum StartError {
     /// Spawning the process failed.
     #[error("cannot start {name}: {error}")]
-    System {
-        /// The server.
-        name: String,
-        /// The OS error.
-        error: std::io::Error,
-    },
+    System { name: String, error: std::io::Error },
     /// It exited before it was ready.
     #[error("{name} exited before it was ready ({status}); last log lines:\n{log}")]
-    Exited {
-        /// The server.
-        name: String,
-        /// The exit status.
-        status: String,
-        /// The last log lines.
-        log: String,
-    },
+    Exited { name: String, status: String, log: String },
     /// It did not print the ready line in time.
     #[error("{name} was not ready within {READY_TIMEOUT:?}; last log lines:\n{log}")]
-    NotReady {
-        /// The server.
-        name: String,
-        /// The last log lines.
-        log: String,
-    },
+    NotReady { name: String, log: String },
     /// Its first line was not a valid ready line.
     #[error("{name} printed an unexpected ready line: {line:?}")]
-    BadReadyLine {
-        /// The server.
-        name: String,
-        /// That line.
-        line: String,
-    },
+    BadReadyLine { name: String, line: String },
 }
 
 /// Where a server can be reached.
@@ -84,9 +62,7 @@ fn addresses(line: &str) -> Option<Addresses> {
 pub(crate) struct Spec<'a> {
     /// The path of the current executable.
     pub(crate) program: &'a Path,
-    /// The node name.
     pub(crate) name: &'a str,
-    /// The server id.
     pub(crate) id: &'a str,
     /// Holds every server's data directory and log.
     pub(crate) directory: &'a Path,
@@ -98,14 +74,10 @@ pub(crate) struct Spec<'a> {
     pub(crate) settings: &'a [String],
 }
 
-/// One server.
 #[derive(Debug)]
 pub(crate) struct ServerProcess {
-    /// The node name.
     pub(crate) name: String,
-    /// The server id.
     pub(crate) id: String,
-    /// Where it can be reached.
     pub(crate) addresses: Addresses,
     /// The file that receives its standard error.
     pub(crate) log: PathBuf,
@@ -153,7 +125,6 @@ impl ServerProcess {
         }
     }
 
-    /// The process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -196,7 +167,6 @@ impl ServerProcess {
         }
     }
 
-    /// The last lines of the log.
     pub(crate) fn log_tail(&self, lines: usize) -> Vec<String> {
         tail(&self.log, lines)
     }

@@ -6,18 +6,14 @@ use serde_json::json;
 
 use crate::cli::render::{Cell, Palette, Style, Table};
 
-/// One phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PhaseReport {
     /// What should happen.
     pub(crate) name: &'static str,
-    /// How long it took.
     pub(crate) elapsed: Duration,
-    /// Its timeout.
     pub(crate) timeout: Duration,
     /// The result, or why it failed.
     pub(crate) summary: String,
-    /// Whether it passed.
     pub(crate) ok: bool,
 }
 
@@ -35,7 +31,6 @@ pub(crate) struct Report {
 impl Report {
     /// Formats the report as a table and a summary line.
     pub(crate) fn text(&self, palette: Palette) -> String {
-        // "Bound" is the phase's timeout, and "Seen" its summary.
         let mut table = Table::new(&["#", "Phase", "Took", "Bound", "Result", "Seen"]);
         for (number, phase) in self.phases.iter().enumerate() {
             let summary = if phase.ok { phase.summary.as_str() } else { "see below" };

@@ -1,4 +1,4 @@
-//! Output of `autopilot dev`, the local demo cluster: redrawn in place on a terminal, otherwise printed as plain lines.
+//! Output of `autopilot dev`: redrawn in place on a terminal, otherwise printed as plain lines.
 
 use std::io::{IsTerminal, Write};
 use std::time::Instant;

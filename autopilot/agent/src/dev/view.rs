@@ -1,4 +1,4 @@
-//! Renders the display of `autopilot dev`, the local demo cluster. Pure functions without I/O or clocks.
+//! Renders the display of `autopilot dev`. Pure functions without I/O or clocks.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 /// The state of a server's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProcessStatus {
-    /// It runs.
     Running,
     /// It was killed by this process.
     Killed,
@@ -37,7 +36,6 @@ impl ProcessStatus {
 /// A property that distinguishes the servers of a scenario, shown as a table column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Label {
-    /// The redundancy zone.
     Zone(&'static str),
     /// The advertised version.
     Version(&'static str),
@@ -46,17 +44,12 @@ pub(crate) enum Label {
 /// Local information about a child server, independent of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
-    /// The node name.
     pub(crate) name: String,
-    /// The server id.
     pub(crate) id: String,
-    /// Its zone or version.
     pub(crate) label: Option<Label>,
     /// The HTTP address, `host:port`.
     pub(crate) http: String,
-    /// The process id.
     pub(crate) pid: u32,
-    /// The state of the process.
     pub(crate) process_status: ProcessStatus,
 }
 
@@ -74,7 +67,6 @@ pub(crate) enum Origin {
 pub(crate) struct TimelineEntry {
     /// Since the start of this process.
     pub(crate) at: Duration,
-    /// The source.
     pub(crate) origin: Origin,
     /// What happened.
     pub(crate) text: String,
@@ -264,11 +256,9 @@ fn explain_server(
         (ProcessStatus::Running, None) => one("not a member yet".to_owned(), Style::Warning),
         (ProcessStatus::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
-            // `doubts` are failed health checks that do not make the server unhealthy yet.
             let suspect = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Warning);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
             let blocked = blocked.map(|by| match (&*by.code, &*member.node_type) {
-                // A standby is a healthy non-voter that can replace the voter of its zone.
                 (NONVOTER_BY_POLICY, "zone-standby") => {
                     (format!("standby for zone {}", member.redundancy_zone), Style::Dim)
                 }

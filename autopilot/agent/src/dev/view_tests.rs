@@ -1,5 +1,4 @@
-//! Tests of the terminal display of `autopilot dev`, which runs a local cluster. In the sample data, "probation" is the
-//! stabilization period before a promotion.
+//! Tests of the terminal display of `autopilot dev`.
 
 use autopilot_operator::duration::GoDuration;
 
@@ -118,7 +117,6 @@ n2      1.10.0   leader  yes    healthy  1m01s       http://127.0.0.1:65535
     );
 }
 
-/// A standby is a healthy non-voter that can replace the voter of its zone.
 #[test]
 fn standby_is_not_shown_as_pending() {
     let mut standby = member("n2", "non-voter", "5s");

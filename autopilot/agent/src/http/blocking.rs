@@ -7,8 +7,8 @@ use tokio::sync::watch;
 
 use super::service::Service;
 
-/// Serves the read request `call`. `query` returns the response and its index. `index_of` returns only that index, and
-/// runs whenever `changed` fires.
+/// Serves a read. `query` returns the response and its index. `index_of` returns only that index, and runs whenever
+/// `changed` fires.
 pub(super) async fn read(
     service: &Service,
     call: &Call,

@@ -58,7 +58,6 @@ pub(super) async fn run(service: Arc<Service>) {
 fn is_dead(service: &Service, id: &str) -> bool {
     let Some(state) = service.node.autopilot().map(|autopilot| autopilot.state()) else { return false };
     let is_gossiping = service.node.members().member(id).is_some_and(|it| it.liveness == Liveness::Alive);
-    // `known` is false for a Raft member that gossip does not list.
     let is_down = |server: &ServerState| {
         (!server.known || matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left))
             && server.stats.last_contact.is_none_or(|elapsed| elapsed >= NO_CONTACT_TIMEOUT)

@@ -1,4 +1,4 @@
-//! The handlers of `/v1/kv`, which read and write keys. Each receives the HTTP request as a [`Call`].
+//! The handlers of `/v1/kv`, which read and write keys.
 
 use std::sync::Arc;
 
@@ -51,7 +51,6 @@ pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
     .await
 }
 
-/// Returns the index for a blocking query: that of the last change to the key, or under the prefix (`index_below`).
 fn index_of(service: &Service, call: &Call) -> Result<u64, ApiError> {
     let key = key_of(call)?;
     let is_prefix = call.params.flag("keys") || call.params.flag("recurse");

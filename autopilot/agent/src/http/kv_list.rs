@@ -1,4 +1,4 @@
-//! Streams a list of keys as JSON. [`KeyList`] is the [`Source`] of a response body, and writes it in chunks.
+//! Streams a list of keys as JSON, in chunks.
 
 use std::io;
 
@@ -14,8 +14,8 @@ use crate::kv::{Entry, View};
 
 /// Maximum keys per chunk, because small keys also take time to encode.
 const KEYS_MAX: usize = 1024;
-/// Values of at least this size are encoded in parts. One part fills a chunk ([`CHUNK_BYTES`]) in base64. The size is a
-/// multiple of three, so the encoded parts concatenate without padding.
+/// Values of at least this size are encoded in parts. One part fills a chunk in base64. The size is a multiple of
+/// three, so the encoded parts concatenate without padding.
 const PART_BYTES: usize = CHUNK_BYTES / 4 * 3;
 
 /// A key list that is being streamed.

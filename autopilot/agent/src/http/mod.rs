@@ -1,15 +1,11 @@
 //! The HTTP endpoints of the key-value store and its sessions. The node serves all others.
 
-// Consul's blocking queries: reads that wait until their result changes.
 mod blocking;
-// The JSON form of a key-value entry.
 pub(crate) mod entry;
-// The leader's task that expires sessions and lock delays when their `timers` are due.
 mod expiry;
 mod format_guard;
 mod kv;
 mod kv_list;
-// The state that the handlers share.
 mod service;
 mod session;
 mod session_body;
@@ -28,9 +24,7 @@ use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
 pub use autopilot_operator::duration;
 
-/// Returns the endpoints, and starts the background tasks. A route's [`Place`] says which server responds:
-/// the leader, or any server if the requested consistency allows it. `Controlled` means that the store also holds
-/// autopilot's replicated state.
+/// Returns the endpoints, and starts the background tasks.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::accessed_keys);
     let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });

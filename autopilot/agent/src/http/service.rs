@@ -20,10 +20,8 @@ use crate::kv::{Command, KvStore, Outcome};
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Service {
-    /// The server. `Controlled` means that the store also holds autopilot's replicated state.
     pub(super) node: Node<Controlled<KvStore>>,
     pub(super) store: KvStore,
-    /// The leader's timers for session expiry and lock delays.
     pub(super) timers: Mutex<Timers>,
 }
 

@@ -1,5 +1,4 @@
-//! The handlers of `/v1/session`: Consul's sessions, which own locks, and the acquisition and release of keys. Each
-//! handler receives the HTTP request as a [`Call`].
+//! The handlers of `/v1/session`, and the acquisition and release of keys.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -154,7 +153,7 @@ pub(super) async fn lock(
     call: &Call,
     lock_request: LockRequest,
 ) -> Result<Reply, ApiError> {
-    // Patroni, a PostgreSQL failover manager, matches on this status and the first two words.
+    // Patroni matches on this status and the first two words.
     let invalid =
         ApiError::Failed(format!("invalid session {:?}; nothing was changed", lock_request.session));
     if authorized_session(&current(service).await?, call, &lock_request.session)?.is_none() {

@@ -1,7 +1,4 @@
 //! The JSON request and response bodies of Consul's session API.
-//!
-//! `Details` holds the session fields that earlier versions ignore. Its `name_overflow` is the part of a name beyond
-//! `TEXT_BYTES_MAX`.
 
 use std::time::Duration;
 
@@ -14,7 +11,6 @@ use crate::kv::session::{Details, Session, TEXT_BYTES_MAX};
 
 pub(crate) const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The default lock delay: how long a lock cannot be acquired after its session has ended.
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The check that Consul's clients ask for by default. It ties a session without a TTL to a server.
@@ -126,7 +122,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
 fn ttl(text: &str) -> Result<Duration, ApiError> {
     match if text.is_empty() { Ok(Duration::ZERO) } else { duration::parse(text) } {
         Ok(ttl) if ttl.is_zero() || (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(ttl),
-        // Patroni, a PostgreSQL failover manager, matches on this status and the first three words.
+        // Patroni matches on this status and the first three words.
         _ => Err(ApiError::Failed(format!(
             "Invalid Session TTL {text:?}, must be between 10s and 24h; no session was created"
         ))),

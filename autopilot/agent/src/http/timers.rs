@@ -1,6 +1,5 @@
-//! The leader's timers for sessions and lock delays. As in Consul, a lock delay keeps a key from being locked for a
-//! while after its holder's session has ended. The timers are not replicated: each leader restarts them, so a failover
-//! can only lengthen them.
+//! The leader's timers for sessions and lock delays. The timers are not replicated: each leader restarts them, so a
+//! failover can only lengthen them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The handler of `/v1/txn`: atomic transactions on keys. It receives the HTTP request as a [`Call`].
+//! The handler of `/v1/txn`: atomic transactions on keys.
 //!
 //! Unlike in Consul, read-only transactions also go through the log.
 
@@ -115,7 +115,6 @@ impl<'de> Deserialize<'de> for Operations {
 
 /// Returns the keys that a request accesses, for authorization.
 pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
-    // The first argument of `Access::new` is whether the operation writes.
     let accessed_keys = parse(&call.body)?.into_iter().map(|op| match op {
         TxnOp::Kv(
             Operation::Set { key, .. }
@@ -190,7 +189,6 @@ fn unknown_sessions(sessions: &Sessions, call: &Call, ops: &[TxnOp]) -> Result<V
     Ok(failures)
 }
 
-/// Converts a transaction's outcome to an HTTP response.
 fn reply(call: &Call, outcome: Result<OutcomeWithLocks, DecodeError>) -> Result<Reply, ApiError> {
     let OutcomeWithLocks(outcome, locks) = outcome.map_err(|error| {
         ApiError::OutcomeUnknown(format!("the transaction's response is malformed: {error}"))

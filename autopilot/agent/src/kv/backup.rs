@@ -1,9 +1,7 @@
 //! Reads the state in a backup record by record, to inspect it or to restore it into a running cluster.
 //!
-//! Besides keys and sessions, a backup holds the control state: the autopilot configuration, the ledger (autopilot's
-//! state that survives a failover, such as operator overrides), and the servers that an operator removed. A restore
-//! replaces the keys, the sessions and the configuration. The cluster keeps its own ledger and removed servers, because
-//! those in the backup describe other machines or an earlier time.
+//! A restore replaces the keys, the sessions and the autopilot configuration. The cluster keeps its own ledger and
+//! removed servers, because those in the backup describe other machines or an earlier time.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -27,7 +25,6 @@ fn decode_record(record: &[u8]) -> io::Result<State> {
 pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
     let mut records = RecordWriter::begin(out).map_err(StateError::Write)?;
     let (mut control, mut keys, mut last_key) = (ControlState::default(), 0, None::<String>);
-    // The data format (version of the commands and snapshots) that a server needs to read these records.
     let mut format = 0;
     let end = read_records(state, |record| {
         let decoded = decode_record(record)?;
@@ -125,18 +122,15 @@ mod tests {
         run(&mut machine, 3, &put(key, "1", None));
         let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
         run(&mut machine, 4, &Command::SetAutopilot { settings: Box::new(settings), cas: None });
-        // Excludes a server that an operator removed. `life` is its generation, which each process start raises.
         run(&mut machine, 5, &Command::KeepOut { id: server.into(), life: 50 });
         let version = LedgerVersion { term: 2, sequence: 3 };
         let ledger = Bytes::copy_from_slice(server.as_bytes());
-        // Stores the ledger, with its version in `made`.
         run(&mut machine, 6, &Command::KeepLedger { ledger, unix_ms: 9, made: version });
         (machine, store)
     }
 
     fn staged_snapshot(backup: &[u8], current: &KvStore) -> Result<Vec<u8>, StateError> {
         let (mut rest, mut staged) = (backup, Vec::new());
-        // `frame` returns the bytes that go before and after the staged records.
         let (prefix, suffix) = stage(&mut rest, &mut staged)?.frame(&current.control())?;
         Ok([prefix, staged, suffix].concat())
     }

@@ -1,13 +1,11 @@
-//! The commands of the replicated state, and their encoding. Besides keys and values, that state holds autopilot's
-//! settings and its policy, the rules that select the voters.
+//! The commands of the replicated state, and their encoding.
 //!
 //! A command is a format version byte, a tag byte, and then its fields: little-endian integers, and strings and values
 //! with a 32-bit length prefix. The decoder rejects unknown input and trailing bytes, and checks every limit before it
 //! copies anything, so that all servers decode a command the same way.
 //!
 //! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
-//! read a new format of a command or of the ledger (autopilot's state that survives a failover) one release before any
-//! server writes it.
+//! read a new format of a command or of the ledger one release before any server writes it.
 
 pub use crate::deprecated::kv::*;
 pub use autopilot_node::control::encoding::{DecodeError, Outcome};
@@ -28,9 +26,9 @@ const FORMAT: u8 = 1;
 pub enum Command {
     /// Store a value.
     Put {
-        /// The key.
+        /// The key to write, of at most [`KEY_BYTES_MAX`] bytes.
         key: String,
-        /// The value.
+        /// The new value, of at most [`VALUE_BYTES_MAX`] bytes.
         value: Bytes,
         /// An opaque number set by the client.
         flags: u64,
@@ -39,7 +37,7 @@ pub enum Command {
     },
     /// Remove one key.
     Delete {
-        /// The key.
+        /// The key to remove. It need not exist.
         key: String,
         /// Check-and-set: the required modify index.
         cas: Option<u64>,
@@ -59,12 +57,12 @@ pub enum Command {
     /// Exclude a live server that an operator removed, so that leaders do not readmit it until it restarts.
     #[doc(alias = "exclude server")]
     KeepOut {
-        /// The server id.
+        /// The id of the removed server.
         id: String,
-        /// The removed generation (a number that each start of the process raises); 0 clears the record.
+        /// The removed generation; 0 clears the record.
         life: u64,
     },
-    /// Store the autopilot ledger, including operator overrides, for the next leader.
+    /// Store the autopilot ledger for the next leader.
     KeepLedger {
         /// The ledger as JSON.
         ledger: Bytes,
@@ -80,7 +78,7 @@ pub enum Command {
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_PREFIX: u8 = 3;
-// All other tags belong to `ControlCommand`, which changes autopilot's replicated state.
+// All other tags belong to `ControlCommand`.
 const TRANSACTION: u8 = 8;
 
 impl Command {

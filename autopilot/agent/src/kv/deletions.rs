@@ -68,7 +68,6 @@ impl Deletions {
     }
 }
 
-/// Returns the longest common prefix.
 fn common_prefix<'a>(left: &'a str, right: &str) -> &'a str {
     &left[..left.chars().zip(right.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum()]
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 /// A key's value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The value.
+    /// The bytes that the client stored.
     pub value: Bytes,
     /// An opaque number set by the client.
     pub flags: u64,
@@ -185,7 +185,6 @@ impl Entries {
         Self { root: right }.consume(visit)
     }
 
-    /// The keys with a prefix.
     pub(super) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &Entry)> {
         self.after(move |key| key < prefix).take_while(move |(key, _)| key.starts_with(prefix))
     }

@@ -1,7 +1,4 @@
-//! Applies the commands of Consul-style sessions and locks ([`SessionCommand`]) to the state.
-//!
-//! A lock delay keeps a key from being acquired for a while after its holder's session ends. `Lock::index` counts a
-//! key's acquisitions; every other `index` is a log index.
+//! Applies a [`SessionCommand`] to the state.
 
 use bytes::Bytes;
 use raft::EntryId;
@@ -26,8 +23,8 @@ pub(super) enum LockError {
 }
 
 impl State {
-    /// Applies a session command of `size` encoded bytes, and returns the response. `budget` is the number of response
-    /// bytes left for this batch: a transaction that exceeds it is applied, but its results are dropped.
+    /// Applies a session command of `size` encoded bytes, and returns the response. A transaction whose response
+    /// exceeds the batch's remaining `budget` of bytes is applied, but its results are dropped.
     pub(super) fn apply_session(
         &mut self,
         at: EntryId,
@@ -70,8 +67,8 @@ impl State {
         if applied { Outcome::Applied } else { Outcome::Refused }.encode()
     }
 
-    /// Acquires or releases a key, and writes its value and flags. `size` is the encoded size of the command, which
-    /// decides whether the value is copied so that it does not keep a much larger buffer alive.
+    /// Acquires or releases a key, and writes its value and flags. `size` is the encoded size of the command, for
+    /// [`compact_value`].
     pub(super) fn lock(
         &mut self,
         index: u64,

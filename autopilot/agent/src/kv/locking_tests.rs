@@ -1,5 +1,4 @@
-//! Tests of Consul's sessions and locks in the key-value state machine. A lock delay keeps a key from being acquired
-//! for a while after its holder's session ends.
+//! Tests of Consul's sessions and locks in the key-value state machine.
 
 use std::time::Duration;
 
@@ -41,14 +40,12 @@ impl Fixture {
         Outcome::decode(&self.apply(command)) == Outcome::Applied
     }
 
-    /// Creates a session with a lock delay of `delay` seconds. With `delete_keys`, its end deletes the keys that it
-    /// holds.
+    /// Creates a session with a lock delay of `delay` seconds.
     fn create(&mut self, id: &str, delete_keys: bool, delay: u64) -> bool {
         let session = Session { delete_keys, lock_delay: Duration::from_secs(delay), ..Session::default() };
         self.succeeds(&SessionCommand::Create { id: id.to_owned(), session })
     }
 
-    /// Acquires the key if `is_acquire`, and otherwise releases it. Returns whether that succeeded.
     fn lock(&mut self, is_acquire: bool, session: &str, key: &str) -> bool {
         self.succeeds(&SessionCommand::LockRequest(lock_request(is_acquire, session, key)))
     }
@@ -57,7 +54,7 @@ impl Fixture {
         assert!(self.succeeds(&SessionCommand::Destroy { id: id.to_owned() }));
     }
 
-    /// The holding session, lock index (number of acquisitions) and modify index of a key.
+    /// The holding session, lock index and modify index of a key.
     fn lock_state(&self, key: &str) -> Option<(String, u64, u64)> {
         let lock = self.state.sessions.lock(key);
         self.state.entries.get(key).map(|entry| (lock.session, lock.index, entry.modify_index))
@@ -156,7 +153,6 @@ fn snapshots_and_backups_keep_sessions_locks_and_delays() {
     fixture.destroy("a");
     let (mut written, mut staged) = (Vec::new(), Vec::new());
     snapshot::write(fixture.state.clone(), &mut written).expect("write succeeds");
-    // A staged backup is one that is prepared for a restore. `frame` returns the bytes before and after its records.
     let backup = backup::stage(&mut written.as_slice(), &mut staged).expect("accepted");
     staged.extend(backup.frame(&fixture.state.control).expect("framed").1);
     for bytes in [written, staged] {

@@ -1,12 +1,4 @@
 //! The replicated state: keys and values, sessions, the autopilot configuration and the autopilot ledger.
-//!
-//! The ledger is autopilot's state that survives a failover, such as health history and operator overrides.
-//!
-//! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
-//! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `backup` reads backups.
-//! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.
-//! `deletions` tells blocking queries where keys were deleted.
-//! `limits` holds the size limits, and `view` iterates over a prefix as of one point in time.
 
 pub(crate) mod backup;
 pub mod command;

@@ -1,4 +1,4 @@
-//! Consul-style sessions, which own locks on keys, and the tables that store both.
+//! The tables of sessions and their locks.
 //!
 //! Each table is the same persistent tree that holds the keys, so a clone is O(1) and a snapshot record is an entry.
 //! The tables reuse an entry's `value` and its integer `flags` for their own data.
@@ -14,10 +14,11 @@ use super::entries::{Entries, Entry};
 pub(crate) const SESSIONS_MAX: usize = 50_000;
 /// Maximum bytes in a session's id or in one of its names.
 pub(crate) const TEXT_BYTES_MAX: usize = 256;
-/// Consul's lock delay keeps a key from being acquired for a while after its holder's session ends. A delay up to this
-/// long is skipped: Patroni, a PostgreSQL failover manager, sends it to mean no delay.
+/// A lock delay up to this long is skipped: Patroni, a PostgreSQL failover manager, sends it to mean no delay.
 const IGNORED_DELAY_MAX: Duration = Duration::from_millis(1);
 
+/// A session owns a client's locks on keys, as in Consul. They are freed when it ends: when it is destroyed, when it is
+/// not renewed in time, or when the server that it is bound to dies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
     pub(crate) name: String,
@@ -27,6 +28,7 @@ pub(crate) struct Session {
     pub(crate) owner: String,
     /// Zero for none.
     pub(crate) ttl: Duration,
+    /// How long the keys that it holds cannot be acquired after it has ended.
     pub(crate) lock_delay: Duration,
     /// Whether its keys are deleted when it ends, instead of released.
     pub(crate) delete_keys: bool,
@@ -52,7 +54,6 @@ impl Details {
     /// The limit of a request body.
     const TEXT_BYTES_MAX: usize = 64 << 10;
 
-    /// Appends the encoded details to `out`.
     pub(super) fn put(&self, out: &mut impl BufMut) {
         out.put_u8(Self::VERSION);
         for text in [&self.name_overflow, &self.ttl_text, &self.server] {

@@ -12,8 +12,7 @@ use super::transaction::{self, OPERATIONS_MAX, Operation, RESULT_BYTES_MAX, Tran
 
 /// The encoding version and the tag that begin each of these commands.
 const HEADER: [u8; 2] = [1, 32];
-/// The maximum number of sessions, and of lock delays, that one `Expire` command ends. As in Consul, a lock delay is
-/// the time for which a key cannot be locked after its holder's session has ended.
+/// The maximum number of sessions, and of lock delays, that one `Expire` command ends.
 pub(crate) const BATCH_MAX: usize = 256;
 /// The response to a lock command whose session does not exist.
 pub(crate) const INVALID_SESSION: Bytes = Bytes::from_static(&[6]);
@@ -166,8 +165,8 @@ impl SessionCommand {
         }
     }
 
-    /// Returns the extensions, opaque bytes that its log entry carries beside the command. They hold the newer fields
-    /// of a created session (`details`), because earlier versions ignore extensions.
+    /// Returns the extensions of its log entry. They hold the details of a created session, because earlier versions
+    /// ignore extensions.
     pub(crate) fn extensions(&self) -> Bytes {
         let mut out = Vec::new();
         if let Self::Create { session: Session { details: Some(details), .. }, .. } = self {

@@ -1,7 +1,7 @@
 //! The snapshot format: a magic number, then length-prefixed records. The last record holds the entry count and a
 //! checksum. Snapshots from earlier versions remain readable.
 //!
-//! Each record starts with a tag byte (`RECORD_*`). `kv_index` is the log index of the last change to any key.
+//! Each record starts with a tag byte (`RECORD_*`).
 
 use std::io::{self, Read, Write};
 
@@ -15,14 +15,13 @@ use super::entries::sorted_builder::SortedBuilder;
 use super::session::Sessions;
 use super::state::State;
 
-/// The first bytes of a snapshot.
 const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
 /// Has no fields, and marks a snapshot of format 2.
 const RECORD_FORMAT_MARKER: u8 = 36;
-// All other tags belong to the records of sessions and of autopilot's replicated state (`ControlState`).
+// All other tags belong to the records of sessions and of the control state.
 const RECORD_END: u8 = 3;
 
 /// The write buffer size, in bytes.
@@ -77,8 +76,6 @@ impl<W: Write> RecordWriter<W> {
         })
     }
 
-    /// Writes the control state: autopilot's configuration, the state that it passes to the next leader, and the
-    /// removed servers.
     pub(super) fn control(&mut self, control: &ControlState) -> io::Result<()> {
         control.records().iter().try_for_each(|record| self.copy(record))
     }
@@ -219,7 +216,6 @@ fn take_field<'a>(fields: &mut &'a [u8], what: &'static str, limit: usize) -> Re
     fields.split_off(..length).ok_or(DecodeError::Short)
 }
 
-/// Returns the error for a key that is out of order.
 pub(super) fn out_of_order(key: &str) -> DecodeError {
     let problem = format!("key {key:?} is out of order");
     DecodeError::Malformed { what: "the list of keys", problem }
@@ -263,8 +259,6 @@ mod tests {
         run(&mut machine, 5, &Command::Delete { key: "a".into(), cas: None });
         let settings = Box::new(AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() });
         run(&mut machine, 6, &Command::SetAutopilot { settings, cas: Some(0) });
-        // `KeepOut` excludes a removed server, with its process generation in `life`. `KeepLedger` stores the ledger
-        // (autopilot's state that survives a failover), with its version in `made`.
         run(&mut machine, 7, &Command::KeepOut { id: "id-1".into(), life: 50 });
         run(
             &mut machine,

@@ -16,8 +16,6 @@ use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVE
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) entries: Entries,
-    /// The autopilot configuration, the ledger (autopilot's state that survives a failover), and the servers that an
-    /// operator removed.
     pub(super) control: ControlState,
     pub(super) sessions: Sessions,
     /// The index of the last change of any key, deletions included.
@@ -46,7 +44,7 @@ impl State {
 
     /// Applies a command of `size` encoded bytes, and returns the response. `budget` is the number of response bytes
     /// left for this batch. A response that exceeds it is shortened, but the change stands: the state must not depend
-    /// on how commands are batched. `policy` is the voter selection policy that accompanies `SetAutopilot`.
+    /// on how commands are batched.
     pub(super) fn apply(
         &mut self,
         index: u64,
@@ -73,12 +71,9 @@ impl State {
             Command::SetAutopilot { settings, cas } => {
                 self.control.apply(index, ControlCommand::Configure { settings, policy: policy.into(), cas })
             }
-            // Stores the ledger; `made` is its version.
             Command::KeepLedger { ledger, unix_ms, made } => {
                 self.control.apply(index, ControlCommand::KeepLedger(KeptLedger { ledger, unix_ms, made }))
             }
-            // Keeps a removed server from rejoining until it restarts. `life` is its generation, a number that each
-            // start of its process raises.
             Command::KeepOut { id, life } => self.control.apply(index, ControlCommand::KeepOut { id, life }),
         };
         outcome.encode()

@@ -37,7 +37,7 @@ const KEYS_LOST: &str = "this server has no state, because it failed to restore 
 /// A read result with its index for blocking queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading<T> {
-    /// The result.
+    /// What was read.
     pub value: T,
     /// The value reflects every change up to this index. Never 0.
     pub index: u64,
@@ -158,14 +158,13 @@ impl KvStore {
         self.published.read().control.autopilot.as_deref().cloned()
     }
 
-    /// Returns the ledger (autopilot's state that survives a failover) that the last leader stored.
+    /// Returns the ledger that the last leader stored.
     #[must_use]
     pub fn ledger(&self) -> Option<KeptLedger> {
         self.published.read().control.ledger.clone()
     }
 
-    /// Returns the generation of a server that an operator last removed, if any. Each start of a server's process
-    /// raises its generation.
+    /// Returns the generation of a server that an operator last removed, if any.
     #[must_use]
     pub fn removed_generation(&self, id: &str) -> Option<u64> {
         self.published.read().control.kept_out.get(id).copied()
@@ -191,7 +190,6 @@ impl KvStore {
 }
 
 impl ControlStore for KvStore {
-    /// Returns autopilot's replicated state: its configuration, its ledger and the removed servers.
     fn control(&self) -> ControlState {
         self.published.read().control.clone()
     }
@@ -209,7 +207,6 @@ impl ControlStore for KvStore {
         Some(snapshot::size(&self.published.read()))
     }
 
-    /// Validates a backup and prepares it for a restore.
     fn stage_backup(
         &self,
         snapshot: &mut dyn Read,
@@ -271,7 +268,6 @@ impl KvMachine {
     }
 }
 
-/// `budget` is the number of response bytes that remain for this batch.
 fn apply_one(state: &mut State, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
     let data = &entry.data;
     if SessionCommand::matches(data) {
@@ -524,7 +520,6 @@ mod tests {
     #[test]
     fn removed_generation_is_excluded_but_not_the_next() {
         let (mut machine, store) = KvMachine::new();
-        // `KeepOut` records a removal, and its `life` is the removed generation.
         for generation in 1..=KEPT_OUT_MAX as u64 + 1 {
             run(
                 &mut machine,
@@ -552,7 +547,6 @@ mod tests {
         assert!(!changed.has_changed().expect("the sender is alive"));
     }
 
-    /// Stores a ledger. The command's field `made` is the ledger's version.
     fn store_ledger(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
         let version = LedgerVersion { term, sequence };
         run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made: version })

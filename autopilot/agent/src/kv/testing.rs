@@ -9,7 +9,6 @@ use raft::{EntryId, StateMachine};
 use super::command::{Command, Outcome};
 use super::store::KvMachine;
 
-/// Applies one command.
 pub(super) fn run(machine: &mut KvMachine, index: u64, command: &Command) -> Outcome {
     run_bytes(machine, index, command.encode())
 }
@@ -20,7 +19,6 @@ pub(super) fn run_bytes(machine: &mut KvMachine, index: u64, command: Bytes) -> 
     Outcome::decode(&machine.apply(&[entry])[0])
 }
 
-/// Builds a put command.
 pub(super) fn put(key: &str, value: &'static str, cas: Option<u64>) -> Command {
     Command::Put { key: key.into(), value: value.into(), flags: 0, cas }
 }

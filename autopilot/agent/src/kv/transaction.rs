@@ -23,9 +23,9 @@ const TEXT_BYTES_MAX: usize = 6 * KEY_BYTES_MAX + 256;
 pub enum Operation {
     /// Store a value.
     Set {
-        /// The key.
+        /// The key to write.
         key: String,
-        /// The value.
+        /// The value that replaces any current one.
         value: Bytes,
         /// An opaque number set by the client.
         flags: u64,
@@ -34,7 +34,7 @@ pub enum Operation {
     },
     /// Remove one key.
     Delete {
-        /// The key.
+        /// The key to remove.
         key: String,
         /// Fails if the key was last changed at another index.
         cas: Option<u64>,
@@ -46,7 +46,7 @@ pub enum Operation {
     },
     /// Read one key.
     Get {
-        /// The key.
+        /// The key to read.
         key: String,
         /// Whether the operation fails if the key does not exist.
         required: bool,
@@ -58,20 +58,19 @@ pub enum Operation {
     },
     /// Fails unless the key was last changed at an index.
     CheckIndex {
-        /// The key.
+        /// The key whose modify index is compared.
         key: String,
         /// The required modify index.
         index: u64,
     },
     /// Fails if the key exists.
     CheckNotExists {
-        /// The key.
+        /// The key that must not exist.
         key: String,
     },
 }
 
 impl Operation {
-    /// Returns its key or prefix.
     pub(super) fn key(&self) -> &str {
         match self {
             Self::Set { key, .. }
@@ -93,7 +92,7 @@ impl Operation {
 /// The result of an operation: the entry that it read or wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The key.
+    /// The key under which the entry is stored.
     pub key: String,
     /// The entry. The value is omitted unless it was read; all fields are zero if a read found nothing.
     pub entry: Entry,

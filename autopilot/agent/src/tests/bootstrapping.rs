@@ -1,5 +1,4 @@
-//! How servers form their first cluster. The last two arguments of `start` and `config` are the server's
-//! `bootstrap_expect` and the agents to join.
+//! How servers form their first cluster.
 
 use axum::http::StatusCode;
 

@@ -22,7 +22,6 @@ async fn raft_cert_expiry_is_reported() {
     let agent = [Agent::start(config).await.expect("the agent starts")];
     bootstrap(&agent).await;
     wait_for_healthy(&agent[0], 1).await;
-    // "certificate-ends" is the code of the expiry warning.
     wait_for(&agent[0], "/v1/operator/autopilot/health", |response| {
         response.text().contains("certificate-ends")
             && response.text().contains("the certificate of a expires on")

@@ -11,8 +11,8 @@ use super::fixtures::{
 };
 use crate::Agent;
 
-/// Starts five voters. The stabilization time (how long a new server must be healthy before its promotion) is an hour,
-/// so a promotion during a test shows that the server did not have to wait for it.
+/// Starts five voters. The stabilization time is an hour, so a promotion during a test shows that the server did not
+/// have to wait for it.
 async fn start_five(dir: &Path) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for name in ["a", "b", "c", "d", "e"] {
@@ -67,7 +67,7 @@ async fn two_of_three_form_quorum_after_long_outage() {
     let stopped = agents.pop().expect("three agents");
     let (id, name) = (stopped.id().to_string(), stopped.id().as_str().trim_start_matches("id-").to_owned());
     stopped.stop().await;
-    // The server has been dead long enough for removal, but the minimum voter count (reason `floor`) keeps it.
+    // The server has been dead long enough for removal, but the floor keeps it.
     wait_for_json(&agents[0], "/v1/operator/autopilot/state", |body| {
         let decisions = body["Decisions"].as_array().cloned().unwrap_or_default();
         decisions.iter().any(|d| d["Server"] == id.as_str() && d["Reason"]["Code"] == "floor")

@@ -178,7 +178,7 @@ pub(super) async fn wait_for_healthy(agent: &Agent, servers: usize) -> Response 
     .await
 }
 
-/// Returns the text of the note (a warning for the operator) with this code. A busy machine can add other notes.
+/// Returns the text of the note with this code. A busy machine can add other notes.
 pub(super) fn note_text<'a>(body: &'a Value, code: &str) -> Option<&'a str> {
     body["Notes"].as_array()?.iter().find(|note| note["Code"] == code)?["Text"].as_str()
 }

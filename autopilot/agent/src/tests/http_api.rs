@@ -45,7 +45,6 @@ async fn three_servers_form_a_cluster_and_serve_requests() {
 }
 
 /// Checks the consistency headers of reads, including those that a follower forwards to the leader.
-/// `x-autopilot-read-by` names the mechanism that served the read.
 async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
     for (agent, query, consistency, read_by) in [
         (leader, "", "leader", "lease"),

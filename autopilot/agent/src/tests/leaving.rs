@@ -1,7 +1,4 @@
 //! Graceful leave: it never costs the quorum, and a server that reports having left is no longer a member.
-//!
-//! `leave(agent)` sends the HTTP request, whereas `agent.leave()` leaves and then stops the server. A server's id is
-//! its name with the prefix `id-`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -132,7 +129,7 @@ async fn left_server_is_removed_and_shown_as_left() {
 async fn last_voter_leaves_after_promoting_a_new_server() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = config(dir.path(), "a", 1, &[]);
-    // Rule out the regular promotion, which follows once a server has been healthy for the stabilization time.
+    // Rule out the regular promotion after probation.
     config.autopilot.server_stabilization_time = Duration::from_secs(3_600);
     let first = Agent::start(config).await.expect("the agent starts");
     bootstrap(std::slice::from_ref(&first)).await;
@@ -231,7 +228,6 @@ async fn cluster_continues_after_the_leader_leaves() {
     .json();
     let removal = events.as_array().and_then(|list| list.iter().find(removal)).expect("the removal event");
     assert_eq!(removal["By"], id.trim_start_matches("id-"), "the server requested its own removal");
-    // The audit event records the configuration index and the inputs on which the removal was decided.
     assert!(removal["DecidedOn"].is_u64() && removal["Inputs"].is_string(), "{removal}");
     for agent in &agents {
         assert_eq!(get(agent, "/v1/kv/k?raw").await.text(), "v");

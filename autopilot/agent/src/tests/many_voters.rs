@@ -1,4 +1,4 @@
-//! The warning (a "note" in the health report) about a voter count that slows down writes.
+//! The warning about a voter count that slows down writes.
 
 use axum::http::StatusCode;
 

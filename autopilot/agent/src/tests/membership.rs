@@ -1,6 +1,4 @@
 //! Servers that join, and servers that autopilot or an operator removes.
-//!
-//! `start` and `config` take a server's name, its `bootstrap_expect` (0 if it only joins) and the agents to join.
 
 use std::time::Duration;
 
@@ -45,8 +43,7 @@ async fn server_joins_is_promoted_and_leaves() {
     }
 }
 
-/// A witness is a server that confirms another's failure. Two are required, but only one server remains besides the
-/// leader.
+/// Two witnesses are required, but only one server remains besides the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removal_waits_for_enough_witnesses() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -60,7 +57,6 @@ async fn removal_waits_for_enough_witnesses() {
     let leader = wait_for_leader(&agents).await;
     wait_for_healthy(&agents[0], 3).await;
     let failed = agents.remove((leader + 1) % 3);
-    // The leader asks a witness at this endpoint whether it still has contact with the server.
     let witness_path = format!("/v1/agent/autopilot/hears/{}", failed.id());
     assert_eq!(get(&agents[0], &witness_path).await.text(), "true");
     let id = failed.id().to_string();
@@ -128,7 +124,6 @@ async fn operator_removal_lasts_until_the_server_restarts() {
     let path = format!("/v1/operator/raft/peer?address={}", removed.addresses().raft);
     assert_eq!(call(&agents[0], "DELETE", &path, "").await.status, StatusCode::OK);
     let explained = get_json(&agents[0], &format!("/v1/operator/autopilot/explain?server={id}")).await;
-    // The first statement of the explanation says that an operator requested the removal.
     assert_eq!(explained[0]["Facts"][0]["Code"], "requested", "{explained}");
     // The next leader knows of the removal only from the replicated state.
     let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
@@ -202,7 +197,6 @@ async fn leader_removed_by_operator_stays_removed() {
     let path = format!("/v1/operator/raft/peer?id={}&by=alice", removed.id());
     let response = call(&removed, "DELETE", &path, "").await;
     assert_eq!(response.status, StatusCode::OK, "{}", response.text());
-    // A tombstone is the record of a removed server.
     let tombstones = wait_for(&agents[0], "/v1/operator/autopilot/tombstones", |response| {
         response.status == StatusCode::OK && response.json()[0]["ID"] == removed.id().as_str()
     })

@@ -3,18 +3,18 @@
 mod bootstrapping;
 mod cert_expiry;
 mod dead_voters;
-mod embedded; // A server embedded in another program, through the public API.
+mod embedded;
 mod fixtures;
 mod format;
 mod http_api;
-mod leaving; // Servers that leave gracefully.
-mod many_voters; // The warning that too many voters slow down writes.
-mod membership; // Servers that join, and servers that are removed.
+mod leaving;
+mod many_voters;
+mod membership;
 mod metrics;
-mod overrides; // An operator's manual exceptions to autopilot's decisions.
-mod policies; // Changes to the policy that selects the voters.
+mod overrides;
+mod policies;
 mod reads;
-mod rejoin; // Servers that return after an outage, and servers of other clusters.
+mod rejoin;
 mod reload;
 mod restart;
 

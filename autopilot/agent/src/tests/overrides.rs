@@ -1,5 +1,4 @@
-//! Operator overrides through the HTTP API, such as a cordon, which bars a server from promotion and leadership.
-//! A drain also moves the server's vote to another server.
+//! Operator overrides through the HTTP API.
 
 use axum::http::StatusCode;
 
@@ -25,7 +24,6 @@ async fn ambiguous_server_name_is_rejected() {
         ("PUT", "operator/autopilot/cordon?server=twin"),
         ("PUT", "operator/autopilot/drain?server=twin"),
         ("PUT", "operator/autopilot/safe-to-stop?server=twin"),
-        // Deleting a tombstone, the record of a removed server, readmits that server.
         ("DELETE", "operator/autopilot/tombstones?server=twin"),
         ("GET", "operator/autopilot/explain?server=twin"),
         ("PUT", "agent/force-leave/twin"),

@@ -1,7 +1,4 @@
 //! Changes to the policy of a running cluster.
-//!
-//! The policy (`Promoter` in the API) selects the voters, and keeps spare servers as standbys: healthy non-voters that
-//! can replace a voter. Its warnings for the operator appear as `Notes` in the autopilot state.
 
 use std::path::Path;
 
@@ -92,7 +89,6 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
     let response = update_config(&agent, json!({"RedundancyZoneTag": "planet", "Policy": policy})).await;
     assert_eq!(response.text(), "true");
     let stored = get_json(&agent, CONFIGURATION).await;
-    // `Settle` is the minimum time that a leader stays before a preference moves it.
     assert_eq!(
         (&stored["Policy"]["Target"], &stored["Policy"]["Leader"]["Settle"]),
         (&9.into(), &"10m0s".into())
@@ -169,7 +165,6 @@ async fn old_server_and_policy_exclude_each_other() {
     // The server is excluded even after the policy is unset, because the policy remains in the log.
     assert_eq!(update_config(&agent, json!({"Policy": null})).await.text(), "true");
     let old = Agent::start(old_version_config(dir.path(), "p", &[&agent])).await.expect("the agent starts");
-    // `LockedOut` lists the running servers that were refused membership.
     let health = wait_for_json(&agent, "/v1/operator/autopilot/health", |body| body["LockedOut"].is_array());
     let health = health.await;
     let reason = health["LockedOut"][0]["Reason"].as_str().expect("a reason");
@@ -179,7 +174,6 @@ async fn old_server_and_policy_exclude_each_other() {
     agent.stop().await;
 }
 
-/// The canary is the first server on the new version. Its failure halts the upgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn canary_halt_survives_removal_and_failover() {

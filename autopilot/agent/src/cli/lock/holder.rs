@@ -55,13 +55,11 @@ struct OtherHolder {
 
 pub(super) struct LockClient<'a> {
     args: &'a LockArgs,
-    /// The HTTP client, which fails over between the cluster's servers.
     cluster: Failover,
     key: String,
     session: Option<Arc<Session>>,
     other_holder: Option<OtherHolder>,
-    /// The modify index to wait on. The end of a lock delay (the time for which a key stays unavailable after its
-    /// holder's session ends) changes no key, so a free key is polled with 0.
+    /// The modify index to wait on. The end of a lock delay changes no key, so a free key is polled with 0.
     wait_index: u64,
 }
 
@@ -105,7 +103,7 @@ impl<'a> LockClient<'a> {
     }
 
     /// Waits for the lock and reports the cause of the wait, then watches its key in the background. Returns the key's
-    /// `LockIndex`, which counts its acquisitions.
+    /// `LockIndex`.
     pub(super) fn acquire(&mut self, interrupt: &Interrupt) -> Result<u64, String> {
         let (started, timeout, mut last_cause) = (Instant::now(), self.args.timeout, None);
         let give_up =

@@ -1,8 +1,4 @@
 //! `lock`: runs a command while it holds a lock.
-//!
-//! `session` renews the Consul session, and `holder` acquires and watches the key. `supervisor` is a second process of
-//! this program that runs the command, and `descendants` finds the command's processes. `job_control` handles the
-//! terminal.
 
 mod args;
 mod descendants;
@@ -43,7 +39,6 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
             "--ttl must not be 0, or a crash would leave the lock held forever".to_owned(),
         ));
     }
-    // An HTTP client that fails over between the cluster's servers.
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
     let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
     let (job_control, interrupt) =
@@ -58,7 +53,7 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
 }
 
 /// Runs the command through the supervisor, and returns its exit code. Stops it if the lock is lost or a signal
-/// arrives. `lock_index` is how often the key has been acquired, as in Consul.
+/// arrives.
 fn execute(
     args: &LockArgs,
     holder: &LockClient<'_>,

@@ -1,4 +1,4 @@
-//! The Consul session that owns the lock. A thread renews it, and the lock counts as lost if renewals keep failing.
+//! Renews the lock's session on a thread. The lock counts as lost if renewals keep failing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,6 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Creates a session. `cluster` is an HTTP client that fails over between the servers.
     pub(super) fn create(cluster: &Failover, name: &str, ttl: Duration) -> Result<Arc<Self>, RequestError> {
         let clock = Clock::system();
         let (sent_at, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());

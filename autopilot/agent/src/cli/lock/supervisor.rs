@@ -1,9 +1,6 @@
 //! The supervisor, a process between `autopilot lock` and the user's command. It stops the command and all its
 //! descendants on SIGTERM, and also if `lock` is killed or suspended.
 //!
-//! `lock` holds a distributed lock while the command runs, through a session that expires unless it is renewed within
-//! its TTL.
-//!
 //! The supervisor is this binary, run again with the same arguments. The command joins the process group of `lock`, so
 //! that it can use the terminal. The supervisor has a group of its own, so that it survives a signal to that group.
 

@@ -1,7 +1,4 @@
 //! `operator autopilot`: the subcommand list, `state` and `health`.
-//!
-//! Many subcommands manage operator overrides (cordons, drains, pauses and maintenance windows), which the CLI calls
-//! "orders". `replay` reruns recorded rounds, the iterations of autopilot's control loop.
 
 use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 use autopilot_operator::duration;
@@ -116,7 +113,6 @@ pub(crate) enum AutopilotCommand {
     Replay(Box<replay::ReplayArgs>),
 }
 
-/// Runs a subcommand.
 pub(crate) fn run(command: &AutopilotCommand, palette: Palette) -> Result<Outcome, CommandError> {
     match command {
         AutopilotCommand::GetConfig(common) => configuration::get_config(&common.client()?, common.format()),
@@ -214,7 +210,6 @@ fn state_text(state: &AutopilotState) -> String {
             true => domains.worst.to_string(),
             false => format!("{} to {}, depending on which fail", domains.worst, domains.best),
         };
-        // How many failure domains (such as zones) may fail without losing the quorum.
         block.field(0, HEADER_WIDTH, "Failure Domains To Lose", &range);
     }
     block.field(0, HEADER_WIDTH, "Leader", &state.leader);
@@ -226,8 +221,6 @@ fn state_text(state: &AutopilotState) -> String {
         block.heading(0, "Failure Domains:");
         for (name, domain) in &domains.domains {
             let (healthy, voters) = (domain.healthy_voters, domain.voters);
-            // A domain is expendable if the cluster keeps its quorum without it. Its standbys are the healthy
-            // non-voters that are eligible for promotion.
             let lost = if domain.expendable { "may be lost" } else { "must not be lost" };
             let standbys = domain.standbys;
             let line = format!("{name}: {healthy} of {voters} voters healthy, {standbys} on standby; {lost}");
@@ -304,7 +297,6 @@ fn server_text(block: &mut TextBlock, id: &str, server: &ServerState) {
     if let Some(joining) = &server.joining_for {
         field("Joining For", joining);
     }
-    // `doubts` are failed health checks that do not make the server unhealthy yet.
     for suspicion in &server.doubts {
         field("Doubtful", &suspicion.sentence());
     }
@@ -314,7 +306,6 @@ fn server_text(block: &mut TextBlock, id: &str, server: &ServerState) {
     for (name, time) in [("Sync Time", &server.sync_time), ("Round Trip", &server.round_trip)] {
         time.iter().for_each(|time| field(name, time));
     }
-    // An outlier is much slower than most voters, or cannot reach a member that they reach.
     if server.outlier {
         field("Outlier", &true);
     }
@@ -365,7 +356,6 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     Ok(Outcome::text(text).with_code(if health.healthy { 0 } else { 2 }))
 }
 
-/// Returns a blank line and then one line per locked-out server: one that runs, but was refused membership.
 fn locked_out_text(health: &Health) -> String {
     let line =
         |server: &LockedOut| format!("Locked out: {} ({}): {}\n", server.name, server.id, server.reason);
@@ -373,7 +363,6 @@ fn locked_out_text(health: &Health) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// Returns a blank line and then one line per note (a warning for the operator).
 fn notes(health: &Health) -> String {
     let lines: String =
         health.notes.iter().map(|note| format!("Note: {}\n", sanitize(note.sentence()))).collect();

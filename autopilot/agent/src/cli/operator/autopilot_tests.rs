@@ -12,7 +12,6 @@ const CONFIG: &str = r#"{"CleanupDeadServers":true,"LastContactThreshold":"200ms
     "UpgradeVersionTag":"","Removal":{"Budget":5,"VoterAfter":null,"Window":"10m0s"},"CreateIndex":4,"ModifyIndex":12,
     "Future":{"Preserved":true}}"#;
 
-/// A state in which n2 is still in its stabilization period ("probation").
 const STATE: &str = r#"{"Healthy":true,"FailureTolerance":0,"OptimisticFailureTolerance":1,"Leader":"id-1",
     "Voters":["id-1"],"ReadReplicas":["id-3"],
     "RedundancyZones":{"a":{"Servers":["id-1","id-2"],"Voters":["id-1"],"FailureTolerance":1}},

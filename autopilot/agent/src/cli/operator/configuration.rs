@@ -1,8 +1,4 @@
 //! The `operator autopilot get-config|set-config` subcommands.
-//!
-//! Besides Consul's settings, they cover the policy (or "promoter") that selects the voters and the leader. Its leader
-//! preferences name servers or "places", which are `KEY=VALUE` selectors on server metadata. Healthy servers beyond its
-//! target voter count stay non-voters ("standbys").
 
 use std::fmt::Write;
 

@@ -1,9 +1,5 @@
 //! Operator overrides: `operator autopilot
 //! cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`.
-//!
-//! An override (an "order" in the API and the CLI) restricts what autopilot may do. A cordoned server is neither
-//! promoted nor made leader, and a drained one also gives up its leadership and its vote. A tombstone is the record of
-//! a removed server, and `readmit` deletes it so that the server may join again.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -168,8 +164,6 @@ pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandEr
     })
 }
 
-/// Formats one line per override. In the API, `left` is the remaining time, `given` holds the author, reason and time,
-/// and `leaving` lists the servers that are approved to stop.
 fn overrides_text(overrides: &Overrides) -> String {
     let mut lines = Vec::new();
     let short = |time: GoDuration| duration::short(time.0);

@@ -1,5 +1,4 @@
-//! Tests of the operator overrides (cordon, drain, pause and maintenance) against a fake server. A cordoned server may
-//! not gain a vote or leadership, and a drained one must give them up.
+//! Tests of the override subcommands against a fake server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -43,7 +42,6 @@ fn overrides_send_author_and_reason() {
             "DELETE /v1/operator/autopilot/pause?by=operator",
             "DELETE /v1/operator/autopilot/drain?server=n2&by=operator",
             "DELETE /v1/operator/autopilot/cordon?server=n2&by=operator",
-            // Readmitting a server deletes its tombstone, the record of its removal.
             "DELETE /v1/operator/autopilot/tombstones?server=n2&by=operator",
         ]
     );

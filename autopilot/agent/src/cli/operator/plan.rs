@@ -1,6 +1,4 @@
 //! The `operator autopilot explain|plan|apply` subcommands.
-//!
-//! An explanation is a list of facts: statements about a server's health, suffrage or removal, each with a reason code.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -27,7 +25,7 @@ pub(super) fn explain(
     let mut text = String::new();
     for server in explanations {
         text.push_str(&format!("{} ({})\n", sanitize(&server.id), sanitize(&server.name)));
-        // A reason from the voter selection policy appears twice, under different codes. Print it once, with both.
+        // A reason from the promoter appears twice, under different codes. Print it once, with both.
         let mut facts: Vec<(String, String)> = Vec::new();
         for fact in server.facts {
             match facts.iter_mut().find(|(text, _)| *text == fact.text) {
@@ -57,7 +55,7 @@ pub(super) fn lines(text: &str) -> String {
     text.lines().map(|line| sanitize(line) + "\n").collect()
 }
 
-/// Submits a saved plan for execution. `by` is the operator's name for the audit log.
+/// Submits a saved plan for execution.
 pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, "/operator/autopilot/plan")
         .parameter("by", Some(by).filter(|by| !by.is_empty()))

@@ -1,5 +1,4 @@
-//! Tests of three operator subcommands against a fake server: `explain` says why a server has its status, `plan` prints
-//! the membership changes that autopilot would make, and `apply` performs a saved plan.
+//! Tests of `explain`, `plan` and `apply` against a fake server.
 
 use autopilot::testing::Situation as InputsBuilder;
 use autopilot::{Config, StablePromoter};
@@ -11,8 +10,7 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-/// Builds autopilot's inputs with a failed voter. `Config::reference()` behaves like `hashicorp/raft-autopilot`, and
-/// removes that voter immediately.
+/// Builds inputs with a failed voter that is due for removal.
 fn failed_voter() -> InputsBuilder {
     let mut builder = InputsBuilder::new("n1").voter("n2").voter("n3").failed("n3");
     builder.inputs.config = Some(Config::reference());
@@ -21,7 +19,6 @@ fn failed_voter() -> InputsBuilder {
 
 #[test]
 fn explain_prints_text_and_code_per_fact() {
-    // "probation" is the reason code of the stabilization period.
     let fake = FakeServer::start(|_| {
         let body = r#"[{"ID":"id-2","Name":"n2","Facts":[{"Topic":"vote","Code":"probation",
             "Text":"Non-voter: probation.","EarliestIn":"6s"}]}]"#;
@@ -34,11 +31,9 @@ fn explain_prints_text_and_code_per_fact() {
 
 #[test]
 fn plan_prints_steps_and_apply_submits_them() {
-    // `StablePromoter` is the default policy, which promotes every stable server.
     let dry_run = DryRunPlan::compute(&failed_voter().inputs, &StablePromoter);
     let body = serde_json::to_string(&dry_run).expect("valid JSON");
     let response = body.clone();
-    // The apply stops with "overtaken": the cluster changed after the step was planned.
     let fake = FakeServer::start(move |request| {
         match request.method.as_str() {
         "GET" => (200, response.clone()),

@@ -65,7 +65,6 @@ pub(crate) struct PeerArgs {
     address: Option<String>,
 }
 
-/// Runs a subcommand.
 pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, CommandError> {
     match command {
         RaftCommand::ListPeers(common) => list(&common.client()?, common.format(), palette),

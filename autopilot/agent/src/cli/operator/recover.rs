@@ -65,8 +65,6 @@ fn is_confirmed() -> bool {
 fn describe(plan: &RecoveryPlan, palette: Palette) -> String {
     let mut table = Table::new(&["Node", "Address", "Last Index", "Last Term", "Plan"]);
     for server in &plan.survivors {
-        // If the plan resumes an earlier recovery, the recovered cluster has a leader already, and the remaining
-        // survivors only join it. `source` is the server whose log is kept.
         let is_recovered = plan.resumes && server.last_index == 0;
         let action = match (is_recovered, server.id == plan.source) {
             (true, _) => "is recovered",

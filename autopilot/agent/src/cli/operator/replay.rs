@@ -1,8 +1,5 @@
-//! `operator autopilot replay`: checks whether another configuration would have acted differently.
-//!
-//! It reruns recorded rounds. A round is one iteration of autopilot's control loop, and chooses at most one step (a
-//! membership change or leadership transfer). Each record also holds the settings of the promoter, the policy that
-//! selects the voters.
+//! `operator autopilot replay`: reruns recorded rounds to check whether another configuration would have acted
+//! differently.
 
 use std::fmt::Write;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
@@ -130,7 +127,6 @@ impl ReplaySettings {
     }
 }
 
-/// Returns `settings` with `changes` applied.
 fn with_changes<T: Serialize + DeserializeOwned>(
     settings: &T,
     changes: &Map<String, Value>,
@@ -230,7 +226,7 @@ struct RoundMetadata {
     /// The wall-clock time. Absent in records from other programs.
     #[serde(default)]
     unix_ms: Option<u64>,
-    /// The policy settings. Absent in records from earlier versions, and for the defaults.
+    /// Absent in records from earlier versions, and for the defaults.
     #[serde(default)]
     rules: PolicySettings,
     /// Absent in records from earlier versions, whose inputs hold it.
@@ -344,8 +340,8 @@ fn replay_rounds(
     Ok((rounds, dates))
 }
 
-/// Describes how the replayed step differs from the recorded one (`then`). A round without a timestamp is shown with
-/// its offset from the first round.
+/// Describes how the replayed step differs from the recorded one. A round without a timestamp is shown with its offset
+/// from the first round.
 fn difference(round: &ReplayedRound, unix_ms: Option<u64>, start: Time) -> String {
     let step = |planned: &Option<autopilot::plan::PlannedStep>| {
         planned.as_ref().map_or_else(|| String::from("nothing"), |planned| planned.step.to_string())

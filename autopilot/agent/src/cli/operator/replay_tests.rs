@@ -1,7 +1,4 @@
 //! Tests of the replay, over files and against a fake server.
-//!
-//! The replay reruns recorded rounds. A round is one iteration of autopilot's control loop, in which the promoter (the
-//! policy that selects voters) proposes changes and at most one step is chosen.
 
 use std::io::Write as _;
 
@@ -19,7 +16,7 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-/// Builds inputs with a failed voter. `plain` selects the rules of `hashicorp/raft-autopilot`, which remove it at once.
+/// Builds inputs with a failed voter that is due for removal.
 fn failed_voter() -> InputsBuilder {
     InputsBuilder::plain("n1").voter("n2").voter("n3").failed("n3")
 }
@@ -67,7 +64,6 @@ fn replay_uses_recorded_policy_by_default() {
         builder = builder.meta(id, "zone", zone);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
-    // `rules` are the policy settings that are recorded with each round.
     for rules in [r#"{"RedundancyZoneTag":"zone"}"#, "{}"] {
         let promoter = serde_json::from_str::<PolicySettings>(rules).expect("valid rules").promoter();
         let record =
@@ -95,7 +91,7 @@ fn run_replay(files: &[&str], flags: &[&str]) -> Outcome {
     run(&line.args).expect("replayed")
 }
 
-/// Consecutive rounds, one per line, two seconds apart. Each passes its health history (`memory`) to the next.
+/// Consecutive rounds, one per line, two seconds apart. Each passes its health history to the next.
 fn consecutive_rounds(mut builder: InputsBuilder, rounds: u64, from_unix_ms: u64) -> String {
     let mut lines = String::new();
     let start = builder.inputs.now;

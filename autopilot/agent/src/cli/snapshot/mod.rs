@@ -21,7 +21,6 @@ pub(crate) enum SnapshotCommand {
     Inspect(inspect::InspectArgs),
 }
 
-/// Runs a `snapshot` subcommand.
 pub(crate) fn run(command: &SnapshotCommand) -> Result<Outcome, CommandError> {
     match command {
         SnapshotCommand::Save(args) => save::run(args),

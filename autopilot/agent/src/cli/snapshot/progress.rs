@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// Progress polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before progress is shown.
 const SHOW_AFTER: Duration = Duration::from_secs(1);
@@ -14,7 +13,6 @@ const SHOW_AFTER: Duration = Duration::from_secs(1);
 /// Bytes transferred so far.
 pub(super) type ByteCounter = Arc<AtomicU64>;
 
-/// A reader that counts bytes.
 pub(super) struct CountingReader<R> {
     inner: R,
     transferred: ByteCounter,

@@ -50,8 +50,8 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let saved = with_progress("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
     let meta = saved.unwrap_or(Err(timed_out.into()))?;
     let index = meta.index;
-    // If the server's application has decoded the state (`is_decoded`), or is the built-in key-value store (`AGENT`),
-    // more than the checksums were verified.
+    // If the server's application has decoded the state, or is the built-in key-value store, more than the checksums
+    // were verified.
     Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {
         true => format!("Saved and verified snapshot to index {index}"),
         false => format!(

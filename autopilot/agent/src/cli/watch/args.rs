@@ -97,7 +97,6 @@ impl EtcdArgs {
         let intervals = &mut settings.intervals;
         (intervals.update, intervals.query) = (agent.update_interval, agent.update_interval.max(TIMEOUT_MAX));
         intervals.reconcile = agent.reconcile_interval;
-        // `act_as` enables changes, and is the name under which this process holds the lock.
         let api = self.listen.map(|address| format!(" (API at {address})")).unwrap_or_default();
         settings.act_as =
             self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
@@ -109,7 +108,6 @@ impl EtcdArgs {
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
         let mut options = Options::new(self.endpoints.iter().map(|endpoint| unquote(endpoint)));
-        // The CA certificate, then the client certificate with its key.
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());
         options.user = self.user.as_deref().map(|user| self.login(user)).transpose()?;

@@ -1,4 +1,4 @@
-//! Connects the operator API to the watcher, the process that runs autopilot beside an etcd cluster.
+//! Connects the operator API to the watcher.
 
 use std::sync::Arc;
 
@@ -14,14 +14,13 @@ use tokio::sync::watch;
 
 use super::metrics::Gauges;
 
-/// The backend ([`Host`]) from which the operator API gets its data.
 pub(super) struct ApiBackend {
     /// The running autopilot, if any. It is replaced in each term.
     autopilot: watch::Receiver<Option<Autopilot>>,
     config: Config,
     pub(super) metrics: Metrics,
     gauges: Mutex<Gauges>,
-    /// The result of the last poll, if etcd responded, and its notes (warnings for the operator).
+    /// The result of the last poll, if etcd responded, and its notes.
     latest: Mutex<(Option<Report>, Vec<Reason>)>,
 }
 
@@ -43,7 +42,6 @@ impl ApiBackend {
 
 #[async_trait]
 impl Host for ApiBackend {
-    /// Returns a receiver that changes whenever autopilot starts or stops running.
     fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
         self.autopilot.clone()
     }
@@ -74,7 +72,6 @@ impl Host for ApiBackend {
     }
 
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
-        // `duty` is the watcher's mode: read-only, active, or waiting to become active.
         let mode = self.latest.lock().0.as_ref().map(|report| report.duty.clone());
         (!autopilot.is_reconciliation_enabled()).then(|| match mode {
             Some(WatcherMode::Watching) => {
@@ -85,8 +82,7 @@ impl Host for ApiBackend {
         })
     }
 
-    /// Returns the notes for operators. They include autopilot's findings (conditions that need an operator), adapted
-    /// to etcd.
+    /// Includes autopilot's findings, adapted to etcd.
     fn notes(&self, _: &autopilot::State) -> Vec<Reason> {
         self.latest.lock().1.clone()
     }

@@ -1,4 +1,4 @@
-//! The gauges of the watcher, the process that runs autopilot beside an etcd cluster.
+//! The watcher's gauges.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,6 @@ fn set(name: &'static str, help: &'static str, value: bool) {
 impl Gauges {
     #[allow(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
     pub(super) fn report(&mut self, report: Option<&Report>) {
-        // `duty` is the watcher's mode: read-only, active, or waiting to become active.
         set(
             "autopilot_watch_acting",
             "1 if this watcher acts on the cluster, else 0",

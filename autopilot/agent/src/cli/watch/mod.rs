@@ -1,12 +1,12 @@
-//! `autopilot watch`: the watcher, a process that polls an external etcd cluster and runs autopilot for it.
+//! `autopilot watch`: runs a watcher for an external etcd cluster.
 
 mod args;
-mod backend; // Connects the operator HTTP API to the watcher.
+mod backend;
 mod metrics;
-mod report; // The result of one poll, as JSON and as text.
-mod screen; // Prints each report, or redraws it on a terminal.
-mod serve; // The listeners for the operator API and the metrics.
-mod zones; // The zones of the etcd members, from flags and a file.
+mod report;
+mod screen;
+mod serve;
+mod zones;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -47,13 +47,12 @@ pub(crate) fn run(WatchCommand::Etcd(args): &WatchCommand) -> ExitCode {
 fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let settings = args.settings()?;
     let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
-    // Autopilot needs a few control loop iterations beyond the stall timeout to mark a member unhealthy.
+    // Autopilot needs a few rounds beyond the stall timeout to mark a member unhealthy.
     let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
     let config = settings.config.clone();
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     watcher.set_zones(args.zones.load()?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    // `runs` is a channel that holds the running autopilot.
     let backend = ApiBackend::new(watcher.runs(), config);
     let api = runtime.block_on(serve::start(args, &backend))?;
     let interrupt = Interrupt::listen()?;

@@ -1,4 +1,4 @@
-//! The result of one poll by the watcher (the process that runs autopilot beside etcd), as JSON and as text.
+//! The result of one poll by the watcher, as JSON and as text.
 
 use autopilot::plan::Plan;
 use autopilot::{ClusterError, Event, EventKind, State};
@@ -43,9 +43,8 @@ pub(super) struct EventRecord {
 
 impl PollReport {
     pub(super) fn new(poll: &Result<Report, ClusterError>, events: &[Event]) -> Self {
-        // Refusals are already listed as decisions. `LedgerTaken` and `LedgerRefused` say that the previous leader's
-        // health history was restored or discarded. They are omitted too, because the history that a watcher stores is
-        // usually stale, by design.
+        // Refusals are already listed as decisions. Ledger events are omitted too, because the health history that a
+        // watcher stores is usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });
@@ -67,16 +66,13 @@ impl PollReport {
             }
         };
         let mut state = AutopilotState::new(&report.state, &report.plan, report.state.at);
-        // Notes are warnings for the operator. Findings (conditions that need an operator) are shown as notes too.
         state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
         state.notes.extend(report.findings.iter().map(|finding| Reason::new(&finding.code, &finding.text)));
-        // `duty` is the watcher's mode: read-only, active, or waiting to become active.
         let mode = match &report.duty {
             WatcherMode::Watching => Reason::new("watching", &"nothing is changed without --act"),
             WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
             WatcherMode::Waiting(reason) => Reason::new("waiting", reason),
         };
-        // `proposal` is the dry-run plan.
         let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
             action: step.planned.step.action().to_string(),
             server: step.planned.step.id().to_string(),

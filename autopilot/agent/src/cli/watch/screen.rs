@@ -1,5 +1,4 @@
-//! Output of `autopilot watch`, which polls an etcd cluster: redrawn in place on a terminal, otherwise printed on
-//! change.
+//! Output of `autopilot watch`: redrawn in place on a terminal, otherwise printed on change.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -1,5 +1,4 @@
-//! The listeners of the watcher, the process that runs autopilot beside an etcd cluster: the operator API and the plain
-//! metrics port.
+//! The watcher's listeners: the operator API and the plain metrics port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +19,6 @@ async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
-/// Updates and renders the metrics. `report_metrics` belongs to [`Host`], the trait of operator API backends.
 fn scrape(backend: &ApiBackend) -> String {
     backend.metrics.record(|| backend.report_metrics());
     backend.metrics.render()
@@ -43,7 +41,6 @@ pub(super) async fn start(args: &EtcdArgs, backend: &Arc<ApiBackend>) -> anyhow:
             "Warning: {address} does not require both TLS and a token; keep it inside a trusted network"
         );
     }
-    // `Place::Local`: this process responds itself, without forwarding.
     let metrics = Routes::new(Arc::clone(backend)).route(
         Method::GET,
         "/metrics",

@@ -1,15 +1,10 @@
-//! The failover scenario, a scripted demo of `autopilot dev`: a cluster loses its leader and recovers.
-//!
-//! While a phase waits, it polls the cluster; an `observation` is the result of one poll. The `screen` is the demo's
-//! terminal display, on which `Origin::Dev` marks the demo's own messages, as opposed to a server's.
+//! The failover scenario: a cluster loses its leader and recovers.
 
 use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
 use super::steps::no_response;
 use crate::dev::observe::{members, removal_explanation};
 use crate::dev::view::Origin;
 
-/// Each phase has a name, a timeout in seconds, and a function that runs it and returns a summary. `bootstrap` and
-/// `join` take an optional label, such as a zone, for each server to start.
 pub(super) const PHASES: &[Phase] = &[
     ("three servers form a cluster", 30, |scenario, timeout| scenario.bootstrap(timeout, &[None; 3])),
     ("two more join and are promoted", 40, |scenario, timeout| scenario.join(timeout, &[None; 2])),

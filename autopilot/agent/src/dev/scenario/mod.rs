@@ -3,11 +3,11 @@
 //! Every phase has a timeout. A failed phase aborts the scenario, prints the reason, the last server status table and
 //! the log tails, and exits with 1.
 
-mod leader; // The failover scenario.
-mod phase; // Runs the phases of a scenario.
-mod steps; // Actions that several scenarios share.
-mod upgrade; // The upgrade scenario.
-mod zones; // The redundancy zones scenario.
+mod leader;
+mod phase;
+mod steps;
+mod upgrade;
+mod zones;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,5 +1,4 @@
-//! The phases of a scenario, a scripted demo on a local cluster. Each has a timeout and reports its result or its
-//! failure.
+//! The phases of a scenario. Each has a timeout and reports its result or its failure.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,6 @@ pub(super) enum PhaseError {
     /// The phase timed out.
     #[error("timed out after {timeout:?}: {waiting_for}")]
     TimedOut {
-        /// The timeout of the phase.
         timeout: Duration,
         /// The unmet condition at the last poll.
         waiting_for: String,
@@ -37,9 +35,7 @@ pub(super) enum PhaseError {
         "{count} of {total} acknowledged keys are missing or changed on {server} ({read} read), the first is {first}"
     )]
     Lost {
-        /// The queried server.
         server: String,
-        /// The read consistency mode.
         read: Consistency,
         /// How many are lost.
         count: usize,
@@ -53,7 +49,6 @@ pub(super) enum PhaseError {
     Shutdown(String),
 }
 
-/// The timeout of one phase.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PhaseTimeout {
     limit: Duration,
@@ -76,7 +71,6 @@ pub(super) type Phase = (&'static str, u64, fn(&mut Scenario, PhaseTimeout) -> R
 /// State shared between phases.
 pub(super) struct Scenario {
     pub(super) cluster: LocalCluster,
-    /// The keys and values whose writes the cluster has acknowledged.
     pub(super) keys: Acknowledged,
     /// The phase that failed.
     pub(super) failed: Option<String>,

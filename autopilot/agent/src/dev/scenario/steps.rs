@@ -1,8 +1,4 @@
-//! Steps shared by the scenarios, the scripted demos of `autopilot dev`.
-//!
-//! A `Scenario` holds the local `cluster` of child processes, and the `keys` whose writes it has acknowledged. It runs
-//! in phases, each with a timeout; a step that returns a string describes its result for the user. A `Label` is the
-//! zone or version with which a server starts.
+//! Steps shared by the scenarios. A step that returns a string describes its result for the user.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +8,6 @@ use crate::dev::keys::{Acknowledged, Consistency, Writer, find_lost_keys, write}
 use crate::dev::observe::{Observation, ServerEndpoint, nonvoter_explanation, with_names};
 use crate::dev::view::{Label, Origin};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polling interval while measuring failover time.
@@ -24,7 +19,6 @@ const KEYS_PER_SERVER: usize = 20;
 /// How long the writer runs before servers are killed.
 const WRITES_BEFORE_KILL: Duration = Duration::from_millis(500);
 
-/// The reason code for a server that is still in its stabilization period.
 const STABILIZING: &str = "probation";
 
 impl Scenario {
@@ -127,7 +121,7 @@ impl Scenario {
         Ok(leader)
     }
 
-    /// Waits until the voter selection policy keeps a server as a non-voter, and logs the reason.
+    /// Waits until the policy keeps a server as a non-voter, and logs the reason.
     pub(super) fn explain_nonvoter(&mut self, timeout: PhaseTimeout, id: &str) -> Result<(), PhaseError> {
         let mut explanation = String::new();
         self.wait_for(timeout, |cluster, observation| {
@@ -149,7 +143,6 @@ impl Scenario {
         timeout: PhaseTimeout,
         victims: &[String],
     ) -> Result<String, PhaseError> {
-        // "during" is the name under which the keys are written.
         self.while_writing("during", victims, |scenario, writer| {
             scenario.new_leader(timeout, victims, writer)
         })

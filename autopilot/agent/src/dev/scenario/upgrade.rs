@@ -100,7 +100,6 @@ fn next_to_restart(observation: &Observation, restarted: &[String]) -> Result<St
         return state.servers.keys().find(|id| **id != state.leader).cloned().ok_or("no follower".to_owned());
     }
     let upgrade = state.upgrade.clone().unwrap_or_default();
-    // `needs` is the operator action that the upgrade is waiting for.
     let next = upgrade.next.filter(|id| !restarted.contains(id));
     next.ok_or_else(|| format!("no server may restart yet ({})", upgrade.needs.unwrap_or(upgrade.status)))
 }

@@ -1,8 +1,4 @@
-//! The zones scenario: each of three zones has a voter and a standby (a healthy non-voter that can replace it). A voter
-//! fails, then a whole zone.
-//!
-//! A scenario is a scripted demo on a local cluster. While a phase waits, it polls the cluster; an `Observation` is the
-//! result of one poll. The `screen` is the demo's terminal display.
+//! The zones scenario: each of three zones has a voter and a standby. A voter fails, then a whole zone.
 
 use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
 use super::steps::no_response;
@@ -11,7 +7,6 @@ use crate::dev::view::{Label, ServerInfo};
 
 const ZONES: [Option<Label>; 3] = [Some(Label::Zone("a")), Some(Label::Zone("b")), Some(Label::Zone("c"))];
 
-/// Each phase has a name, a timeout in seconds, and a function that runs it and returns a summary.
 pub(super) const PHASES: &[Phase] = &[
     ("a server in each of three zones forms a cluster", 30, |scenario, timeout| {
         scenario.bootstrap(timeout, &ZONES)
@@ -30,7 +25,6 @@ pub(super) const PHASES: &[Phase] = &[
 fn use_zones(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     scenario.command(timeout, &["operator", "autopilot", "set-config", "--redundancy-zone-tag", "zone"])?;
     let summary = wait_for_zone_voters(scenario, timeout)?;
-    // The screen holds the autopilot state that was last observed.
     let state = scenario.cluster.screen.state().expect("the state with the voters was just observed");
     let standby = state.servers.iter().find(|(_, server)| !server.is_voter()).map(|(id, _)| id.clone());
     scenario.explain_nonvoter(timeout, &standby.expect("each zone has a standby"))?;

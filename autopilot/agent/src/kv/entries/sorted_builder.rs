@@ -31,7 +31,6 @@ impl SortedBuilder {
         true
     }
 
-    /// Returns the finished tree.
     pub(in crate::kv) fn finish(self) -> Entries {
         let rest = self.stack.into_iter().rev();
         Entries { root: rest.fold(None, |right, (mut node, _)| Some(join(node.left.take(), &node, right))) }

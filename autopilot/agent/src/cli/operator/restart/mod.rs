@@ -1,5 +1,4 @@
 //! `operator autopilot rolling-restart`: decides the order in which to restart the servers, and reports the result.
-//! The `step` module restarts one server.
 
 mod args;
 mod step;
@@ -60,7 +59,6 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
         });
         return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
     }
-    // The rolling restart holds a lease on each server that it restarts, and releases them all at the end.
     let mut rolling = RollingRestart::new(args, Failover::new(client))?;
     let mut finished = 0;
     // The order is decided again for each server, because leadership may move.

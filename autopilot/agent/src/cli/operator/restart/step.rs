@@ -1,8 +1,4 @@
 //! Restarts one server of a rolling restart: claims it, gets approval, runs the command, and waits for its recovery.
-//!
-//! A claim is a lease on a server, which excludes other rolling restarts and keeps autopilot from replacing it. An
-//! approval is the leader's confirmation that the server is safe to stop. A restart is detected by the server's
-//! generation, a number that each start of its process raises.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -68,7 +64,6 @@ fn host(address: &str) -> &str {
 /// One run of `rolling-restart`.
 pub(super) struct RollingRestart<'a> {
     args: &'a RestartArgs,
-    /// The HTTP client, which fails over between the servers.
     pub(super) cluster: Failover,
     interrupt: Interrupt,
     /// Identifies this run's claims.
@@ -137,7 +132,6 @@ impl<'a> RollingRestart<'a> {
         }
     }
 
-    /// Builds a request about `server` to the endpoint `what`. `by` names the operator who makes it.
     fn request(&self, method: Method, what: &str, server: &str) -> Request {
         let request =
             Request::new(method, format!("/operator/autopilot/{what}")).parameter("server", Some(server));
@@ -163,7 +157,6 @@ impl<'a> RollingRestart<'a> {
         self.cluster.json(&self.request(Method::Get, "restart", server))
     }
 
-    /// Requests approval to stop a server.
     fn safe_to_stop(&self, server: &str) -> Result<StopCheck, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
