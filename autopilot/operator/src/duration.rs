@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::typed::plain as trim_input;
+use crate::typed::plain;
 
 const SECOND: u128 = 1_000_000_000;
 
@@ -107,7 +107,7 @@ fn decimal(value: u128, unit: u128) -> String {
 /// # Errors
 /// The text is not a non-negative duration. [`DurationError`] gives the cause and the correct spelling.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let text = trim_input(text);
+    let text = plain(text);
     match text {
         "" => return Err(DurationError::Empty),
         "0" => return Ok(Duration::ZERO),
@@ -170,7 +170,7 @@ fn uppercase_error(text: &str) -> Option<DurationError> {
 /// # Errors
 /// The same as [`parse`].
 pub fn checked(text: &str) -> Result<String, DurationError> {
-    parse(text).map(|_| trim_input(text).to_owned())
+    parse(text).map(|_| plain(text).to_owned())
 }
 
 /// Formats a duration for display, rounded to at most two units.

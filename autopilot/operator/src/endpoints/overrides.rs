@@ -14,10 +14,7 @@ use axum::http::StatusCode;
 use super::Context;
 use super::target::{self, stated_reason};
 use crate::api::Reason;
-use crate::api::autopilot::{
-    Given as Attribution, Leaving as StopApproval, Maintenance, Ordered as ServerOverride,
-    Orders as ActiveOverrides, Paused, Removed as TombstoneResponse, Stop as SafeToStop,
-};
+use crate::api::autopilot::{Given, Leaving, Maintenance, Ordered, Orders, Paused, Removed, Stop};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
@@ -25,17 +22,17 @@ use crate::http::{ApiError, Call, Reply};
 /// The default length of a pause or maintenance window.
 const DEFAULT_DURATION: Duration = Duration::from_secs(30 * 60);
 
-fn attribution(entry: &Override, now: Time) -> Attribution {
-    Attribution { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
+fn attribution(entry: &Override, now: Time) -> Given {
+    Given { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
 }
 
-fn overrides_response(overrides: &Overrides, now: Time) -> ActiveOverrides {
+fn overrides_response(overrides: &Overrides, now: Time) -> Orders {
     let remaining = |until: Time| GoDuration::of_millis(until.since(now));
-    let server_override = |(server, entry): (&ServerId, &Override)| ServerOverride {
+    let server_override = |(server, entry): (&ServerId, &Override)| Ordered {
         server: server.to_string(),
         given: attribution(entry, now),
     };
-    ActiveOverrides {
+    Orders {
         paused: overrides
             .paused
             .as_ref()
@@ -55,7 +52,7 @@ fn overrides_response(overrides: &Overrides, now: Time) -> ActiveOverrides {
         leaving: overrides
             .leaving
             .iter()
-            .map(|(server, until)| StopApproval { server: server.to_string(), left: remaining(*until) })
+            .map(|(server, until)| Leaving { server: server.to_string(), left: remaining(*until) })
             .collect(),
     }
 }
@@ -178,13 +175,13 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> R
         reasons.push(Reason::new("read-only", &text));
     }
     let safe = reasons.is_empty();
-    let body = SafeToStop { server: server.to_string(), safe, failure_tolerance, reasons };
+    let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons };
     let status = if safe { StatusCode::OK } else { StatusCode::CONFLICT };
     Ok(Reply::json(&request, &body).with_status(status))
 }
 
-fn tombstone_response(tombstone: &Tombstone, now: Time) -> TombstoneResponse {
-    TombstoneResponse {
+fn tombstone_response(tombstone: &Tombstone, now: Time) -> Removed {
+    Removed {
         id: tombstone.id.to_string(),
         by: tombstone.by.to_string(),
         reason: Reason::new(tombstone.why.code(), &tombstone.why),
@@ -204,6 +201,6 @@ pub(crate) async fn tombstones(context: Arc<Context>, request: Arc<Call>) -> Res
     let matching = tombstones
         .iter()
         .filter(|tombstone| requested.is_none_or(|requested| requested == tombstone.id.as_str()));
-    let body: Vec<TombstoneResponse> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
+    let body: Vec<Removed> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
     Ok(Reply::json(&request, &body))
 }

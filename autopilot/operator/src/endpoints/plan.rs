@@ -13,9 +13,7 @@ use axum::http::StatusCode;
 use super::Context;
 use super::target;
 use crate::api::Reason;
-use crate::api::autopilot::{
-    Explained as ExplanationResponse, Fact, Pruned as PruneResponse, RoundsPart as JournalFileInfo,
-};
+use crate::api::autopilot::{Explained, Fact, Pruned, RoundsPart};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
@@ -34,7 +32,7 @@ pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result
         };
     let servers = state.servers.values().filter(|server| selected.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
-    let explained: Vec<ExplanationResponse> = servers
+    let explained: Vec<Explained> = servers
         .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
         .map(|(server, explanation)| explanation_response(explanation, server, state.at))
         .collect();
@@ -54,7 +52,7 @@ pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result
     }
 }
 
-fn explain_removal(tombstone: &Tombstone, now: Time) -> ExplanationResponse {
+fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
     let removed_at = date(tombstone.at, now, true);
     let fact = Fact {
         topic: Topic::Removal.to_string(),
@@ -62,10 +60,10 @@ fn explain_removal(tombstone: &Tombstone, now: Time) -> ExplanationResponse {
         text: format!("Removed by {} at {removed_at}: {}.", tombstone.by, tombstone.why),
         earliest_in: None,
     };
-    ExplanationResponse { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
+    Explained { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
 }
 
-fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> ExplanationResponse {
+fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
         code: NO_VOTE.to_owned(),
@@ -78,7 +76,7 @@ fn explanation_response(explanation: Explanation, server: &ServerState, now: Tim
         text: fact.text,
         earliest_in: fact.earliest.map(|at| GoDuration(at.since(now))),
     });
-    ExplanationResponse {
+    Explained {
         id: explanation.server.to_string(),
         name: explanation.name.to_string(),
         facts: facts.chain(policy).collect(),
@@ -127,7 +125,7 @@ pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<R
         .kept
         .iter()
         .map(|server| (server.id.to_string(), Reason::new(server.reason.code(), &server.reason)));
-    Ok(Reply::json(&request, &PruneResponse { removed, kept: kept.collect() }))
+    Ok(Reply::json(&request, &Pruned { removed, kept: kept.collect() }))
 }
 
 /// Returns the latest rounds with their inputs, one per line, oldest first.
@@ -157,7 +155,7 @@ pub(crate) async fn journal_files(context: Arc<Context>, request: Arc<Call>) -> 
         .clone()
         .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
     let files = blocking_io(move || journal::list(&data_dir)).await.map_err(|error| read_error(&error))?;
-    let body = files.iter().map(|file| JournalFileInfo {
+    let body = files.iter().map(|file| RoundsPart {
         name: file.created_unix_ms.to_string(),
         begun_unix_ms: file.created_unix_ms,
         written_unix_ms: file.modified_unix_ms,

@@ -14,7 +14,7 @@ use super::state::{changed_promoter, requested, to_api_configuration, validated}
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
-use crate::settings::{ByRules as ConfiguredPromoter, PromoterKind, Rules};
+use crate::settings::{ByRules, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
@@ -24,7 +24,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     // Whether the proposed configuration sets any voter selection rule, apart from the choice of promoter.
     let sets_rules =
         Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
-    let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ConfiguredPromoter::custom);
+    let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules
         .clone()
