@@ -71,7 +71,7 @@ mod tests {
 
     use super::super::fake_server::FakeServer;
     use super::*;
-    use autopilot_node::security::ca::{make as issue_certificates, write};
+    use autopilot_node::security::ca::{self, write};
 
     #[test]
     fn info_groups_statistics() {
@@ -105,7 +105,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| dir.path().join(name);
         let servers = ["n1", "n2"].map(|id| id.parse().expect("a valid server id"));
-        issue_certificates(dir.path(), &servers, &[], 30).expect("create certificates");
+        ca::make(dir.path(), &servers, &[], 30).expect("create certificates");
         let key = KeyPair::generate().expect("a key");
         let mut old = CertificateParams::new(["n1".to_owned()]).expect("a name");
         old.not_after = date_time_ymd(2020, 2, 3);

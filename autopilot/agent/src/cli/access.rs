@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use autopilot_node::security::Secret;
+use autopilot_operator::typed::{self, read_text};
 use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
-
-use super::user_input::{read_text, unquote};
 
 /// TLS and token flags, with the same names and environment variables as in Consul.
 #[derive(Debug, Clone, Default, Args)]
@@ -40,7 +39,7 @@ fn parse_secret(text: &str) -> Result<Secret, String> {
     if name.starts_with('-') && name.bytes().all(|byte| byte == b'-' || byte.is_ascii_lowercase()) {
         return Err("expected a token, but this looks like a flag".to_owned());
     }
-    Ok(Secret::new(unquote(text)))
+    Ok(Secret::new(typed::plain(text)))
 }
 
 /// Credentials resolved from flags and environment variables.
@@ -58,7 +57,7 @@ pub(super) fn env_var(name: &str) -> Option<String> {
     ["AUTOPILOT", "CONSUL"]
         .into_iter()
         .filter_map(lookup)
-        .map(|value| unquote(&value).to_owned())
+        .map(|value| typed::plain(&value).to_owned())
         .find(|value| !value.is_empty())
 }
 
@@ -120,7 +119,7 @@ fn read(file: &Path) -> Result<String, FileError> {
 
 fn read_token(file: &Path) -> Result<Secret, FileError> {
     let text = read(file)?;
-    match unquote(&text) {
+    match typed::plain(&text) {
         "" => Err(file_error(file, "it is empty")),
         token => Ok(Secret::new(token)),
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use autopilot_node::address::{Address, HTTP_PORT};
 use autopilot_node::headers::TOKEN;
 use autopilot_operator::http::params::encode;
+use autopilot_operator::typed;
 use raft::transport::tls::rustls::{self, CertificateError};
 use serde::de::DeserializeOwned;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
@@ -13,7 +14,6 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use super::access::{Credentials, FileError};
 use super::render::{sanitize, truncate};
-use super::user_input::unquote;
 
 /// Response size limit. Fits a listing of the whole store, but keeps a faulty server from exhausting memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
@@ -464,7 +464,7 @@ impl Resolver for FixedResolver {
 fn normalize_address(text: &str, tls: bool) -> Result<String, RequestError> {
     let invalid = |problem: String| RequestError::Address { address: text.to_owned(), problem };
     // Go programs, including Consul, treat an address without a host as localhost.
-    let port = unquote(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
+    let port = typed::plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
     let localhost = port.map(|port| format!("127.0.0.1:{port}"));
     let address = Address::parse(localhost.as_deref().unwrap_or(text), HTTP_PORT);
     let address = address.map_err(|error| invalid(error.to_string()))?;

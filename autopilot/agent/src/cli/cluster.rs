@@ -1,7 +1,7 @@
 //! The `join`, `leave`, `force-leave` and `reload` subcommands.
 
 use autopilot_node::address;
-use autopilot_operator::api::autopilot::Stop as StopCheck;
+use autopilot_operator::api::autopilot::Stop;
 use autopilot_operator::http::params::encode;
 use clap::Args;
 
@@ -122,7 +122,7 @@ pub(crate) fn reload(common: &CommonArgs) -> Result<Outcome, CommandError> {
 }
 
 /// Explains a refused leave, from the response of the safe-to-stop check.
-fn refusal_text(check: &StopCheck) -> String {
+fn refusal_text(check: &Stop) -> String {
     let reasons: String = check.reasons.iter().map(|reason| reason_line(reason) + "\n").collect();
     let server = sanitize(&check.server);
     format!("Not left: the cluster needs {server}, which keeps running\n{reasons}")

@@ -4,8 +4,9 @@
 
 use std::io::{self, Read};
 
-use autopilot_operator::http::MAY_HAVE_BEEN_MADE as OUTCOME_UNKNOWN_TEXT;
+use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
 use autopilot_operator::http::params::encode;
+use autopilot_operator::typed::read_text;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde::de::IgnoredAny;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::render::{sanitize, truncate};
-use super::user_input::read_text;
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{CommandError, Outcome};
@@ -188,7 +188,7 @@ fn import_into(client: &Client, entries: &[ExportedEntry]) -> Outcome {
                 RequestError::TimedOut { .. } | RequestError::Broken { .. } => true,
                 // 502 and 504 come from a proxy, which does not know the outcome.
                 RequestError::Refused { status, body, .. } => {
-                    body.contains(OUTCOME_UNKNOWN_TEXT) || matches!(status, 502 | 504)
+                    body.contains(MAY_HAVE_BEEN_MADE) || matches!(status, 502 | 504)
                 }
                 _ => false,
             };

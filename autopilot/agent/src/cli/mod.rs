@@ -29,5 +29,4 @@ pub(crate) mod quorum;
 pub(crate) mod render;
 pub(crate) mod security;
 pub(crate) mod snapshot;
-mod user_input;
 pub(crate) mod watch;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use autopilot_node::security::ca::{Subject, make as issue_certificates, write};
+use autopilot_node::security::ca::{self, Subject, write};
 use autopilot_node::security::{ANONYMOUS, Secret};
 use clap::{Args, Subcommand};
 use rand::RngExt;
@@ -82,7 +82,7 @@ fn display_paths(paths: &[&Path]) -> String {
 
 pub(crate) fn tls(command: &TlsCommand) -> Result<Outcome, CommandError> {
     let TlsCommand::Init(InitArgs { servers, clients, dir, days }) = command;
-    let issued = issue_certificates(dir, servers, clients, *days)?;
+    let issued = ca::make(dir, servers, clients, *days)?;
     let (ca, key) = (issued.authority.as_path(), issued.authority_key.as_path());
     let mut text = if issued.known {
         format!("Signed by the existing CA in {}\n", display_paths(&[ca]))

@@ -1,6 +1,6 @@
 //! Consul's blocking queries: reads in the requested consistency mode that can wait until their result changes.
 
-use autopilot_node::read::{self, with_source as with_consistency_headers};
+use autopilot_node::read::{self, with_source};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use rand::RngExt;
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ pub(super) async fn read(
     let restore_count = service.store.restore_count();
     let ((reply, index), read_method) = read().await?;
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
-        return Ok(with_consistency_headers(reply, consistency, read_method));
+        return Ok(with_source(reply, consistency, read_method));
     };
     let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
@@ -47,12 +47,12 @@ pub(super) async fn read(
                 let restored = service.store.restore_count() != restore_count;
                 if change.is_err() || restored || index_of()? > blocking.index {
                     let (reply, _) = query()?;
-                    return Ok(with_consistency_headers(reply, consistency, read_method));
+                    return Ok(with_source(reply, consistency, read_method));
                 }
             }
             () = tokio::time::sleep_until(deadline) => {
                 let ((reply, _), read_method) = read().await?;
-                return Ok(with_consistency_headers(reply, consistency, read_method));
+                return Ok(with_source(reply, consistency, read_method));
             }
             () = service.node.stopping() => {
                 return Err(ApiError::Unavailable("this server is shutting down".to_owned()));

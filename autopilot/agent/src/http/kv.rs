@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use autopilot_node::read::with_freshness as with_staleness_headers;
+use autopilot_node::read::with_freshness;
 use autopilot_operator::http::{Access, ApiError, Call, Reply};
 use axum::http::StatusCode;
 
@@ -77,7 +77,7 @@ fn query(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
         };
         (reply, entry.index)
     };
-    Ok((with_staleness_headers(service.node.raft(), reply.with_header("x-consul-index", index)), index))
+    Ok((with_freshness(service.node.raft(), reply.with_header("x-consul-index", index)), index))
 }
 
 fn query_prefix(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {

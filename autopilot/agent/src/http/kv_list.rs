@@ -2,7 +2,7 @@
 
 use std::io;
 
-use autopilot_operator::http::{PIECE_BYTES as CHUNK_BYTES, Source};
+use autopilot_operator::http::{PIECE_BYTES, Source};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use crate::kv::{Entry, View};
 const KEYS_MAX: usize = 1024;
 /// Values of at least this size are encoded in parts. One part fills a chunk in base64. The size is a multiple of
 /// three, so the encoded parts concatenate without padding.
-const PART_BYTES: usize = CHUNK_BYTES / 4 * 3;
+const PART_BYTES: usize = PIECE_BYTES / 4 * 3;
 
 /// A key list that is being streamed.
 pub(super) struct KeyList {
@@ -66,7 +66,7 @@ impl Source for KeyList {
         let mut keys = 0;
         let mut has_capacity = |out: &[u8]| {
             keys += 1;
-            keys < KEYS_MAX && out.len() < CHUNK_BYTES
+            keys < KEYS_MAX && out.len() < PIECE_BYTES
         };
         let sessions = view.sessions.clone();
         let more = match kind {
@@ -203,7 +203,7 @@ mod tests {
                     .collect();
                 let (text, largest) = collect_chunks(KeyList::entries(store.view(prefix).value, pretty));
                 assert!(text == serde(&all, pretty), "{prefix:?}, {pretty}");
-                assert!(largest < 2 * CHUNK_BYTES, "{largest} bytes at once");
+                assert!(largest < 2 * PIECE_BYTES, "{largest} bytes at once");
                 for separator in [None, Some("/")] {
                     let (text, _) =
                         collect_chunks(KeyList::names(store.view(prefix).value, separator, pretty));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_node::read::{self, with_freshness as with_staleness_headers};
+use autopilot_node::read::{self, with_freshness};
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
 
@@ -134,7 +134,7 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
         };
         let index = sessions.index.max(1);
         Ok((
-            with_staleness_headers(
+            with_freshness(
                 service.node.raft(),
                 Reply::json(&call, &entries).with_header("x-consul-index", index),
             ),

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use autopilot_node::read::{READ_BY, ReadBy, with_freshness as with_staleness_headers};
-use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES as CHUNK_BYTES, Reply};
+use autopilot_node::read::{READ_BY, ReadBy, with_freshness};
+use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES, Reply};
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -161,14 +161,14 @@ pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
     } else {
         (service.propose_session(&SessionCommand::Transaction(ops)).await?, OutcomeWithLocks::decode)
     };
-    let reply = if response.len() < CHUNK_BYTES {
+    let reply = if response.len() < PIECE_BYTES {
         reply(&call, decode(&response))
     } else {
         // Encoding tens of thousands of keys would block an async worker thread.
         let work = move || reply(&call, decode(&response));
         tokio::task::spawn_blocking(work).await.expect("writing JSON does not panic")
     };
-    Ok(with_staleness_headers(service.node.raft(), reply?))
+    Ok(with_freshness(service.node.raft(), reply?))
 }
 
 /// Returns a failure for each operation whose session does not exist, or an error if it belongs to another token.

@@ -1,6 +1,6 @@
 //! Expiry of certificates that are configured for Raft only.
 
-use autopilot_node::security::ca::make as issue_certificates;
+use autopilot_node::security::ca;
 
 use super::fixtures::{bootstrap, config, wait_for, wait_for_healthy};
 use crate::Agent;
@@ -9,8 +9,7 @@ use crate::config::{AgentConfig, RaftTls};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_cert_expiry_is_reported() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    issue_certificates(dir.path(), &["id-a".parse().expect("a valid server id")], &[], 9)
-        .expect("create certificates");
+    ca::make(dir.path(), &["id-a".parse().expect("a valid server id")], &[], 9).expect("create certificates");
     let file = |name: &str| Some(dir.path().join(name));
     let raft_tls = RaftTls {
         cert: file("id-a.pem"),

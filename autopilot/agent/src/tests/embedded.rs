@@ -1,7 +1,7 @@
 //! Embeds a server with TLS and tokens, through the public API only.
 
 use autopilot_node::security::Secret;
-use autopilot_node::security::ca::make as issue_certificates;
+use autopilot_node::security::ca;
 use raft::transport::tls::crypto_provider;
 use serde_json::json;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
@@ -31,8 +31,7 @@ async fn status(ca: &[u8], url: String, token: Option<&str>) -> Option<u16> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn embedded_secured_server_reloads_its_tokens() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    issue_certificates(dir.path(), &["n1".parse().expect("a valid server id")], &[], 30)
-        .expect("create certificates");
+    ca::make(dir.path(), &["n1".parse().expect("a valid server id")], &[], 30).expect("create certificates");
     let file = |name: &str| dir.path().join(name);
     let setup = |token: &str| {
         let any_port = "127.0.0.1:0";

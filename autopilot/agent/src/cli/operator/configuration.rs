@@ -4,13 +4,13 @@ use std::fmt::Write;
 
 use autopilot_operator::api::autopilot::{AutopilotState, Preview};
 use autopilot_operator::duration;
+use autopilot_operator::typed::read_text;
 use clap::Args;
 use serde_json::{Map, Value, json};
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
-use crate::cli::user_input::read_text;
 
 /// The settings to change. Omitted settings keep their values.
 #[derive(Debug, Clone, Default, Args)]

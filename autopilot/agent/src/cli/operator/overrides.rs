@@ -5,9 +5,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{
-    Given as Attribution, Orders as Overrides, Removed as Tombstone, Stop as StopCheck,
-};
+use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
 use autopilot_operator::duration::{self, GoDuration};
 use clap::Args;
 
@@ -157,14 +155,14 @@ pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, CommandErro
 pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/orders");
     let body = client.fetch(&request)?;
-    let overrides: Overrides = client.decode(&request, &body)?;
+    let overrides: Orders = client.decode(&request, &body)?;
     Ok(match format {
         Format::Json => Outcome::text(json(&body)),
         Format::Pretty => Outcome::text(overrides_text(&overrides)),
     })
 }
 
-fn overrides_text(overrides: &Overrides) -> String {
+fn overrides_text(overrides: &Orders) -> String {
     let mut lines = Vec::new();
     let short = |time: GoDuration| duration::short(time.0);
     if let Some(pause) = &overrides.paused {
@@ -193,7 +191,7 @@ fn overrides_text(overrides: &Overrides) -> String {
     lines.iter().map(|line| sanitize(line) + "\n").collect()
 }
 
-fn attribution(source: &Attribution) -> String {
+fn attribution(source: &Given) -> String {
     let why = if source.why.is_empty() { String::new() } else { format!(": {}", source.why) };
     format!(", by {} at {}{why}", source.by, source.since)
 }
@@ -202,7 +200,7 @@ fn request_stop_approval(
     client: &Client,
     server: &str,
     audit: &AuditArgs,
-) -> Result<(StopCheck, Vec<u8>), RequestError> {
+) -> Result<(Stop, Vec<u8>), RequestError> {
     let request = request(Method::Put, "safe-to-stop", Some(server), audit);
     let response = client.send(&request)?;
     // The API returns 409 if stopping is unsafe, with the same body.
@@ -260,7 +258,7 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
     let mut last_reported = String::new();
     loop {
         let waiting = match request_stop_approval(client, &args.server, &args.audit) {
-            Ok((StopCheck { safe: true, failure_tolerance, .. }, body)) => {
+            Ok((Stop { safe: true, failure_tolerance, .. }, body)) => {
                 let line =
                     format!("Drained: {name} may be stopped; failure tolerance will be {failure_tolerance}");
                 return Ok(Outcome::from_response(format, &body, line));
@@ -287,7 +285,7 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
 pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/tombstones");
     let body = client.fetch(&request)?;
-    let tombstones: Vec<Tombstone> = client.decode(&request, &body)?;
+    let tombstones: Vec<Removed> = client.decode(&request, &body)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }

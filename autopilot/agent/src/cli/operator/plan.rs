@@ -4,12 +4,12 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use autopilot::plan::{ApplyReport, DryRunPlan};
-use autopilot_operator::api::autopilot::Explained as Explanation;
+use autopilot_operator::api::autopilot::Explained;
+use autopilot_operator::typed::read_text;
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
-use crate::cli::user_input::read_text;
 
 pub(super) fn explain(
     client: &Client,
@@ -21,7 +21,7 @@ pub(super) fn explain(
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let explanations: Vec<Explanation> = client.decode(&request, &body)?;
+    let explanations: Vec<Explained> = client.decode(&request, &body)?;
     let mut text = String::new();
     for server in explanations {
         text.push_str(&format!("{} ({})\n", sanitize(&server.id), sanitize(&server.name)));

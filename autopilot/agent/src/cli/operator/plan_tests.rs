@@ -1,6 +1,6 @@
 //! Tests of `explain`, `plan` and `apply` against a fake server.
 
-use autopilot::testing::Situation as InputsBuilder;
+use autopilot::testing::Situation;
 use autopilot::{Config, StablePromoter};
 
 use super::*;
@@ -11,8 +11,8 @@ fn text(outcome: &Outcome) -> &str {
 }
 
 /// Builds inputs with a failed voter that is due for removal.
-fn failed_voter() -> InputsBuilder {
-    let mut builder = InputsBuilder::new("n1").voter("n2").voter("n3").failed("n3");
+fn failed_voter() -> Situation {
+    let mut builder = Situation::new("n1").voter("n2").voter("n3").failed("n3");
     builder.inputs.config = Some(Config::reference());
     builder
 }

@@ -10,12 +10,10 @@ use autopilot::core::{Evidence, Record, Replay, ReplayedRound};
 use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
-use autopilot_operator::api::autopilot::RoundsPart as RoundsFile;
+use autopilot_operator::api::autopilot::RoundsPart;
 use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 use autopilot_operator::duration;
-use autopilot_operator::settings::{
-    AutopilotSettings, ByRules as ConfiguredPromoter, Policy, Rules as PolicySettings,
-};
+use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 use clap::Args;
 use flate2::read::GzDecoder;
 use serde::de::DeserializeOwned;
@@ -64,9 +62,9 @@ pub(crate) struct ReplayArgs {
 }
 
 impl ReplayArgs {
-    /// Splits the overrides into those for [`Config`] and those for [`PolicySettings`].
+    /// Splits the overrides into those for [`Config`] and those for [`Rules`].
     fn changes(&self) -> (Map<String, Value>, Map<String, Value>) {
-        let policy_keys = serde_json::to_value(PolicySettings::default()).expect("rules serialize to JSON");
+        let policy_keys = serde_json::to_value(Rules::default()).expect("rules serialize to JSON");
         let values = self.json.clone().unwrap_or_default().into_iter();
         let (rules, config): (Map<_, _>, Map<_, _>) =
             values.partition(|(name, _)| policy_keys.get(name).is_some());
@@ -85,13 +83,13 @@ impl ReplayArgs {
 
 /// The configuration and policy for the replay. Both rarely change between rounds, so the last of each is cached.
 struct ReplaySettings {
-    /// The requested changes, under the field names of [`Config`] and of [`PolicySettings`].
+    /// The requested changes, under the field names of [`Config`] and of [`Rules`].
     changes: (Map<String, Value>, Map<String, Value>),
     promoter: Option<PromoterKind>,
     /// The last recorded configuration, and the same with the changes applied.
     config: Option<(Config, Config)>,
     /// The last recorded policy settings, and the promoter that results from changing them.
-    policy: Option<(PolicySettings, ConfiguredPromoter)>,
+    policy: Option<(Rules, ByRules)>,
 }
 
 impl ReplaySettings {
@@ -110,15 +108,15 @@ impl ReplaySettings {
         Ok(config)
     }
 
-    fn policy(&mut self, recorded: PolicySettings) -> Result<&ConfiguredPromoter, CommandError> {
+    fn policy(&mut self, recorded: Rules) -> Result<&ByRules, CommandError> {
         let cached = self.policy.take().filter(|(from, _)| *from == recorded);
         let policy = match cached {
             Some(cached) => cached,
             None => {
-                let only_promoter = self.promoter.map(|promoter| {
-                    PolicySettings::new(AutopilotSettings::default(), Policy::default(), promoter)
-                });
-                let rules: PolicySettings =
+                let only_promoter = self
+                    .promoter
+                    .map(|promoter| Rules::new(AutopilotSettings::default(), Policy::default(), promoter));
+                let rules: Rules =
                     with_changes(only_promoter.as_ref().unwrap_or(&recorded), &self.changes.1)?;
                 (recorded, rules.promoter())
             }
@@ -228,7 +226,7 @@ struct RoundMetadata {
     unix_ms: Option<u64>,
     /// Absent in records from earlier versions, and for the defaults.
     #[serde(default)]
-    rules: PolicySettings,
+    rules: Rules,
     /// Absent in records from earlier versions, whose inputs hold it.
     #[serde(default)]
     evidence: Option<Evidence>,
@@ -261,7 +259,7 @@ fn fetch_server_rounds(
     since_unix_ms: u64,
 ) -> Result<Vec<(u64, RecordStream)>, RequestError> {
     let client = client.with_address(address)?;
-    let files: Vec<RoundsFile> = client.json(&Request::new(Method::Get, "/agent/autopilot/rounds"))?;
+    let files: Vec<RoundsPart> = client.json(&Request::new(Method::Get, "/agent/autopilot/rounds"))?;
     let recent = files.iter().filter(|file| file.written_unix_ms >= since_unix_ms);
     recent
         .map(|file| {

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use autopilot::StablePromoter;
 use autopilot::core::Round;
-use autopilot::testing::Situation as InputsBuilder;
+use autopilot::testing::Situation;
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -17,8 +17,8 @@ fn text(outcome: &Outcome) -> &str {
 }
 
 /// Builds inputs with a failed voter that is due for removal.
-fn failed_voter() -> InputsBuilder {
-    InputsBuilder::plain("n1").voter("n2").voter("n3").failed("n3")
+fn failed_voter() -> Situation {
+    Situation::plain("n1").voter("n2").voter("n3").failed("n3")
 }
 
 #[derive(Debug, Parser)]
@@ -59,13 +59,13 @@ fn replay_reports_rounds_that_differ() {
 
 #[test]
 fn replay_uses_recorded_policy_by_default() {
-    let mut builder = InputsBuilder::new("n1").voter("n2").voter("n3").nonvoter("n4");
+    let mut builder = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4");
     for (id, zone) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "c")] {
         builder = builder.meta(id, "zone", zone);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     for rules in [r#"{"RedundancyZoneTag":"zone"}"#, "{}"] {
-        let promoter = serde_json::from_str::<PolicySettings>(rules).expect("valid rules").promoter();
+        let promoter = serde_json::from_str::<Rules>(rules).expect("valid rules").promoter();
         let record =
             Record { inputs: builder.inputs.clone(), step: Round::run(&builder.inputs, &promoter).plan.step };
         assert_eq!(
@@ -92,7 +92,7 @@ fn run_replay(files: &[&str], flags: &[&str]) -> Outcome {
 }
 
 /// Consecutive rounds, one per line, two seconds apart. Each passes its health history to the next.
-fn consecutive_rounds(mut builder: InputsBuilder, rounds: u64, from_unix_ms: u64) -> String {
+fn consecutive_rounds(mut builder: Situation, rounds: u64, from_unix_ms: u64) -> String {
     let mut lines = String::new();
     let start = builder.inputs.now;
     for round in 0..rounds {
@@ -110,7 +110,7 @@ fn consecutive_rounds(mut builder: InputsBuilder, rounds: u64, from_unix_ms: u64
 /// A non-voter whose last contact is always 150 ms, due for promotion in the third round.
 fn slow_nonvoter_rounds(from_unix_ms: u64) -> String {
     let mut builder =
-        InputsBuilder::new("n1").voter("n2").nonvoter("n3").healthy_for("n3", Duration::from_secs(6));
+        Situation::new("n1").voter("n2").nonvoter("n3").healthy_for("n3", Duration::from_secs(6));
     let stats = builder.inputs.view.stats.get_mut(&"n3".into()).expect("a member");
     stats.last_contact = Some(Duration::from_millis(150));
     consecutive_rounds(builder, 5, from_unix_ms)

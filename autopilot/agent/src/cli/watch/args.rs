@@ -9,11 +9,11 @@ use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
 use autopilot_node::config::{AgentConfig, ApiArgs, AutopilotSection};
 use autopilot_operator::duration;
+use autopilot_operator::typed;
 use clap::Args;
 
 use super::zones::ZoneArgs;
 use crate::cli::args::FormatArgs;
-use crate::cli::user_input::unquote;
 
 /// Upper limit for the request timeout: a poll must leave time to renew the etcd lock that elects the active process.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
@@ -101,13 +101,13 @@ impl EtcdArgs {
         settings.act_as =
             self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
         settings.voters = self.voters.map(usize::from);
-        let leaders = self.prefer_leader.iter().map(|name| unquote(name).to_owned());
+        let leaders = self.prefer_leader.iter().map(|name| typed::plain(name).to_owned());
         settings.leaders = leaders.filter(|name| !name.is_empty()).collect();
         Ok(settings)
     }
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
-        let mut options = Options::new(self.endpoints.iter().map(|endpoint| unquote(endpoint)));
+        let mut options = Options::new(self.endpoints.iter().map(|endpoint| typed::plain(endpoint)));
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());
         options.user = self.user.as_deref().map(|user| self.login(user)).transpose()?;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
+use autopilot_operator::typed::{self, read_text};
 use clap::Args;
-
-use crate::cli::user_input::{read_text, unquote};
 
 #[derive(Debug, Args)]
 pub(super) struct ZoneArgs {
@@ -19,8 +18,9 @@ pub(super) struct ZoneArgs {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let pair =
-        text.split_once('=').map(|(member, zone)| (unquote(member).to_owned(), unquote(zone).to_owned()));
+    let pair = text
+        .split_once('=')
+        .map(|(member, zone)| (typed::plain(member).to_owned(), typed::plain(zone).to_owned()));
     pair.filter(|(member, zone)| !member.is_empty() && !zone.is_empty())
         .ok_or_else(|| format!("{text:?} is not MEMBER=ZONE"))
 }

@@ -5,9 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{
-    AutopilotState, Orders as Overrides, RestartStatus, ServerState, Stop as StopCheck,
-};
+use autopilot_operator::api::autopilot::{AutopilotState, Orders, RestartStatus, ServerState, Stop};
 use autopilot_operator::duration::short;
 
 use super::args::RestartArgs;
@@ -157,7 +155,7 @@ impl<'a> RollingRestart<'a> {
         self.cluster.json(&self.request(Method::Get, "restart", server))
     }
 
-    fn safe_to_stop(&self, server: &str) -> Result<StopCheck, RequestError> {
+    fn safe_to_stop(&self, server: &str) -> Result<Stop, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
         self.cluster.decode(&request, &response)
@@ -166,7 +164,7 @@ impl<'a> RollingRestart<'a> {
     /// Succeeds, with the server's generation, once no other voter is down and the leader has approved the stop.
     fn approve(&mut self, id: &str) -> Result<Option<u64>, AttemptError> {
         let state = self.state()?;
-        let overrides: Overrides =
+        let overrides: Orders =
             self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
         if let Some(obstacle) = obstacle(&state, id) {
             return Err(AttemptError::Retry(obstacle));
