@@ -293,7 +293,6 @@ mod tests {
             ChangeError::ConfigurationMoved { index },
             ChangeError::Invalid(ConfigurationError::EmptyId { address: ServerAddress::from("n2:1") }),
             ChangeError::NotSpoken { server: "n2".into() },
-            // No quorum of the new configuration has responded to the leader.
             ChangeError::VotersUnheard,
             ChangeError::NotCaughtUp { server: "n2".into(), behind: 9 },
             ChangeError::OutcomeUnknown,

@@ -9,15 +9,14 @@
 //!      └─────── one step, on the configuration it was decided on ◀── plan: at most one step, and why
 //! ```
 //!
-//! * [`core`] computes one round (an iteration of the control loop) as a pure function from its inputs to a [`State`]
-//!   and a [`plan::Plan`].
-//! * A [`Promoter`] is the policy that selects the voters. [`StablePromoter`] is the default.
-//! * [`Cluster`] connects the engine (the Raft implementation), and [`ApplicationIntegration`] the application.
-//!   `RaftApplication` (feature `raft`) is a ready-made one.
+//! * [`core`] computes one round as a pure function from its inputs to a [`State`] and a [`plan::Plan`].
+//! * A [`Promoter`] selects the voters. [`StablePromoter`] is the default.
+//! * [`Cluster`] connects the engine, and [`ApplicationIntegration`] the application. `RaftApplication` (feature
+//!   `raft`) is a ready-made one.
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
 //! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core,
-//! ports (the traits for the engine and the application), driver.
+//! ports, driver.
 //!
 //! # Start when this server leads
 //!
@@ -271,7 +270,7 @@ pub mod health {
     };
 }
 
-/// The autopilot state that one leader passes to the next through the application.
+/// The ledger, and the means to store it for the next leader.
 pub mod ledger {
     pub use crate::model::{AuditEntry, Ledger, LedgerError};
     pub use crate::ports::StoredLedger;

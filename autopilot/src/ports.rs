@@ -1,8 +1,4 @@
-//! The traits through which autopilot calls the Raft implementation (the engine) and the embedding application.
-//!
-//! Autopilot polls both in every round, or iteration, of its control loop, and takes at most one step: a membership
-//! change or leadership transfer. It has the application store the ledger, the autopilot state that must survive a
-//! failover. The promoter is the policy that selects the voters.
+//! The traits through which autopilot calls the engine and the application.
 //!
 //! Every call has a timeout and runs isolated from the autopilot task. An implementation that hangs or panics
 //! is reported and delays autopilot, but never stops it. A call may be cancelled at any await point.
@@ -21,7 +17,7 @@ use crate::model::{
 };
 use crate::promoter::Promoter;
 
-/// The consensus engine of this server.
+/// The engine of this server: the Raft implementation that autopilot manages.
 ///
 /// # Rules for an adapter
 ///
@@ -179,7 +175,8 @@ pub trait Cluster: Send + Sync + 'static {
 /// An error returned by the application.
 pub type ApplicationError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The application that embeds autopilot. It reports which servers should exist and which are alive.
+/// The application that embeds autopilot, which hashicorp/raft-autopilot calls the delegate. It reports which servers
+/// should exist and which are alive.
 #[async_trait]
 pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Returns the current autopilot configuration. With `None`, autopilot computes the state with the defaults
@@ -262,9 +259,9 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// can read it from its replicated state. Default: `None`, and autopilot starts without history.
     ///
     /// # Errors
-    /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot
-    /// stores no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` (a join)
-    /// and `tombstones` (the list of removed servers) fail with a retryable error.
+    /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot stores
+    /// no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` and `tombstones`
+    /// fail with a retryable error.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         Ok(None)
     }
@@ -291,7 +288,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// is used only for servers that the engine has not measured, so it may be an applied index. For an omitted server,
     /// or if the call times out, the engine's statistics apply. Default: `None`, which keeps the engine's.
     ///
-    /// Under [`Config::reference`] (the rules of hashicorp/raft-autopilot) they replace the engine's entirely.
+    /// Under [`Config::reference`] they replace the engine's entirely.
     async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
         let _ = servers;
         None

@@ -1,4 +1,4 @@
-//! Plans the addition of a server. Members that have the same address under another id are evicted (removed) first.
+//! Plans the addition of a server. Members that have the same address under another id are removed first.
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
@@ -36,7 +36,7 @@ pub enum AddRefusal {
     },
     /// The leader has its address.
     AddressOfLeader {
-        /// The leader.
+        /// The leader, which is never evicted.
         leader: ServerId,
     },
 }

@@ -1,6 +1,6 @@
 //! Tracks problems that the per-server health checks do not cover, and reports them to the operator as [`Finding`]s:
 //! alarms of the Raft implementation, an unfinished joint configuration, and slow disks. A disk counts as slow if it is
-//! late to persist the no-op entry that a [`Probe`] writes.
+//! late to persist a [`Probe`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::probe::Probe;
 use crate::model::duration_text::short;
 use crate::model::{ClusterView, Config, Finding, HealthReason, Plan, Reason, ServerState, Severity, State};
 
-/// The known alarms and slow disks. The driver updates it in each control loop iteration and after each probe.
+/// The known alarms and slow disks. The driver updates it in each round and after each probe.
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
     alarms: Vec<Finding>,
@@ -70,7 +70,6 @@ impl Conditions {
         (state.failure_tolerance, state.optimistic_failure_tolerance) = (0, 0);
         if let Some(tolerance) = &mut state.domain_tolerance {
             (tolerance.worst, tolerance.best) = (0, 0);
-            // The cluster cannot afford to lose any failure domain.
             tolerance.domains.values_mut().for_each(|domain| domain.expendable = false);
         }
     }
@@ -83,7 +82,6 @@ impl Conditions {
             true => low_tolerance::findings(state, plan),
             false => self.alarms.clone(),
         };
-        // `OnFollower` means that autopilot runs on a follower, which cannot measure health.
         let is_unmeasured = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);
         if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_unmeasured)) {
             let text =

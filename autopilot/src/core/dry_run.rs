@@ -1,6 +1,5 @@
-//! Dry run: simulates rounds (iterations of the control loop) to find the steps (membership changes and leadership
-//! transfers) that autopilot would take with a given promoter (voter selection policy). The simulated clock skips any
-//! waits between the steps, along with the timers that detect a server whose replication has stalled (`progress`).
+//! Dry run: simulates rounds to find the steps that autopilot would take with a given promoter. The simulated clock
+//! skips any waits between the steps, along with the timers that detect stalled replication.
 
 use std::fmt;
 use std::time::Duration;
@@ -105,7 +104,6 @@ impl Preview {
         {
             let fails = server.health.failed_checks().any(exceeds);
             if let Some(history) = inputs.history_mut().servers.get_mut(&id).filter(|_| fails) {
-                // `samples` is a bitmap of the recent checks, in which 1 is a failure.
                 history.samples = u32::MAX;
             }
         }
@@ -211,8 +209,7 @@ impl DryRunPlan {
     }
 }
 
-/// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding. This applies
-/// both to Raft's statistics (`view.stats`) and to the application's (`fetched`).
+/// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
 fn advance_clock(simulated: &mut Inputs, evidence: &Evidence, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
     let elapsed = wake.since(simulated.now);

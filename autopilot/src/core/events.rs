@@ -1,9 +1,5 @@
-//! Derives events by comparing a round (one iteration of the control loop) with the previous one: health changes,
-//! completed drains, refused steps, and the start of a suspension of removals and demotions.
-//!
-//! A step is a membership change or leadership transfer. A drain is an operator's request to take away a server's vote
-//! and leadership. A suspension lasts while the leader's own observations are unreliable, as after a pause.
-//! `inputs.history()` is what the previous round recorded, and `history` is what this one records.
+//! Derives events by comparing a round with the previous one: health changes, completed drains, refused steps, and the
+//! start of a suspension.
 
 use raft_types::ServerId;
 
@@ -39,7 +35,6 @@ pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut 
     events
 }
 
-/// Returns the event for a change of health.
 fn health_change(server: &ServerState) -> RoundEvent {
     let (what, reason) = match server.health.reasons.first() {
         None => (EventKind::BecameHealthy, Reason::Healthy),

@@ -1,5 +1,4 @@
-//! Explains a server's health, role and pending changes in sentences, from the latest state and plan. A plan holds a
-//! decision for each change that autopilot considered, and at most one step: the change to make next.
+//! Explains a server's health, role and pending changes in sentences, from the latest state and plan.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ const ZONE: &str = "zone";
 /// The explanation of one server's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The server's id.
+    /// The member that is explained.
     pub server: ServerId,
     /// Its display name; may be empty.
     pub name: Arc<str>,
@@ -32,11 +31,11 @@ pub struct Explanation {
 /// One sentence with the reason behind it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fact {
-    /// The topic.
+    /// What the sentence is about.
     pub topic: Topic,
     /// The reason, with its code and numbers.
     pub reason: Reason,
-    /// The sentence.
+    /// The fact as a sentence for operators.
     pub text: String,
     /// The earliest time at which this changes by itself; `None` if unknown.
     pub earliest: Option<Time>,
@@ -109,7 +108,6 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
                 (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(time_since_contact)) => {
                     format!("Failed: no response for {}.", short(time_since_contact))
                 }
-                // `known` is false for a member that the application does not list. Such a member is called "stale".
                 (HealthReason::NotAlive { .. }, _) if !server.known => {
                     format!("Unhealthy for {since}: {}.", Reason::Stale)
                 }
@@ -138,13 +136,11 @@ fn joining(state: &State, server: &ServerState) -> Option<Fact> {
 
 fn vote(state: &State, server: &ServerState) -> Fact {
     let fact = |reason, text, earliest| Fact { topic: Topic::Vote, reason, text, earliest };
-    // `blocked_by` says why a non-voter is not promoted; it is `None` for a voter.
     match &server.blocked_by {
         None if server.is_leader() => fact(Reason::IsLeader, String::from("Leader and voter."), None),
         None => fact(Reason::AlreadyVoter, String::from("Voter."), None),
         Some(blocked) => {
             let text = match (&blocked.reason, server.details.get(NO_VOTE)) {
-                // The policy did not select the server, or never lets it vote.
                 (Reason::NotWanted { .. } | Reason::NeverVotes { .. }, Some(why)) => sentence(why),
                 (reason, _) => {
                     format!("Non-voter: {reason}{}.", earliest_suffix(reason, blocked.earliest, state.at))
@@ -170,8 +166,7 @@ fn removal(plan: &Plan, decision: Option<&Decision>) -> Fact {
     fact(reason, text, earliest)
 }
 
-/// Explains a proposed demotion, swap (atomic replacement of a voter) or leadership transfer. [`vote`] covers
-/// promotions.
+/// Explains a proposed demotion, swap or leadership transfer. [`vote`] covers promotions.
 fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact> {
     let (topic, what) = match decision.action {
         Action::Demote => (Topic::Vote, "Demotion"),
@@ -195,14 +190,11 @@ fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact>
 
 /// Describes the plan's step if it is a swap that carries out this decision.
 fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String> {
-    // `id` is the standby (the non-voter to promote), and `out` the voter that it replaces.
     let Step::Swap { id, out, .. } = &plan.step.as_ref()?.step else { return None };
     if ![(Action::Swap, id), (Action::Demote, out)].contains(&(decision.action, &decision.server)) {
         return None;
     }
     let old = state.server(out)?;
-    // An outlier is much slower than most voters, or cannot reach a member that they reach. A drained server is one
-    // that an operator has told to give up its vote.
     let condition = match old.node_status {
         _ if old.health.healthy && old.is_outlier() => "slow",
         _ if old.health.healthy => "drained",
@@ -221,7 +213,6 @@ fn sentence(phrase: &str) -> String {
     first.chain(chars).chain(['.']).collect()
 }
 
-/// Returns when the reason expires by itself, if it does. `Reason::left` is its remaining time.
 fn earliest(plan: &Plan, reason: &Reason) -> Option<Time> {
     reason.left().map(|left| plan.at + left)
 }

@@ -1,5 +1,5 @@
-//! Exempts a flapping standby (a healthy non-voter that may be promoted) from flap damping if its vote is needed.
-//! Damping delays the promotion of a server that fails often, but such a server is still better than a dead voter.
+//! Exempts a flapping standby from flap damping if its vote is needed. Damping delays the promotion of a server that
+//! fails often, but such a server is still better than a dead voter.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,6 @@ use super::policy::Policy;
 use crate::model::{Config, History, ServerState, State};
 
 /// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
-/// `policy` calls the promoter, which selects the voters.
 pub(super) fn exempt_needed_standbys(
     inputs: &Inputs,
     config: &Config,
@@ -31,7 +30,6 @@ pub(super) fn exempt_needed_standbys(
     let mut exempted = Vec::new();
     for id in needed {
         if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
-            // `credit` is the healthy time that an earlier leader observed.
             let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
             let before = std::mem::replace(&mut server.stable_at, stable_at);
             exempted.extend((stable_at <= inputs.now).then_some((id, before)));
@@ -49,7 +47,7 @@ pub(super) fn exempt_needed_standbys(
     }
 }
 
-/// Returns the healthy non-voters that neither the promoter nor an operator override rules out.
+/// Returns the standbys that nothing blocks.
 fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
     state
         .servers
@@ -58,8 +56,7 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
 }
 
 /// Returns whether a voter is unhealthy or missing, or their number is even: one more voter then raises the failure
-/// tolerance, and if it fails again the cluster is no worse off than before. A voter is missing if there are fewer than
-/// `stable_size`, the number of voters that autopilot maintains.
+/// tolerance, and if it fails again the cluster is no worse off than before.
 fn needs_another_voter(state: &State) -> bool {
     let voters = state.voters.len();
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)

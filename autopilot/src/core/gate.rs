@@ -1,9 +1,8 @@
 //! The gate: the last safety check of every membership change, automatic or requested.
 //!
-//! The application's liveness reports may be wrong, so the gate relies on a [`Probe`], which appends a no-op entry and
-//! observes which servers persist it. It checks that a quorum of the resulting configuration persists the entry, that a
-//! server that still replicates is not removed as dead, and that a member that still responds keeps its address. The
-//! next leader must also be able to serve.
+//! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. It checks that a quorum of the
+//! resulting configuration persists the probe's entry, that a server that still replicates is not removed as dead, and
+//! that a member that still responds keeps its address. The next leader must also be able to serve.
 //!
 //! If the Raft implementation cannot write a no-op, the checks for a live server trust the application's reports instead.
 
@@ -20,7 +19,7 @@ pub enum Purpose {
     Periodic,
     /// Whether this server is safe to stop.
     Stop(ServerId),
-    /// Whether this step (a membership change or leadership transfer that autopilot planned) may be taken.
+    /// Whether this step may be taken.
     Step(Step),
     /// Whether this member may be removed on request.
     Removal(ServerId),
@@ -78,7 +77,6 @@ impl Purpose {
     /// Returns the server that the change assumes to be dead, or gone from its address.
     pub(super) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
-            // A swap is the atomic replacement of a voter. `class` is set if the outgoing voter is dead and is removed.
             Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
             // The leader knows its own address.
             Self::Move(id) => Some(id).filter(|id| state.leader.as_ref() != Some(id)),

@@ -46,7 +46,6 @@ impl Hasher for Fnv {
     }
 }
 
-/// A hash of bytes.
 pub(super) fn fnv(bytes: &[u8]) -> u64 {
     let mut hasher = Fnv(Fnv::OFFSET);
     hasher.write(bytes);

@@ -1,11 +1,7 @@
 //! Per-server health checks, and the time from which a server counts as stable: healthy for long enough to vote.
 //!
-//! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect
-//! (it is listed in `doubts`), and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
-//! `HealthPolicy::reference` selects the simpler rules of hashicorp/raft-autopilot.
-//!
-//! The application is the program that embeds autopilot. `Inputs` holds its server list (`known`) and statistics
-//! (`fetched`), and the `view` of the Raft implementation (the engine). A flap is a change from healthy to unhealthy.
+//! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect,
+//! and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
 
 use std::time::Duration;
 
@@ -29,7 +25,7 @@ pub(super) struct Sample<'a> {
     report: Option<&'a MemberReport>,
 }
 
-/// The thresholds for all servers, computed once per round (iteration of the control loop).
+/// The thresholds for all servers, computed once per round.
 pub(super) struct Thresholds<'a> {
     inputs: &'a Inputs,
     evidence: &'a Evidence,
@@ -184,9 +180,6 @@ pub(super) fn evaluate(
     }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
-        // `since` is when the health last changed, and `credit` is a correction to it. For a healthy server, `credit`
-        // is the healthy time that an earlier leader observed. For an unhealthy one, it is how long the application
-        // took to report it dead.
         (history.since, history.credit) = (now, Duration::ZERO);
     }
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
@@ -198,7 +191,6 @@ pub(super) fn evaluate(
     let became_unhealthy = was_healthy == Some(true) && !healthy && !is_external;
     flaps::update(history, policy, now, became_unhealthy);
     history.healthy = healthy;
-    // `proven` records that the server has ever been healthy.
     history.proven |= healthy;
     (health.healthy, health.stable_since) = (healthy, history.since);
 }
@@ -229,7 +221,6 @@ fn reported_reasons(
     reasons: &mut Vec<HealthReason>,
 ) {
     let view = &thresholds.inputs.view;
-    // `OnFollower`: autopilot runs on a follower, and only the leader measures health.
     let on_follower = thresholds.leader.is_none() && !view.is_leader && view.leader.is_some();
     if thresholds.leader.is_none() {
         reasons.push(if on_follower { HealthReason::OnFollower } else { HealthReason::NoLeader });
@@ -317,8 +308,7 @@ fn sampled_verdict(
 }
 
 /// Returns until when the server counts as joining, which protects it from removal. This applies to a non-voter that
-/// has never been healthy, while it receives entries, or receives a snapshot and responds. `policy.joining` is how long
-/// the protection lasts after its latest progress.
+/// has never been healthy, while it receives entries, or receives a snapshot and responds.
 pub(super) fn joining_until(
     thresholds: &Thresholds<'_>,
     id: &ServerId,

@@ -1,9 +1,7 @@
 //! Demotes or replaces voters that are running but hung or slow, and transfers leadership away from a slow leader.
 //!
-//! These rules apply under every promoter (the policy that selects the voters). A slow server, or outlier, is much
-//! slower than most voters, or cannot reach a member that they reach. It is swapped atomically with a standby, a
-//! healthy non-voter that is ready for promotion. A step for an outlier is optional, so it must not lower what the
-//! cluster survives, and must gain something noticeable.
+//! These rules apply under every promoter. A step for an outlier is optional, so it must not lower what the cluster
+//! survives, and must gain something noticeable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,15 +20,10 @@ use crate::promoter::PromoterInput;
 /// How long a running voter must be unhealthy to count as hung. By then a crashed one is reported as failed.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 
-/// The rules, for one iteration of the control loop.
 pub(super) struct ImpairedRules<'a, 'p> {
-    /// Everything that this iteration has observed, and the capabilities of the Raft implementation.
     pub(super) inputs: &'a Inputs,
-    /// What the promoter sees: the cluster state, the configuration and the operator overrides.
     pub(super) input: &'a PromoterInput<'a>,
-    /// Checks whether a step is safe.
     pub(super) safety: &'a Safety<'a>,
-    /// Calls the promoter. The functions of `what_if` ask it about a hypothetical cluster.
     pub(super) policy: &'a mut Policy<'p>,
 }
 
@@ -42,8 +35,7 @@ impl ImpairedRules<'_, '_> {
         if config.uses_hashicorp_health_rules() {
             return Vec::new();
         }
-        // Voters that an operator has drained (told to give up their vote), put in maintenance or approved to stop are
-        // exempt.
+        // Voters that an operator has drained, put in maintenance or approved to stop are exempt.
         let is_not_exempt = |voter: &&ServerState| {
             let has_override = overrides.drained.contains_key(&voter.id)
                 || overrides.maintenance_reason(Some(&voter.id), now).is_some();
@@ -159,7 +151,6 @@ impl ImpairedRules<'_, '_> {
         let why = failure.map(ToString::to_string).or_else(|| voter.outlier_cause()).unwrap_or_default();
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };
-        // Without a `class` (a kind of dead server), the outgoing voter is demoted rather than removed.
         let step = Step::Swap { id: id.clone(), address, out, class: None };
         Some(Candidate {
             server: id,

@@ -1,8 +1,4 @@
-//! The inputs and outputs of a round, which is one iteration of the control loop. The inputs are complete, so a
-//! recorded round can be replayed.
-//!
-//! The application is the program that embeds autopilot. Operator overrides are manual instructions, such as barring a
-//! server from promotion or pausing autopilot. The fields `hand` and `orders_unread` both refer to them.
+//! The inputs and outputs of a round. The inputs are complete, so a recorded round can be replayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +21,7 @@ pub struct Inputs {
     pub term: Term,
     /// The configuration. Without one, health uses the defaults and no changes are made.
     pub config: Option<Config>,
-    /// The capabilities of the Raft implementation (the engine).
+    /// The capabilities of the engine.
     pub capabilities: Capabilities,
     /// The engine's view of the cluster.
     pub view: ClusterView,
@@ -55,8 +51,8 @@ pub struct Inputs {
     /// counts the followers that can and cannot connect to it.
     #[serde(default)]
     pub witnesses: BTreeMap<ServerId, Witnesses>,
-    /// Set if the promoter (the promotion policy) is unresponsive. It is then not called. Health is still evaluated,
-    /// but no server is promoted, and none is removed, because the promoter might have vetoed that.
+    /// Set if the promoter is unresponsive. It is then not called. Health is still evaluated, but no server is
+    /// promoted, and none is removed, because the promoter might have vetoed that.
     #[serde(default)]
     pub silent_promoter: Option<UnresponsivePromoter>,
     /// The history from the previous round; the default value in the first round.
@@ -81,7 +77,6 @@ impl Inputs {
         self.orders_unread.as_ref()
     }
 
-    /// Returns the input to the promoter for this state.
     pub(crate) const fn promoter_input<'a>(
         &'a self,
         config: &'a Config,
@@ -115,7 +110,7 @@ pub enum Mode {
     /// Observe and explain, but choose no step.
     #[default]
     Watch,
-    /// Choose the next step (a membership change or leadership transfer), if one is needed.
+    /// Choose the next step, if one is needed.
     Reconcile,
     /// Choose a dead server to remove, on request.
     Prune,
@@ -168,7 +163,8 @@ impl CoolDown {
     }
 }
 
-/// The result of a round.
+/// The result of a round. A round is one iteration of the control loop: it computes the cluster state, and plans at
+/// most one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
     /// The cluster state.

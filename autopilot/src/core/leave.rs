@@ -1,5 +1,4 @@
-//! Decides what must happen before a server can leave gracefully. If its vote is needed, a standby (a healthy
-//! non-voter) is promoted first.
+//! Decides what must happen before a server can leave gracefully. If its vote is needed, a standby is promoted first.
 
 use raft_types::{ServerAddress, ServerId};
 
@@ -65,8 +64,6 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
-    // A tombstone records a removal. It bars the server from rejoining until it restarts with a higher incarnation (a
-    // number that increases with each process start).
     let tombstones = &inputs.history().tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
@@ -77,21 +74,17 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
 
 /// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
 fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
-    // The promotion policy bars it, did not select it or has failed; or Raft itself is about to promote it.
     let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
             || matches!(reason, Reason::Ineligible { .. } | Reason::IsStaging)
     });
-    // An operator override, such as a cordon (a ban on promotion), may bar it too.
     !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }
 
 /// Returns whether the server may soon stop blocking another one's leave, by counting towards the quorum or by leaving.
 fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
-    // A server has a stop hold if it was approved to stop.
     let is_leaving = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
-    // A suspect server has failed its latest health check, but is not unhealthy yet.
     let is_failing = !server.health.healthy || server.health.is_suspect();
     let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
@@ -108,7 +101,6 @@ mod tests {
     use crate::promoter::StablePromoter;
     use crate::testing::Situation;
 
-    /// Decides on a request of `server` to leave the cluster that the fixture describes.
     fn check(situation: &Situation, server: &str) -> Leave {
         crate::core::leave(&situation.inputs, &situation.state(&StablePromoter), &server.into())
     }
@@ -149,7 +141,6 @@ mod tests {
             let id = ServerId::from("n2");
             inputs.view.stats.get_mut(&id).expect("n2 has statistics").last_index = LogIndex(1);
             let history = inputs.history_mut().servers.get_mut(&id).expect("n2 has a history");
-            // It has never been healthy.
             (history.healthy, history.proven) = (false, false);
         });
         assert_eq!(check(&behind, "n1"), needed(0, 1, true), "n2 is catching up");
@@ -185,7 +176,6 @@ mod tests {
     #[test]
     fn second_leave_waits_for_first() {
         let both = Situation::new("n1").voter("n2").with(|inputs| {
-            // n2 has been approved to stop, which lasts for `LEAVING`.
             let until = inputs.now + Overrides::LEAVING;
             inputs.overrides_mut().leaving.insert("n2".into(), until);
         });

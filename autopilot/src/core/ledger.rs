@@ -1,5 +1,4 @@
-//! Exports and imports the ledger, the autopilot state that survives a failover. The application stores it for the next
-//! leader. It holds the operator overrides, and the history of health, changes and removed servers (tombstones).
+//! Exports and imports the ledger.
 //!
 //! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
 //! moment as now. It credits each server with the healthy time that was observed before, but not with the time in
@@ -26,7 +25,7 @@ const HEADER: &str = "autopilot ledger 1 ";
 /// The state that a new leader imports from a ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
-    /// The history for the first iteration of the control loop.
+    /// The history for the first round.
     pub memory: History,
     /// The active operator overrides.
     pub hand: Overrides,
@@ -41,7 +40,7 @@ impl Takeover {
         &self.hand
     }
 
-    /// Returns the history for the first iteration of the control loop.
+    /// Returns the history for the first round.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory
@@ -69,7 +68,6 @@ impl Ledger {
         history.refused.clear();
         history.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
-        // `leaving` holds the servers that were approved to stop, and until when each counts as down.
         overrides.leaving.retain(|_, until| now < *until);
         shift_history(&mut history, now, ORIGIN);
         shift_overrides(&mut overrides, now, ORIGIN);
@@ -222,8 +220,7 @@ impl Ledger {
     fn history(&self, now: Time) -> History {
         let mut history = self.stored.history.clone();
         for server in history.servers.values_mut() {
-            // `credit` is the healthy time observed by earlier leaders. This leader must measure for itself how long a
-            // server has been dead.
+            // This leader must measure for itself how long a server has been dead.
             server.credit = match server.healthy {
                 true => server.credit.saturating_add(ORIGIN.since(server.since)),
                 false => Duration::ZERO,
@@ -336,7 +333,6 @@ fn merge_history(inputs: &Inputs, imported: History) -> History {
     let mut history = inputs.history().clone();
     for (id, server) in imported.servers {
         let Some(existing) = history.servers.get_mut(&id) else { continue };
-        // `proven` is whether the server has ever been healthy.
         existing.proven |= server.proven;
         if server.flaps > existing.flaps {
             (existing.flaps, existing.flaps_at, existing.flapping) =
@@ -416,7 +412,6 @@ fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
     overrides.leaving.values_mut().for_each(shift_time);
     if let Some(pause) = &mut overrides.paused {
         shift_time(&mut pause.until);
-        // `order` records who set the override, and when.
         shift_time(&mut pause.order.at);
     }
     for window in overrides.windows.iter_mut() {

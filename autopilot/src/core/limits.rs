@@ -1,14 +1,12 @@
 //! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
-//! `min_quorum` applies to every demotion and removal of a voter. In addition, autopilot tracks the stable size: the
-//! largest number of voters that the cluster has had while every voter was stable (healthy for long enough). That size
-//! is the floor (the minimum that removals must leave), so a dead voter stays until it is replaced. If autopilot is
-//! configured to remove the voter anyway, the stable size is unchanged. It drops when an operator, the promotion policy
-//! or a graceful leave reduces the number of voters.
+//! `min_quorum` applies to every demotion and removal of a voter. In addition, the stable size is the floor for
+//! removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
+//! stable size is unchanged. It drops when an operator, the promotion policy or a graceful leave reduces the number of
+//! voters.
 //!
-//! All steps (membership changes and leadership transfers) share a rate limit. Removals, whatever their cause, also
-//! have a budget (a maximum number per time window) and a cool-down (a minimum time between removals of voters).
-//! Repairs, which replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs, which
+//! replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
 
 use std::time::Duration;
 
@@ -23,13 +21,11 @@ use crate::promoter::PromoterInput;
 pub(super) const TRANSFERS_MAX: usize = 2;
 pub(super) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);
 
-/// Checks the remaining number of voters against `min_quorum`.
 pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
     let min_quorum = config.min_quorum;
     if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
 }
 
-/// Returns the updated stable size.
 pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
     let previous = inputs.history().stable_size;
     if !inputs.view.is_leader {
@@ -90,8 +86,7 @@ fn is_surplus(state: &State, server: &ServerState) -> bool {
     server.is_voter() && !server.health.healthy && size.is_multiple_of(2) && state.stable_size == Some(size)
 }
 
-/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader. A swap replaces
-/// the voter `out` in one atomic change.
+/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
 pub(super) fn is_repair(state: &State, step: &Step) -> bool {
     let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
     match step {

@@ -1,8 +1,5 @@
-//! Explains why the failure tolerance is lower than the running servers could provide. Each cause, such as a standby (a
-//! healthy non-voter) that is not promoted, is reported to the operator as a [`Finding`].
-//!
-//! The `Plan` holds autopilot's latest decisions, and a non-voter's `blocked_by` says why it is not promoted. An
-//! operator may cordon a server, which bars its promotion, or drain it, which also takes its vote away.
+//! Explains why the failure tolerance is lower than the running servers could provide. Each cause, such as a standby
+//! that is not promoted, is reported to the operator as a [`Finding`].
 
 use std::time::Duration;
 
@@ -58,7 +55,6 @@ fn blocking_reason<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reaso
     decisions.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
 }
 
-/// Returns whether the stabilization time before a promotion, or the grace period before a removal, is nearly over.
 fn ends_soon(reason: &Reason) -> bool {
     matches!(reason, Reason::Probation { left, .. } | Reason::Grace { left, .. } if *left <= SHORT_WAIT)
 }
@@ -85,7 +81,6 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::Drained { .. } => "end the drain (on the command line: uncordon it)",
         Reason::ReconciliationDisabled => "allow autopilot to make changes",
         Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
-        // The removal would leave fewer voters than the cluster had while all were healthy and stable.
         Reason::Floor { .. } => "add a server, remove this one, or set min_quorum to permit its removal",
         Reason::MinQuorum { .. } => "add a server, or lower min_quorum",
         Reason::NotReplaced { .. } => "add a server, or remove this one",

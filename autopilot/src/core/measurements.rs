@@ -166,7 +166,6 @@ impl Measurements {
         rate
     }
 
-    /// An outlier is much slower than is typical, or cannot reach a member that another one reaches.
     fn mark_outliers(
         &mut self,
         now: Time,

@@ -1,62 +1,61 @@
-//! The pure decision logic of the control loop. Each iteration, or round, maps [`Inputs`] and [`Evidence`] to a
-//! [`Round`]. This module reads no clock and does no I/O.
+//! The pure decision logic of the control loop. Each round maps [`Inputs`] and [`Evidence`] to a [`Round`]. This module
+//! reads no clock and does no I/O.
 //!
 //! A round first evaluates each server's health and builds the state. It lets rejoined and flapping servers be promoted
 //! early if their votes are needed, and suspends removals if the leader's own observations are unreliable. It then
-//! collects candidate steps from the promoter (the policy that selects the voters) and from the rules for drained,
-//! dead, hung and slow servers. After the safety checks and rate limits it chooses at most one, records why each
-//! non-voter is not promoted, and derives the events.
+//! collects candidate steps from the promoter and from the rules for drained, dead, hung and slow servers. After the
+//! safety checks and rate limits it chooses at most one, records why each non-voter is not promoted, and derives the
+//! events.
 //!
 //! [`Run`] carries state between rounds. A [`Sequence`] orders the operations around a round: before a step, it checks
-//! [`Conditions`] for alarms, and confirms the step with a [`Probe`], a no-op entry that a quorum must persist. The
-//! driver carries those operations out.
+//! [`Conditions`] for alarms, and confirms the step with a [`Probe`]. The driver carries those operations out.
 
-mod add; // Plans the addition of a server.
-mod conditions; // Tracks alarms, slow disks and unfinished joint configurations.
-mod drain; // Takes away a server's leadership and vote at an operator's request.
-mod dry_run; // Simulates rounds to predict the next steps.
-mod events; // Derives events by comparing consecutive rounds.
-mod evidence; // The members' reports and the leader's measurements.
-mod explain; // Explains a server's health and role in sentences.
-mod faulty_leader; // Moves leadership off a stalled or unreachable leader.
-mod flap_exemption; // Lets a flapping server be promoted if its vote is needed.
-mod flaps; // Counts how often each server becomes unhealthy.
-mod gate; // The last safety check before a change, based on a probe.
-mod hash; // Hashes that are stable across machines.
-mod health; // Per-server health checks.
-mod impaired; // Demotes or replaces voters that are hung or slow.
-mod inputs; // The inputs and outputs of a round.
-mod leave; // Decides what must happen before a server leaves gracefully.
-mod ledger; // Exports and imports the state that survives a failover.
-mod limits; // The minimum number of voters, and rate limits on changes.
-mod low_tolerance; // Explains why failure tolerance is lower than it could be.
-mod measurements; // Compares disk sync times and network round trips.
-mod member_findings; // Findings about links, outliers and reports.
-mod plan; // Chooses one of the candidate steps.
-mod policy; // Wraps the promoter and catches its panics.
-mod probe; // Which servers have persisted a probe's no-op entry.
-mod probing; // Drives a probe: when to poll, and when the result is known.
-mod progress; // Detects servers that are behind and persist nothing.
-mod proposed_changes; // Checks and orders the promoter's proposals.
-mod released; // The functions that take inputs without separate evidence.
+mod add;
+mod conditions;
+mod drain;
+mod dry_run;
+mod events;
+mod evidence;
+mod explain;
+mod faulty_leader;
+mod flap_exemption;
+mod flaps;
+mod gate;
+mod hash;
+mod health;
+mod impaired;
+mod inputs;
+mod leave;
+mod ledger;
+mod limits;
+mod low_tolerance;
+mod measurements;
+mod member_findings;
+mod plan;
+mod policy;
+mod probe;
+mod probing;
+mod progress;
+mod proposed_changes;
+mod released;
 mod released_memory;
-pub(crate) mod removal; // Decides which dead members can be removed.
-mod repair; // Replaces a failed voter without waiting for the usual interval.
-mod replay; // Reruns recorded rounds under other settings.
-mod returning; // Promotes a server early if it rejoins after its removal.
-mod reuse; // Reuses allocations between rounds.
-mod run; // The state of autopilot from its start until it stops.
-mod safe_to_stop; // Answers whether a server may be stopped now.
-mod safety; // The safety checks that every candidate step must pass.
-mod sequence; // The order of operations around a round.
-mod state; // Builds the cluster state, and the history for the next round.
-mod stop_holds; // Counts a server that was approved to stop as down until it restarts.
-mod successor; // Chooses the next leader.
-mod suspension; // Suspends removals while the leader's observations are unreliable.
-mod swap; // Replaces a voter with a non-voter in one step.
-mod tolerance; // Computes failure tolerance.
+pub(crate) mod removal;
+mod repair;
+mod replay;
+mod returning;
+mod reuse;
+mod run;
+mod safe_to_stop;
+mod safety;
+mod sequence;
+mod state;
+mod stop_holds;
+mod successor;
+mod suspension;
+mod swap;
+mod tolerance;
 mod wanted;
-mod what_if; // Asks the promoter about a hypothetical state.
+mod what_if;
 
 pub use add::{AddPlan, AddRefusal, check_evictions, plan_add};
 pub use conditions::Conditions;
@@ -112,7 +111,6 @@ impl Round {
             plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
         let promotion_at = plan::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut policy);
-        // `left` is the time until the reason for a decision expires by itself.
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut history);

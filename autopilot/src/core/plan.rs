@@ -1,5 +1,4 @@
-//! Chooses at most one of the candidate steps (membership changes and leadership transfers), and records why each of
-//! the others is deferred or refused.
+//! Chooses at most one of the candidate steps, and records why each of the others is deferred or refused.
 
 use std::collections::BTreeMap;
 
@@ -31,10 +30,8 @@ impl Candidate {
 
 /// The candidate steps, in order of priority.
 pub(super) struct Candidates {
-    /// Leadership transfer off a faulty leader, voter replacements, drains (an operator has told a server to give up
-    /// its vote) and the proposals of the promoter (the policy that selects the voters).
+    /// Leadership transfer off a faulty leader, voter replacements, drains and the proposals of the promoter.
     pub(super) changes: Vec<Candidate>,
-    /// The removals of dead members.
     pub(super) removals: Vec<Candidate>,
 }
 
@@ -67,11 +64,9 @@ pub(super) fn plan(
     let blocking_reason = blocking_reason(inputs, inputs.overrides_load_error());
     let automatic = blocking_reason.clone().or(disabled).or_else(|| pause_reason(inputs));
     let rate = limits::rate_limit_reason(inputs, config);
-    // Steps are taken only in those rounds (iterations) of the control loop that reconcile.
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
     let mut retry = None;
     for candidate in candidates.changes.into_iter().chain(candidates.removals) {
-        // A repair replaces an unhealthy or lost voter, or an unhealthy leader. It is exempt from the rate limit.
         let repair =
             candidate.result.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
         let blocking_reason = match (inputs.mode, candidate.action) {
@@ -125,13 +120,11 @@ fn blocking_reason(inputs: &Inputs, load_error: Option<&String>) -> Option<Reaso
         return Some(Reason::NotLeader);
     }
     if let Some(error) = load_error {
-        // The previous leader's operator overrides ("orders") may forbid the step.
         return Some(Reason::OrdersUnread { error: error.clone() });
     }
     if inputs.config.is_none() {
         return Some(Reason::NoConfig);
     }
-    // A leader is ready once it has committed an entry of its own term.
     if !view.ready {
         return Some(Reason::LeaderNotReady);
     }
@@ -181,8 +174,7 @@ fn cool_down_reason(inputs: &Inputs, cool_down: &CoolDown) -> Reason {
     Reason::CoolDown { left: cool_down.until.since(inputs.now), error: cool_down.error.clone() }
 }
 
-/// Records why each non-voter is not promoted (`blocked_by`), and returns the earliest time at which one of the waits
-/// ends.
+/// Records why each non-voter is not promoted, and returns the earliest time at which one of the waits ends.
 pub(super) fn set_blocked_by(
     inputs: &Inputs,
     config: &Config,
@@ -231,7 +223,6 @@ fn blocked_by(
         return without_time(Reason::Health(reason.clone()));
     }
     if !server.is_stable(inputs.now) {
-        // The rest of its stabilization time.
         let reason = stabilization_wait(config, server, inputs.now);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }

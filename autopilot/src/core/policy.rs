@@ -1,5 +1,4 @@
-//! Wraps the promoter, the user-supplied policy that selects the voters. If it panics or is unresponsive, the fault is
-//! reported and default results are used.
+//! Wraps the promoter. If it panics or is unresponsive, the fault is reported and default results are used.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,7 +28,6 @@ impl<'a> Policy<'a> {
         policy
     }
 
-    /// Returns the fault if the promoter is unresponsive.
     pub(super) fn unresponsive_fault(&self) -> Option<Reason> {
         self.fault().filter(|_| self.promoter.is_none())
     }
@@ -48,7 +46,6 @@ impl<'a> Policy<'a> {
         self.fault_reason(fault)
     }
 
-    /// Returns a [`Reason::PromoterFault`] for this promoter.
     pub(super) fn fault_reason(&self, fault: impl Into<String>) -> Reason {
         Reason::PromoterFault { promoter: self.name.clone(), fault: fault.into() }
     }
@@ -154,7 +151,6 @@ impl<'a> Policy<'a> {
         }
     }
 
-    /// Returns how many servers can fail one after another, given time to replace each.
     pub(super) fn optimistic_failure_tolerance(&mut self, state: &State) -> Option<usize> {
         self.call(|promoter| promoter.optimistic_failure_tolerance(state)).flatten()
     }

@@ -4,7 +4,7 @@
 //! no-op right before it acts, and records here which servers persist it.
 //!
 //! A failed probe is reported as [`Reason::Unproven`], with the servers that did not persist the entry. Voters with a
-//! stop hold (an approval to stop them) do not count towards a quorum.
+//! stop hold do not count towards a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use super::safe_to_stop::{dependable_voters, safe_to_stop};
 use crate::model::{ClusterView, Overrides, Reason, ServerState, ServerStats, State, Step, StopResponse};
 
-/// Records which servers persist an entry that was appended after the probe began.
+/// A probe: a no-op entry that shows which servers can persist. Any entry that was appended after the probe began
+/// counts.
 ///
 /// Call [`Probe::begin`], write a no-op, and pass views to [`Probe::observe`] until the decision is confirmed
 /// or [`Config::stall_timeout`](crate::Config::stall_timeout) has passed.
@@ -154,7 +155,6 @@ impl Probe {
     /// Returns whether the step depends on a quorum that persists the entry. Only the removal of a non-voter does not.
     #[must_use]
     pub const fn is_required(step: &Step) -> bool {
-        // `class` is the kind of dead server that is removed.
         !matches!(step, Step::Remove { class, .. } if !class.is_voter())
     }
 
@@ -244,7 +244,6 @@ impl Probe {
         } else if self.joint {
             Err(Reason::ChangeInProgress { index })
         } else if index != state.configuration_index {
-            // The configuration changed during the probe.
             Err(Reason::Overtaken { index })
         } else {
             Ok(())

@@ -1,5 +1,4 @@
-//! Drives a write probe, which appends a no-op entry and observes which servers persist it. Decides when to poll the
-//! Raft implementation, and when the result is known.
+//! Drives a probe: decides when to poll the engine, and when the result is known.
 
 use std::time::Duration;
 
@@ -22,9 +21,7 @@ const POLL_MAX: Duration = Duration::from_millis(160);
 pub struct Probing {
     /// The observations so far.
     pub probe: Probe,
-    /// The question that it answers: which servers of an idle cluster can still persist (`Periodic`), or whether it is
-    /// safe to take a planned `Step`, to remove a member on request (`Removal`), to change its address (`Move`) or to
-    /// `Stop` it.
+    /// The question that it answers.
     pub purpose: Purpose,
     /// How long it waits at most.
     pub timeout: Duration,

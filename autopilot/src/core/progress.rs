@@ -70,8 +70,7 @@ impl Progress {
 
 /// Discards the timer after a period in which the server was not observed.
 pub(super) fn reset(history: &mut ServerHistory) {
-    // A server that has never been healthy (is not `proven`) is still joining, and the same timestamp protects it from
-    // removal.
+    // A server that has never been healthy is still joining, and the same timestamp protects it from removal.
     if history.proven {
         history.progress_at = None;
     }

@@ -17,8 +17,8 @@ use crate::promoter::{Changes, PromoterInput, ProposedChange};
 /// Returns the promoter's promotions, demotions and leadership transfer, in that order, so that the number of
 /// voters does not fall during a replacement.
 ///
-/// Without `removal.swap` (atomic replacement of voters) the order is that of hashicorp/raft-autopilot: with an odd
-/// number of voters, one unhealthy voter is demoted first.
+/// Without `removal.swap` the order is that of hashicorp/raft-autopilot: with an odd number of voters, one unhealthy
+/// voter is demoted first.
 pub(super) fn candidates(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -151,7 +151,6 @@ fn defer_paired_demotions(
     demotions: &mut [Candidate],
 ) {
     let state = input.state;
-    // A step that has failed is not retried until its cool-down has passed.
     let is_cooling_down = |step: &Step| {
         inputs.cool_downs.iter().any(|cool_down| cool_down.step == *step && cool_down.until > inputs.now)
     };

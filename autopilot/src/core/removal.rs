@@ -1,11 +1,5 @@
-//! Decides which dead members can be removed, and why the others stay. If so configured, other servers (witnesses) must
-//! confirm a failure first.
-//!
-//! `inputs` is everything that one iteration of the control loop has gathered. `input` is what the promoter (the policy
-//! that selects voters) sees: the computed state and the configuration. `policy` calls the promoter, whose
-//! `keep_failed` can veto removals, and `safety` checks that a change keeps the quorum. A `DeadClass` says whether a
-//! dead server is stale or failed, and whether it votes. A test write is a no-op entry that shows which servers still
-//! replicate.
+//! Decides which dead members can be removed, and why the others stay. If so configured, witnesses must confirm a
+//! failure first.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,8 +25,7 @@ pub(super) struct Removal {
     pub(super) replaceable: Option<(DeadClass, Reason)>,
 }
 
-/// Returns the dead members: those that the application does not know (stale), and those that it reports as failed
-/// or left (failed). Members with unknown status are in neither class.
+/// Returns the stale and the failed members. Members with unknown status are in neither class.
 ///
 /// Those that still make progress are included. A requested cleanup then waits for one that has only just stopped, and
 /// reports the others as kept.
@@ -92,7 +85,7 @@ struct RemovalContext {
     /// Why the application's server list cannot be trusted, if it cannot.
     list_error: Option<Reason>,
     cleanup_disabled: bool,
-    /// The servers whose removal the promoter (the promotion policy) vetoes; `None` if it failed.
+    /// The servers whose removal the promoter vetoes; `None` if it failed.
     vetoes: Option<BTreeMap<ServerId, String>>,
 }
 
@@ -105,7 +98,6 @@ fn evaluate(
     server: &ServerState,
     class: DeadClass,
 ) -> Removal {
-    // `Prune` is the mode of a requested cleanup of dead servers.
     let is_requested = inputs.mode == Mode::Prune;
     // A requested removal or a graceful leave needs no grace period. A test write later confirms that the server no
     // longer replicates.
@@ -195,8 +187,7 @@ fn may_remove(
     inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
-/// Checks that no test write has shown the server to replicate. `cool_downs` lists the steps that failed recently,
-/// which includes removals that a test write has stopped.
+/// Checks that no test write has shown the server to replicate.
 fn check_not_replicating(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     match inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
         true => Err(Reason::StillAnswers { last_contact: time_since_contact(inputs, server) }),

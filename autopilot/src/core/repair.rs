@@ -1,10 +1,7 @@
-//! Fast repair: replaces a failed voter with a standby (a healthy non-voter) without waiting for the reconcile
-//! interval.
+//! Fast repair: replaces a failed voter with a standby without waiting for the reconcile interval.
 //!
-//! Only a swap, which makes the replacement in one atomic change, is expedited, because it keeps the number of voters
-//! and can be undone. This module only decides when to run an extra update (an iteration of the control loop); that
-//! update applies every rule as usual. Every update checks health, but only one that reconciles may change the
-//! membership.
+//! Only a swap is expedited, because it keeps the number of voters and can be undone. This module only decides when to
+//! run an extra update; that update applies every rule as usual.
 
 use std::time::Duration;
 
@@ -69,11 +66,8 @@ impl Repair {
     /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that the
     /// voter is not replaced during its restart.
     pub(super) fn awaits_restart(Latest { state, overrides, .. }: Latest<'_>, limit: Duration) -> bool {
-        // An approval to stop places a hold on the server.
         let approved =
             |it: &&ServerState| it.is_voter() && overrides.stop_hold_remaining(&it.id, state.at).is_some();
-        // A suspect voter is still healthy, but failed its latest check. `stable_since` is when its health last
-        // changed.
         state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
             true => voter.health.is_suspect(),
             false => state.at.since(voter.health.stable_since) < limit,

@@ -1,5 +1,4 @@
-//! Replays recorded rounds (iterations of the control loop), to show whether another configuration or promotion policy
-//! would have decided differently.
+//! Replays recorded rounds, to show whether another configuration or promotion policy would have decided differently.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -22,11 +21,11 @@ pub struct Record {
     pub step: Option<PlannedStep>,
 }
 
-/// A recorded round, with the settings of its promoter (promotion policy).
+/// A recorded round, with the settings of its promoter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordedRound {
-    /// The round.
+    /// Its inputs, and the step that it chose.
     pub record: Arc<Record>,
     /// The promoter's settings, if it reports them ([`Promoter::settings`]).
     pub settings: Option<Arc<str>>,
@@ -191,7 +190,6 @@ impl PreviousRound {
             changes: next.changes.clone(),
             removals: next.removals.clone(),
             voter_removed_at: next.voter_removed_at,
-            // The records of removed servers.
             tombstones: next.tombstones.clone(),
             ..self.replayed
         }

@@ -1,12 +1,11 @@
-//! Fast promotion of returning servers: non-voters that rejoined after autopilot removed them as unresponsive. Each is
-//! recognized by its tombstone, the record of its removal.
+//! Fast promotion of returning servers: non-voters that rejoined after autopilot removed them as unresponsive.
 //!
 //! A new server must wait out the stabilization time. A returning server already has its data, so it is promoted
 //! immediately if that raises the failure tolerance. With an even number of voters this is free of risk: if it
 //! fails again, the failure tolerance is what it was. With an odd number, two servers must have returned.
 //!
-//! A server flaps if it becomes unhealthy repeatedly, and flap damping then delays its promotion. Flap counts survive
-//! removal, and a flapping server waits like any other. If flap damping is disabled, so is fast promotion.
+//! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
+//! promotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +53,7 @@ const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
 }
 
 /// Marks returning servers as stable, which ends their wait for promotion, if promoting them raises the failure
-/// tolerance. `policy` wraps the promoter, the policy that selects the voters.
+/// tolerance.
 pub(super) fn mark_stable(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
     let promotable = promotable(inputs, config, state).filter(|server| policy.may_vote(server));
     let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();

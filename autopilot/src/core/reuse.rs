@@ -1,5 +1,5 @@
-//! Makes a round (one iteration of the control loop) cheap in the steady state: refills the maps of earlier rounds
-//! instead of allocating, and iterates the sorted input maps side by side instead of looking up each server.
+//! Makes a round cheap in the steady state: refills the maps of earlier rounds instead of allocating, and iterates the
+//! sorted input maps side by side instead of looking up each server.
 //!
 //! This takes a round of 100 servers from 62 µs to 25 µs. It never affects the result.
 
@@ -48,7 +48,6 @@ pub(super) fn refill<T>(
     members.iter().map(|member| (member.id.clone(), initial_state(member))).collect()
 }
 
-/// Returns the initial state of a member.
 pub(super) fn initial_state(member: &Server) -> ServerState {
     ServerState {
         id: member.id.clone(),
@@ -86,12 +85,10 @@ pub(super) fn copy_history(to: &mut ServerHistory, from: &ServerHistory) {
     share_arc(&mut to.name, &from.name);
     share_arc(&mut to.version, &from.version);
     share_arc(&mut to.meta, &from.meta);
-    // `credit` is the healthy time that an earlier leader observed.
     (to.healthy, to.since, to.credit) = (from.healthy, from.since, from.credit);
     (to.stats, to.stats_at) = (from.stats, from.stats_at);
     (to.samples, to.sampled_at) = (from.samples, from.sampled_at);
     (to.flaps, to.flaps_at, to.flapping) = (from.flaps, from.flaps_at, from.flapping);
-    // `proven` is whether the server has ever been healthy.
     (to.proven, to.progress_at) = (from.proven, from.progress_at);
     debug_assert_eq!(to, from, "a field was not copied");
 }

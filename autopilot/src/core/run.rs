@@ -1,12 +1,5 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
-//!
-//! Each tick of the control loop is an update. It runs a round, which computes the cluster state and chooses at most
-//! one step. Between rounds, the run schedules probes (no-op entries that show which servers can persist) and tracks
-//! when it last stored the ledger, the autopilot state that survives a failover.
-//!
-//! A step is a membership change or a leadership transfer. A round that reconciles may choose one; other ticks only
-//! watch. The engine is the Raft implementation, and the application is the program that embeds autopilot.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -51,7 +44,7 @@ const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
 pub enum Trigger {
     /// The update interval has passed.
     Interval,
-    /// A voter may be down, and a standby (a healthy non-voter) could replace it; or the leader is faulty.
+    /// A voter may be down, and a standby could replace it; or the leader is faulty.
     Repair,
     /// A server that rejoined after its removal is awaiting promotion.
     Return,
@@ -77,13 +70,12 @@ pub struct Run {
     cool_downs: Vec<CoolDown>,
     next_reconcile: Time,
     last_probe: Time,
-    /// The servers that were approved to stop.
     stop_holds: StopHolds,
-    /// When the demotion of each unhealthy server was counted against the removal budget (the rate limit on removals).
+    /// When the demotion of each unhealthy server was counted against the removal budget.
     budget_charges: BTreeMap<ServerId, Time>,
-    /// Schedules fast repair, the early replacement of a failed voter. `None` if that is disabled.
+    /// `None` if fast repair is disabled.
     repair: Option<Repair>,
-    /// Whether the Raft engine and the configuration of the last round allow swaps (atomic replacements of a voter).
+    /// Whether the Raft engine and the configuration of the last round allow swaps.
     swaps_allowed: bool,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
@@ -306,8 +298,7 @@ impl Run {
         due
     }
 
-    /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout,
-    /// after which a server that persists nothing is unhealthy.
+    /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout.
     pub fn probed(&mut self, probe: &Probe) {
         self.measurements.probed(probe);
         for (id, history) in self.memory.servers.iter_mut().filter(|(_, history)| history.healthy) {
@@ -315,8 +306,8 @@ impl Run {
         }
     }
 
-    /// Ends the holds (approvals from `safe_to_stop`) of servers that have restarted and are healthy, and returns
-    /// those servers. Call it after each round and after placing a hold.
+    /// Ends the stop holds of servers that have restarted and are healthy, and returns those servers. Call it after
+    /// each round and after placing a hold.
     pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
         self.stop_holds.end(overrides, state, &self.known)
     }
@@ -526,7 +517,6 @@ impl Run {
                 self.refund_budget(id);
                 self.budget_charges.insert(id.clone(), details.at);
             }
-            // A swap with a `class` (a kind of dead server) removes the outgoing voter.
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
             _ => {}
         }
@@ -581,7 +571,6 @@ pub fn expected(base_index: LogIndex, capabilities: Capabilities) -> Option<LogI
     capabilities.compare_and_set.then_some(base_index)
 }
 
-/// Returns whether this error starts a cool-down.
 const fn starts_cool_down(error: &ClusterError) -> bool {
     !matches!(
         error,

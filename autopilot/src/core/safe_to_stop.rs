@@ -1,17 +1,14 @@
 //! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
-//!
-//! An approval places a stop hold on the server: it counts as down until it has restarted.
 
 use raft_types::{ServerId, Time};
 
 use crate::model::{Overrides, Reason, ServerState, State, StopResponse};
 
-/// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
-/// remaining voters must form a quorum of the current configuration. Only undoubted voters count (those that are
-/// healthy and passed their latest health check), and none with a stop hold.
+/// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the remaining
+/// voters must form a quorum of the current configuration. Only undoubted voters count, and none with a stop hold.
 ///
-/// After an approval the caller must add the server to [`Overrides::leaving`], the map of stop holds. An approval
-/// guarantees that the map has room for it.
+/// After an approval the caller must add the server to [`Overrides::leaving`]. An approval guarantees that the map has
+/// room for it.
 #[must_use]
 pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
     let leaving = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();

@@ -1,11 +1,9 @@
-//! Safety checks, which override the promotion policy and every other rule. A step is one membership change or
-//! leadership transfer.
+//! Safety checks, which override the promotion policy and every other rule.
 //!
 //! Invariants for every step:
 //! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
 //!   cluster stays available;
-//! * when a voter is demoted or removed, suspect voters (which failed their latest health check) and voters approved
-//!   to stop do not count;
+//! * when a voter is demoted or removed, suspect voters and voters approved to stop do not count;
 //! * voters that replicate but cannot serve requests count as well, unless the step takes a healthy server's vote.
 //!   Otherwise they could not be replaced;
 //! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
@@ -76,7 +74,6 @@ impl<'a> Safety<'a> {
         }
     }
 
-    /// Checks whether the member may be promoted.
     pub(super) fn check_promotion(&self, server: &ServerState) -> Result<(), Reason> {
         self.check_standby(server)?;
         self.check_early_promotion(server)
@@ -115,7 +112,6 @@ impl<'a> Safety<'a> {
         self.check_tolerance(None, Some(server))
     }
 
-    /// Checks whether the voter may be demoted.
     pub(super) fn check_demotion(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
@@ -158,7 +154,6 @@ impl<'a> Safety<'a> {
         self.check_tolerance(Some(incoming), Some(outgoing))
     }
 
-    /// Checks whether leadership may be transferred to the server.
     pub(super) fn check_transfer(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
@@ -269,8 +264,6 @@ pub(super) fn stabilization_wait(config: &Config, server: &ServerState, now: Tim
     Reason::Probation { left: server.stable_at.since(now), required: config.server_stabilization_time }
 }
 
-/// Returns whether this is a healthy voter that is neither suspect nor approved to stop. An approval is recorded as a
-/// stop hold.
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
     server.is_healthy_voter()
         && !server.health.is_suspect()

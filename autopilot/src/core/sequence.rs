@@ -1,14 +1,8 @@
 //! The order of operations in an update, which is one tick of the control loop.
 //!
-//! An update runs a round, which computes the cluster state and chooses at most one step. It confirms the step with a
-//! probe (a no-op entry that a quorum must persist), performs it, and stores the ledger (the autopilot state that
-//! survives a failover).
+//! An update runs a round, confirms its step with a probe, performs the step, and stores the ledger.
 //!
 //! The tokio driver and the simulator only carry the operations out, so both run the same logic.
-//!
-//! A step is a membership change or leadership transfer, and a reconciliation is a round that may choose one. `Run` is
-//! the state that autopilot carries between rounds, from its start on a leader until it stops. `Conditions` holds the
-//! known alarms (which prevent writes), the slow disks and the age of any joint configuration.
 
 use super::conditions::Conditions;
 use super::gate::Purpose;
@@ -30,7 +24,7 @@ pub enum Operation {
     Probe(Purpose),
     /// Report that the step is not taken now.
     Defer {
-        /// The step.
+        /// The step that the round chose.
         planned: PlannedStep,
         /// Why it is not taken.
         reason: Reason,
@@ -182,7 +176,6 @@ impl Sequence {
         match stage {
             Stage::Observe => (Stage::Choose, Some(Operation::Round(self.mode))),
             Stage::Choose if matches!(outcome, Outcome::Failed(_)) => (Stage::End, None),
-            // In `Watch` mode a round only observes.
             Stage::Choose if self.mode == Mode::Watch => (Stage::Notify, None),
             Stage::Choose => {
                 run.reconciled(now);
@@ -268,7 +261,6 @@ impl Sequence {
     ) -> Transition {
         let (index, step) = (latest.plan.configuration_index, latest.plan.step.as_ref());
         let same = index == confirmed_on && step.is_some_and(|replanned| replanned.step == planned.step);
-        // The cluster has changed since the step was confirmed.
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
             Some(reason) => self.defer(planned, reason, false),

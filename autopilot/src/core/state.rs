@@ -1,8 +1,5 @@
-//! Builds the cluster state from the data of the Raft engine, the application and the promoter (the policy that selects
-//! the voters), and the history for the next round (iteration) of the control loop.
-//!
-//! The engine is the Raft implementation, and the application is the program that embeds autopilot. A server is stable
-//! once it has been healthy for the stabilization time. A flap is a change from healthy to unhealthy.
+//! Builds the cluster state from the data of the engine, the application and the promoter, and the history for the next
+//! round.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -24,8 +21,8 @@ use crate::model::{
 };
 use crate::promoter::Description;
 
-/// Returns the state and each server's history. `blocked_by`, the reason why a server is not a voter, is not final
-/// yet, because it depends on this round's decisions.
+/// Returns the state and each server's history. `blocked_by` is not final yet, because it depends on this round's
+/// decisions.
 pub(super) fn build_state(
     inputs: &Inputs,
     evidence: &Evidence,
@@ -67,12 +64,10 @@ pub(super) fn build_state(
         ..State::default()
     };
     summarise(&mut state, evidence);
-    // The stable size is the number of voters that autopilot maintains.
     let observed = limits::stable_size(inputs, &state);
     state.stable_size = inputs.history().stable_size;
     state.set_promoter_memory(&evidence.promoter_memory);
     let eligible = mark_blocked(inputs, config, &mut state, policy);
-    // A server that rejoined after its automatic removal may count as stable early.
     returning::mark_stable(inputs, config, policy, &mut state);
     describe(inputs, evidence, &mut state, policy, &mut descriptions);
     // The promoter may set the stable size itself.
@@ -85,8 +80,8 @@ pub(super) fn build_state(
     (state, histories)
 }
 
-/// Resets each server's `details` (key-value pairs for operators) to this round's latency measurements. Returns the
-/// entries that the promoter set earlier, for reuse.
+/// Resets each server's `details` to this round's latency measurements. Returns the entries that the promoter set
+/// earlier, for reuse.
 fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
     let mut latencies = Cursor::new(&evidence.latencies);
     let reset = |server: &mut ServerState| {
@@ -200,7 +195,6 @@ fn evaluate_member(
         (false, true) => RaftState::Voter,
         (false, false) => RaftState::Nonvoter,
     };
-    // A joining server is a non-voter that has never been healthy, but is catching up.
     let previous_index = previous.map(|previous| previous.stats.last_index);
     server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
     let was_ever_healthy = history.proven;
@@ -249,8 +243,8 @@ pub(super) fn summarise(state: &mut State, evidence: &Evidence) {
     };
 }
 
-/// Adds the promoter's descriptions (each server's role and details). It sees the state without them, so the order of
-/// servers does not matter. Also computes the optimistic failure tolerance, which counts promotable non-voters.
+/// Adds the promoter's descriptions. It sees the state without them, so the order of servers does not matter. Also
+/// computes the optimistic failure tolerance.
 fn describe(
     inputs: &Inputs,
     evidence: &Evidence,
@@ -300,7 +294,6 @@ pub(super) fn next_history(
         changes: previous.changes.clone(),
         removals: previous.removals.clone(),
         voter_removed_at: previous.voter_removed_at,
-        // The records of removed servers.
         tombstones: returning::tombstones(previous, state),
         // The refusals and completed drains that were reported as events are filled in later.
         refused: Vec::new(),

@@ -1,8 +1,7 @@
-//! Releases stop holds. An approval from `safe_to_stop` places a hold, under which the server counts as down until it
-//! has restarted and is healthy.
+//! Releases the stop holds of servers that have restarted and are healthy.
 //!
 //! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
-//! its incarnation, a number that increases with each process start.
+//! its incarnation.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +10,7 @@ use raft_types::{ServerId, Time};
 use super::inputs::KnownServers;
 use crate::model::{HealthReason, Overrides, State};
 
-/// What this leader has observed of each server under a stop hold. [`Overrides::leaving`] lists those servers, with the
-/// time at which each hold expires.
+/// What this leader has observed of each server under a stop hold.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StopHolds(BTreeMap<ServerId, Hold>);
 
@@ -48,7 +46,6 @@ impl StopHolds {
             // Lost contact may be a network fault, so it only counts if the application reports no incarnations.
             let restarted =
                 if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
-            // A suspect server still counts as healthy, but failed its latest health check.
             if restarted && health.healthy && !health.is_suspect() {
                 ended.push(id.clone());
             }

@@ -2,9 +2,6 @@
 //!
 //! To a leader that was paused or partitioned, every other server looks unresponsive. It therefore waits for fresh
 //! observations.
-//!
-//! `last_state_at` is the time of the control loop's previous poll, `stats_at` is when a server was last measured, and
-//! `stable_since` is when it last became healthy or unhealthy.
 
 use raft_types::Time;
 
@@ -21,7 +18,6 @@ pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Optio
     let cause = if has_time_gap(inputs) {
         SuspensionCause::TimeGap
     } else if inputs.view.is_leader && is_partitioned(inputs, config, state) {
-        // The leader is partitioned.
         SuspensionCause::CutOff
     } else {
         return previous;
@@ -47,7 +43,6 @@ fn is_partitioned(inputs: &Inputs, config: &Config, state: &State) -> bool {
     reachable < state.quorum || unresponsive * 2 > state.servers.len().saturating_sub(1)
 }
 
-/// Returns whether the leader has recent contact with the server.
 fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     server.stats.last_contact.is_some_and(|contact| contact <= config.contact_limit(server.latency()))
         && server.stats_at.is_some_and(|at| inputs.now.since(at) <= inputs.stats_age_max)
@@ -60,7 +55,6 @@ fn lost_contact_recently(inputs: &Inputs, config: &Config, server: &ServerState)
     recently && health.reasons.iter().any(HealthReason::is_unresponsive) && server.id != inputs.view.id
 }
 
-/// Returns the reason if a suspension is active.
 pub(super) fn reason(suspended: Option<Suspension>, now: Time) -> Option<Reason> {
     let suspension = suspended.filter(|s| s.until > now)?;
     Some(Reason::Suspended { cause: suspension.cause, left: suspension.until.since(now) })

@@ -15,11 +15,8 @@ use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 /// Returns the next swap, if swaps are supported: the first promotable server replaces the first outgoing
 /// voter.
 ///
-/// Outgoing voters are, in order: those that an operator drained (asked to give up their vote), unhealthy ones that the
-/// policy proposes to demote, and dead ones.
-///
-/// `changes` are the promotions and demotions that the policy proposed, each with its step or the reason for refusing
-/// it. `removals` are the candidates of dead server cleanup.
+/// Outgoing voters are, in order: those that an operator drained, unhealthy ones that the policy proposes to demote,
+/// and dead ones.
 pub(super) fn swap(
     inputs: &Inputs,
     config: &Config,
@@ -46,7 +43,6 @@ pub(super) fn swap(
     Some(Candidate { server: id, action: Action::Swap, result: Ok((step, reason)) })
 }
 
-/// The outgoing voter of a swap.
 struct Outgoing<'a> {
     id: &'a ServerId,
     why: String,
@@ -68,7 +64,6 @@ fn unhealthy<'a>(
     state: &'a State,
     changes: &'a [Candidate],
 ) -> impl Iterator<Item = Outgoing<'a>> {
-    // If so configured, other servers (witnesses) must confirm the failure.
     let is_replaceable =
         |server: &ServerState| !server.health.healthy && check_witnesses(inputs, config, server).is_ok();
     let unhealthy = move |id: &ServerId| state.server(id).is_some_and(is_replaceable);

@@ -124,7 +124,7 @@ impl<'a> VoterSet<'a> {
     }
 }
 
-/// Returns whether the server is a healthy non-voter that may be promoted, now or once it is stable.
+/// Returns whether the server is a standby: a healthy non-voter that may be promoted, now or once it is stable.
 pub(super) fn is_standby(server: &ServerState) -> bool {
     !server.is_voter() && server.health.healthy && !server.is_ruled_out()
 }

@@ -1,7 +1,5 @@
-//! Asks the promoter (the policy that selects the voters) about a hypothetical state, so that autopilot makes no change
-//! of its own that the promoter would undo.
-//!
-//! `Policy` wraps the calls to the promoter, and `summarise` recomputes the cluster-wide fields of an edited state.
+//! Asks the promoter about a hypothetical state, so that autopilot makes no change of its own that the promoter would
+//! undo.
 
 use raft_types::{ServerId, Suffrage, Time};
 

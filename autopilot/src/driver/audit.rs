@@ -1,5 +1,4 @@
 //! Adds entries to the audit log that do not come from an autopilot event, and returns the entries of earlier leaders.
-//! The audit log reaches the next leader in the ledger, the autopilot state that survives a failover.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,8 +19,8 @@ impl Autopilot {
         self.shared.inherited_audit.lock().clone()
     }
 
-    /// Adds an action of the application, such as a change of the configuration, to the audit log that the next
-    /// leader inherits. It does not wait until the entry is stored.
+    /// Adds a note to the audit log that the next leader inherits. A note records an action of the application, such as
+    /// a change of the configuration. It does not wait until the entry is stored.
     ///
     /// # Errors
     /// If autopilot is stopped or overloaded. The entry was not added.
@@ -53,7 +52,6 @@ impl Autopilot {
     }
 }
 
-// `Task` is the background task that runs the control loop, and `Autopilot` is a handle to it.
 impl Task {
     /// Adds an audit entry that has no corresponding event, and stores the ledger.
     pub(super) async fn add_audit_entry(
@@ -65,7 +63,6 @@ impl Task {
         text: String,
     ) {
         self.append_audit_entry(kind, by, &server, code, text);
-        // The flag says whether automatic changes are enabled.
         if self.shared.reconciliation.load(Ordering::Relaxed) {
             self.try_store_ledger().await;
         }

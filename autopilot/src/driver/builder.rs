@@ -1,8 +1,4 @@
-//! Configures and starts autopilot. Each start, usually on gaining leadership, begins a run, which lasts until
-//! autopilot stops.
-//!
-//! The *engine* is the Raft implementation, and the *application* is the program that embeds autopilot. The `ports` are
-//! the interfaces to both, not network ports. *Reconciliation* means automatic membership changes.
+//! Configures and starts autopilot.
 
 use std::fmt;
 use std::sync::Arc;

@@ -15,7 +15,6 @@ pub(super) struct Precondition {
     pub(super) inputs: Option<InputsHash>,
 }
 
-/// A membership or leadership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// A step that the control loop chose.
@@ -36,7 +35,6 @@ impl Change {
         }
     }
 
-    /// The server that this change removes or demotes.
     pub(super) const fn demoted_or_removed(&self) -> Option<&ServerId> {
         match self {
             Self::Step(step) => step.demoted_or_removed(),
@@ -56,7 +54,6 @@ impl Change {
             Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => {
                 configuration.server(id).is_none()
             }
-            // `id` replaces the voter `out`.
             Self::Step(Step::Swap { id, out, .. }) => {
                 is_voter(configuration, id) && !is_voter(configuration, out)
             }
@@ -102,7 +99,6 @@ impl std::fmt::Display for Change {
     }
 }
 
-/// A change with its reason, actor and precondition.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeRequest {
     pub(super) change: Change,

@@ -28,11 +28,10 @@ pub(super) struct Join {
 pub(super) enum JoinKind {
     /// An explicit request, which overrides an earlier removal.
     Explicit,
-    /// The server joins by itself. Its incarnation is a number that increases with each process start.
+    /// The server joins by itself.
     Automatic { incarnation: Option<u64> },
 }
 
-/// Settings to preview.
 pub(super) struct PreviewSettings {
     pub(super) config: Config,
     /// `None` keeps the current promotion policy.
@@ -45,11 +44,10 @@ impl std::fmt::Debug for PreviewSettings {
     }
 }
 
-/// A command and the actor that sent it.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) by: Actor,
-    /// Whether the request was forced, and so skips the last safety check before a change.
+    /// Whether the request was forced, and so skips the gate.
     pub(super) skip_safety_check: bool,
     pub(super) command: Command,
 }
@@ -67,18 +65,15 @@ pub(super) enum Command {
     Leave { id: ServerId, reply: Reply<LeaveResponse, RequestError> },
     CancelLeave { id: ServerId, reply: Reply<(), RequestError> },
     Overrides { reply: Reply<Arc<Overrides>, RequestError> },
-    // Lists the records of removed servers.
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
     AddAuditEntry { kind: String, subject: Option<(ServerId, String)>, text: String },
-    // Exports the state that the next leader inherits.
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<DryRunPlan, RequestError> },
     Preview { settings: Box<PreviewSettings>, reply: Reply<Preview, RequestError> },
     KnownServer { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
     Apply { plan: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
-    // Lists the recorded rounds (iterations) of the control loop.
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },
 }

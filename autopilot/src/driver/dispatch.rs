@@ -1,7 +1,4 @@
 //! Routes each request from an `Autopilot` handle to its handler, and sends the reply.
-//!
-//! `Task` is the task that runs autopilot's control loop, and `by` names the operator who made a request. An override
-//! is an operator's cordon, drain, pause or maintenance window.
 
 use std::sync::Arc;
 
@@ -48,7 +45,7 @@ impl Task {
                 let _ = reply.send(self.cancel_leave(&id).await);
             }
             Command::Overrides { reply } => {
-                // The overrides of earlier leaders are in the ledger, the autopilot state that survives a failover.
+                // The overrides of earlier leaders are in the ledger.
                 let loaded = self.ensure_ledger_loaded().await;
                 let _ = reply.send(loaded.map(|()| Arc::new(self.overrides.clone())));
             }
@@ -69,7 +66,6 @@ impl Task {
             Command::Plan { reply } => {
                 let _ = reply.send(self.dry_run().await);
             }
-            // A dry run with other settings.
             Command::Preview { settings, reply } => {
                 let _ = reply.send(self.preview(*settings).await);
             }
@@ -79,11 +75,9 @@ impl Task {
             Command::Apply { plan, reply } => {
                 let _ = reply.send(self.apply(&plan, &by).await);
             }
-            // The recorded inputs and decisions of the latest iterations of the control loop, for replay.
             Command::Records { reply } => {
                 let _ = reply.send(Ok(self.recent_rounds.list()));
             }
-            // `external` makes the calls to the Raft implementation.
             Command::VotersCount { reply } => {
                 let count = self.external.view().await.map(|view| view.configuration.voters_count());
                 let _ = reply.send(count.map_err(Into::into));
@@ -91,8 +85,7 @@ impl Task {
         }
     }
 
-    /// Returns the records of removed servers that have not rejoined. They are part of `loop_state`, which one
-    /// iteration of the control loop passes to the next.
+    /// Returns the tombstones of the servers that have not rejoined.
     async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
         self.ensure_ledger_loaded().await?;
         let state = self.shared.state.borrow().clone();

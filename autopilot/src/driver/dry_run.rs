@@ -1,10 +1,4 @@
-//! Computes, previews and applies dry-run plans. Applying a plan runs a fresh round (an iteration of the control loop)
-//! for each step.
-//!
-//! A step is a membership change or a leadership transfer. `Task` is autopilot's background task: its `external` calls
-//! the Raft engine, the application and the promoter (the policy that selects the voters), `loop_state` is what one
-//! round passes to the next, and `shared` is what the callers' handles can read. In `Mode::Reconcile`, a round plans a
-//! step as well as checking health.
+//! Computes, previews and applies dry-run plans. Applying a plan runs a fresh round for each step.
 
 use std::time::Duration;
 
@@ -84,7 +78,6 @@ impl Task {
         self.notify_application().await;
         if !report.performed.is_empty() {
             self.refresh_state().await;
-            // Persist the records of removed servers for the next leader.
             self.store_tombstones().await;
         }
         Ok(report)
@@ -104,7 +97,6 @@ impl Task {
             let current = round.plan.configuration_index;
             let planned = round.plan.step.clone().filter(|planned| planned.step == proposed.planned.step);
             let (Some(planned), true) = (planned, current == expected) else {
-                // The cluster has changed since the plan was made.
                 report.stopped = Some(Reason::Overtaken { index: current });
                 break;
             };

@@ -1,4 +1,4 @@
-//! Errors returned by requests to a running autopilot. The engine is the Raft implementation that autopilot manages.
+//! Errors returned by requests to a running autopilot.
 
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
@@ -22,8 +22,7 @@ pub enum RequestError {
     /// The Raft engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The ledger, in which the previous leader stored operator overrides and removed servers, is not loaded yet.
-    /// Nothing was changed; retry after a delay. Autopilot keeps trying to load it.
+    /// The ledger is not loaded yet. Nothing was changed; retry after a delay. Autopilot keeps trying to load it.
     #[error("the autopilot ledger is not loaded yet, retry later: {why}")]
     LedgerUnread { why: String },
     /// The request took effect on this leader, but the application failed to store the ledger, so the effect
@@ -80,15 +79,15 @@ pub enum AddServerError {
     /// has stopped at the old address, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
     #[error("server {id} keeps the address {address}: {reason}")]
     StillAtAddress {
-        /// The member.
+        /// The member whose address was to change.
         id: ServerId,
         /// Its current address.
         address: ServerAddress,
-        /// The evidence.
+        /// What shows that it is still at that address.
         reason: Reason,
     },
     /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
-    /// explicitly or restarts with a higher generation (a number that increases with each process start).
+    /// explicitly or restarts with a higher incarnation.
     #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
     Removed {
         /// The record of the removal.
@@ -110,8 +109,7 @@ impl From<ClusterError> for AddServerError {
     }
 }
 
-/// Why an operator override was rejected. Nothing was changed. Overrides include a pause, a cordon (a server gains no
-/// vote or leadership) and a drain (it also gives them up).
+/// Why an operator override was rejected. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverrideError {

@@ -1,8 +1,4 @@
-//! Ends operator overrides and safe-to-stop holds that no longer apply. An override is a pause, a maintenance window, a
-//! cordon (the server is not promoted or made leader) or a drain (it also gives up those roles). A hold makes a server
-//! that was approved to stop count as down until it has restarted.
-//!
-//! `Task` is the task that runs autopilot's control loop. Its `loop_state` is what one iteration passes to the next.
+//! Ends operator overrides and safe-to-stop holds that no longer apply.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +14,6 @@ impl Task {
         let pause = self.overrides.paused.clone();
         self.overrides.expire(now);
         if let (Some(pause), None) = (pause, &self.overrides.paused) {
-            // `left` is the remaining time, and `order` says who requested the pause and why.
             let left = pause.until.since(now);
             let Override { by, why, .. } = pause.order;
             let reason = Reason::Paused { by, why, left };
@@ -28,9 +23,9 @@ impl Task {
         self.publish_overrides();
     }
 
-    /// Drops the overrides of removed servers whose tombstones (records of the removal) were evicted by later removals.
-    /// Otherwise, in a cluster whose replacement servers get new ids, they would accumulate up to the limit on
-    /// overrides. `old_tombstones` are those from before the last removal.
+    /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, in a cluster
+    /// whose replacement servers get new ids, they would accumulate up to the limit on overrides. `old_tombstones` are
+    /// those from before the last removal.
     pub(super) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
         let (state, tombstones) = (self.shared.state.borrow().clone(), &self.loop_state.history().tombstones);
         let orphaned =

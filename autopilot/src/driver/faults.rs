@@ -1,5 +1,4 @@
-//! Reports each failed call to the application as a [`Finding`], a warning for the operator, until that call succeeds
-//! again.
+//! Reports each failed call to the application as a [`Finding`] until that call succeeds again.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,10 +1,4 @@
-//! The handle of a running autopilot. A run lasts from a start until the next stop. In each round (iteration) of its
-//! control loop, it polls the Raft engine and the application, and asks the promoter, the policy that selects the
-//! voters.
-//!
-//! A round plans at most one *step*, a membership change or leadership transfer. *Reconciliation* is the automatic
-//! execution of those steps. An *override* is an operator's restriction, such as a pause or a drain. A *supervisor*
-//! starts a run whenever this server becomes the leader.
+//! The handle of a running autopilot.
 
 use std::fmt;
 use std::sync::Arc;
@@ -219,8 +213,7 @@ impl Autopilot {
     }
 
     /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is rejected
-    /// until it is added explicitly or restarts with a higher `incarnation`, a number that increases with each process
-    /// start.
+    /// until it is added explicitly or restarts with a higher `incarnation`.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.

@@ -16,9 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// Why a call did not return a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
-    /// The deadline passed.
     TimedOut(Duration),
-    /// The implementation panicked.
     Panicked(String),
     /// An earlier call still blocks its thread, so this one was not started.
     Blocked,

@@ -1,9 +1,4 @@
 //! Handles a server's request to leave the cluster gracefully.
-//!
-//! `Autopilot` is the caller's handle, and `Task` is the background task that serves it. `plan_leave` decides
-//! the next step: the server is no longer a member (`Gone`), is the last voter (`Last`), is needed for the quorum
-//! (`Needed`, where `soon` means that this may change within seconds), must be replaced first (`Replace`), or can be
-//! removed (`Free`). Overrides are the operator's instructions to autopilot, and include the holds on stopping servers.
 
 use raft_types::ServerId;
 
@@ -31,8 +26,8 @@ impl Autopilot {
         self.call(|reply| Command::Leave { id, reply }).await
     }
 
-    /// Cancels a server's pending leave, or its hold (an approval to stop, under which it counts as down). The server
-    /// then counts as available again, and may be promoted or made leader.
+    /// Cancels a server's pending leave or its stop hold. The server then counts as available again, and may be
+    /// promoted or made leader.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
@@ -52,7 +47,6 @@ impl Task {
             let change = match next.clone() {
                 Leave::Replace { id, address } => Some(Step::Promote { id, address }),
                 // For the quorum, a voter that leaves is the same as one that is demoted.
-                // `Free` means that the server can be removed.
                 Leave::Free if observation.state.voters.contains(&id) => {
                     Some(Step::Demote { id: id.clone() })
                 }
@@ -66,7 +60,6 @@ impl Task {
             }
             match next {
                 Leave::Gone => return Ok(LeaveResponse::Left),
-                // The last server stays a member, so that it recovers its cluster on restart.
                 Leave::Last => return Ok(LeaveResponse::Last),
                 Leave::Needed { reason, soon } => return Ok(LeaveResponse::Needed { reason, soon }),
                 Leave::Replace { id: replacement, address } => {

@@ -1,9 +1,5 @@
-//! Loads and stores the ledger, the autopilot state that survives a failover: health history, tombstones (records of
-//! removed servers), operator overrides and the audit log. A new leader loads it from the application, and then passes
-//! each new version back to be stored.
-//!
-//! `Task` is the autopilot task. Its `external` calls the application and the Raft implementation, its `loop_state` is
-//! what the control loop carries between rounds (iterations), and `shared` is what it shares with its handles.
+//! Loads and stores the ledger. A new leader loads it from the application, and then passes each new version back to be
+//! stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +73,6 @@ impl Task {
         match refused {
             None => {
                 tracing::info!("loaded the previous leader's ledger");
-                // "Taken" means imported.
                 let reason = Reason::LedgerTaken { age: stored.age };
                 self.emit(self.new_event(EventKind::LedgerTaken, leader, reason));
             }
@@ -142,7 +137,6 @@ impl Task {
         inputs.overrides_mut().clone_from(&self.overrides);
     }
 
-    /// Builds the ledger from the current state.
     pub(super) fn export_ledger(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
         let ledger = self.loop_state.export(&state, &self.overrides, &self.config, self.now());

@@ -1,9 +1,5 @@
 //! Handles requests that change membership or leadership. Each is decided on a fresh observation of the cluster, not
 //! on the last published state.
-//!
-//! `Task` is the autopilot task that runs on the leader, and its `loop_state` is what the control loop carries from one
-//! iteration to the next. `by` is the caller, for the audit log. The `Purpose` of a safety check is the change to be
-//! checked; `Purpose::Move` is a change of address.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,8 +22,7 @@ use crate::model::{
 use crate::promoter::{Promoter, StablePromoter};
 
 impl Task {
-    /// Runs a round (an iteration of the control loop) to get a fresh observation for a request. Fails unless this
-    /// server is the leader. `Mode::Watch` only observes, and changes nothing.
+    /// Runs a round to get a fresh observation for a request. Fails unless this server is the leader.
     pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
         self.run_round_and_notify(Mode::Watch).await?;
         let Some(round) = self.recent_rounds.newest_round().cloned() else {
@@ -55,8 +50,6 @@ impl Task {
             self.ensure_ready().await?;
         }
         let view = self.leader_view().await?;
-        // A tombstone records a removal. It bars the server from rejoining by itself until it restarts with a higher
-        // incarnation (a number that increases with each process start).
         let tombstone = self.loop_state.history().tombstones.get(&id);
         if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
@@ -150,7 +143,6 @@ impl Task {
         if self.skip_safety_check { Reason::Forced } else { Reason::Requested }
     }
 
-    /// Executes one explicitly requested change.
     async fn request_change(
         &mut self,
         change: Change,
@@ -211,7 +203,6 @@ impl Task {
         observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
-        // Mark the removal as permanent.
         if !self.loop_state.history_mut().dismissed(&id, by) {
             return Err(RemoveServerError::NotMember { id });
         }
@@ -222,7 +213,6 @@ impl Task {
         Ok(observation.record.inputs.view.configuration_index)
     }
 
-    /// Removes a member on request.
     pub(super) async fn remove_member(
         &mut self,
         id: ServerId,
@@ -336,7 +326,6 @@ impl Task {
                 report.kept = kept_servers(&plan);
                 return Ok(report);
             };
-            // `class` tells whether the dead server is a voter, and whether it failed or is unknown to the application.
             let (id, class) = match planned.step.clone() {
                 // A Raft implementation that reports success without removing the server would cause an endless loop.
                 Step::Remove { id, class } if report.removed.iter().all(|removed| removed.id != id) => {
@@ -369,7 +358,6 @@ impl Task {
 /// The observation that a request is decided on.
 #[derive(Clone)]
 pub(super) struct Observation {
-    /// The inputs of the round, and the step that it chose.
     pub(super) record: Arc<Record>,
     pub(super) evidence: Arc<Evidence>,
     pub(super) state: Arc<State>,
@@ -393,7 +381,6 @@ impl Observation {
     }
 }
 
-/// Returns the changes needed to add the server.
 fn plan_addition(
     observation: &Observation,
     id: &ServerId,

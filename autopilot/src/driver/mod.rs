@@ -1,15 +1,13 @@
-//! The autopilot runtime: a handle, and one task that runs the control loop. Each iteration, or round, gathers inputs,
-//! decides on at most one step (a membership change or leadership transfer) and executes it.
+//! The autopilot runtime: a handle, and one task that gathers the inputs of each round and executes its step.
 //!
 //! All decisions are made in `core`. Handles send requests to the task over a bounded channel and read what it
 //! publishes. They share no lock with it.
 //!
 //! Each file uses only those before it:
 //! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
-//! * calls into user code: `isolate`, `faults`, `ports` (the Raft engine, the application and the promotion policy);
+//! * calls into user code: `isolate`, `faults`, `ports`;
 //! * the state on both ends of the channel: `handle`, `event_log`, `state`;
-//! * the control loop: `expiry`, `ledger` (the state that survives a failover), `audit`, `submit`, `round`, `probing`
-//!   (test writes), `sequence`;
+//! * the control loop: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
 //! * requests: `overrides`, `dry_run`, `membership`, `leave`, `dispatch`;
 //! * start and stop: `task`, `builder`, `supervise`.
 
@@ -18,32 +16,32 @@
     reason = "the driver is where the clock is read and the one task is started"
 )]
 
-mod audit; // Audit log entries other than autopilot's own events, and those of earlier leaders.
+mod audit;
 mod builder;
-mod change; // A membership or leadership change, and how to recognize its outcome.
-mod command; // The requests that a handle sends to the task.
-mod dispatch; // Routes each request to its handler.
+mod change;
+mod command;
+mod dispatch;
 mod dry_run;
 mod error;
 mod event_log;
-mod expiry; // Ends the operator overrides and stop approvals that no longer apply.
-mod faults; // Reports failing calls to the application as warnings.
+mod expiry;
+mod faults;
 mod handle;
 mod intervals;
-mod isolate; // Runs user code on a blocking thread, with a timeout.
-mod leave; // A server's request to leave the cluster.
+mod isolate;
+mod leave;
 mod ledger;
-mod membership; // Requests that change membership or leadership.
-mod overrides; // An operator's manual exceptions to autopilot's decisions, such as a pause.
-mod ports; // Calls to the Raft implementation, the application and the promotion policy.
-mod probing; // Runs probes: no-op entries that show which servers can persist.
-mod records; // The latest rounds, kept for replay.
+mod membership;
+mod overrides;
+mod ports;
+mod probing;
+mod records;
 mod round;
-mod running_probe; // The state of a probe in flight.
-mod sequence; // Executes the I/O operations that `core` asks for, in order.
+mod running_probe;
+mod sequence;
 mod state;
-mod submit; // Submits changes to the Raft implementation, and tracks their outcome.
-mod supervise; // Starts and stops autopilot as leadership changes.
+mod submit;
+mod supervise;
 mod task;
 
 pub use builder::Builder;

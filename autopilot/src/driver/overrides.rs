@@ -1,8 +1,4 @@
-//! Handles operator overrides (cordon, drain, pause and maintenance windows) and related queries. Overrides are stored
-//! in the ledger, the autopilot state that survives a failover.
-//!
-//! `Autopilot` is the caller's handle. It sends commands to the `Task`, which runs the control loop; a round is one
-//! iteration of that loop.
+//! Handles operator overrides and related queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,8 +146,7 @@ impl Autopilot {
     /// How many entries [`Autopilot::audit`] keeps.
     pub const AUDIT_MAX: usize = 1_024;
 
-    /// Returns the ledger, the state that this leader passes on to the next. The application receives the same
-    /// ledger to store after every reconcile.
+    /// Returns the current ledger. The application receives the same ledger to store after every reconcile.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
@@ -205,7 +200,6 @@ impl Task {
         by: &Actor,
     ) -> Result<StopResponse, RequestError> {
         self.ensure_ready().await?;
-        // Refresh the state. In `Mode::Watch`, a round makes no change to the cluster.
         self.run_round_and_notify(Mode::Watch).await?;
         self.expire_overrides();
         let response = self.check_stop(&server).await?;
@@ -215,7 +209,7 @@ impl Task {
         Ok(response)
     }
 
-    /// Decides from the latest state, and confirms a positive result with a probe (a test write).
+    /// Decides from the latest state, and confirms a positive result with a probe.
     async fn check_stop(&mut self, server: &ServerId) -> Result<StopResponse, RequestError> {
         let shared = self.shared.clone();
         let state = shared.state.borrow().clone();
@@ -241,13 +235,11 @@ impl Task {
         Ok(response)
     }
 
-    /// Places a safe-to-stop hold, so that the server counts as down.
     pub(super) async fn place_stop_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Overrides::LEAVING;
         self.overrides.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
         self.end_stop_holds(&state);
-        // `Released` is the event for an approval to stop.
         let released = self.new_event(EventKind::Released, server, Reason::Requested);
         self.emit(Event { actor: by.clone(), ..released });
         self.publish_overrides();

@@ -1,8 +1,5 @@
-//! Calls the Raft engine, the application and the promoter (the policy that selects the voters). Each call has a
-//! timeout and is isolated from the autopilot task.
-//!
-//! The engine is the Raft implementation (`Cluster`), and the application is the program that embeds autopilot. The
-//! traits for both are called ports, as in "ports and adapters".
+//! Calls the Raft engine, the application and the promoter. Each call has a timeout and is isolated from the autopilot
+//! task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,11 +57,10 @@ pub(super) struct CallSlots {
     previewed_promoter: CallSlot,
 }
 
-/// What the engine reports in one iteration of the control loop.
+/// What the engine reports in one round.
 struct EngineReport {
     view: ClusterView,
     capabilities: Capabilities,
-    /// Conditions that the engine reports for the operator, such as being unable to take writes.
     alarms: Vec<Finding>,
     latencies: BTreeMap<ServerId, Latency>,
 }
@@ -104,7 +100,6 @@ impl ExternalCalls {
         }
     }
 
-    /// Returns whether a no-op entry would interrupt other work, such as a snapshot transfer.
     pub(super) async fn noop_is_disruptive(&self) -> bool {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
@@ -115,7 +110,6 @@ impl ExternalCalls {
         self.change(|cluster| async move { cluster.finish_joint_change().await }).await
     }
 
-    /// Returns how many followers can (`alive`) and cannot (`dead`) connect to this server.
     async fn leader_reachability(&self) -> Option<Witnesses> {
         let application = self.application.clone();
         let query = async move { application.leader_reachability().await };
@@ -131,7 +125,6 @@ impl ExternalCalls {
         self.faults.record("member_reports", result.await).ok()
     }
 
-    /// Waits until this server has applied everything that earlier leaders committed.
     pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
@@ -139,7 +132,7 @@ impl ExternalCalls {
     }
 
     /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the operator
-    /// overrides. `loop_state` is what the control loop carries from one iteration to the next.
+    /// overrides.
     pub(super) async fn gather(
         &self,
         now: Time,
@@ -162,7 +155,7 @@ impl ExternalCalls {
         let (fetched, mut witnesses) =
             tokio::join!(self.fetch_server_stats(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
-        // The task replaces both values. `hand` is the field for the operator overrides.
+        // The task replaces both values.
         let (overrides, reconciliation_enabled) = (Overrides::default(), false);
         Ok((
             Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
@@ -170,7 +163,7 @@ impl ExternalCalls {
         ))
     }
 
-    /// Asks other servers (witnesses) about the members that the application does not report as alive.
+    /// Asks the witnesses about the members that the application does not report as alive.
     async fn witnesses(
         &self,
         enabled: bool,
@@ -194,7 +187,6 @@ impl ExternalCalls {
         self.faults.record("witnesses", result.await).unwrap_or_default()
     }
 
-    /// Loads the ledger, the autopilot state that the previous leader stored.
     pub(super) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
         let application = self.application.clone();
         let result =
@@ -296,7 +288,6 @@ impl ExternalCalls {
     ) -> Result<Option<LogIndex>, ClusterError> {
         self.change(move |cluster| async move {
             let capabilities = cluster.capabilities();
-            // The configuration index for a compare-and-set, if the engine supports that.
             let expected = expected(base_index, capabilities);
             let index = match change {
                 Change::Step(Step::Promote { id, address }) => cluster.add_voter(id, address, expected).await,

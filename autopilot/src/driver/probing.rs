@@ -1,12 +1,7 @@
-//! Runs write probes, which append a no-op entry and observe which servers persist it. A probe runs before a decision
-//! is carried out, and periodically so that an idle cluster notices a hung or slow disk.
+//! Runs probes: before a decision is carried out, and periodically so that an idle cluster notices a hung or slow disk.
 //!
 //! The autopilot task polls the Raft engine itself. Engines without compare-and-set check a change against the last
 //! view that they returned, so no other task may request a view between a decision and its step.
-//!
-//! The engine is the Raft implementation, a view is its report of the cluster, and a step is a membership change or a
-//! leadership transfer. `Purpose` is the question that a probe answers, `Probe` its observations, `Probing` adds the
-//! polling schedule, and `RunningProbe` the write in flight.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,7 +29,6 @@ impl Task {
         let requested_at = self.now();
         if let Ok(mut view) = self.external.view().await {
             probing.probe.observe(requested_at, &view);
-            // `fetched` holds the application's own server statistics, if it supplies any.
             let fetches_stats =
                 self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
@@ -57,7 +51,6 @@ impl Task {
         }
         let is_over = probing.is_over(&state, &self.overrides, self.now());
         if is_over {
-            // Pass the result to the control loop's health tracking, and to the record of slow disks (`conditions`).
             self.loop_state.probed(&probing.probe);
             self.conditions.probed(&probing.probe, &state);
         }
@@ -86,7 +79,6 @@ impl Task {
         purpose.check(state, &self.overrides, probe.as_ref(), self.now())
     }
 
-    /// Begins the periodic probe if it is due.
     pub(super) async fn begin_periodic_probe(&mut self) {
         let due = self.periodic_probe.is_none() && self.loop_state.probe_due(self.now());
         if due && !self.external.noop_is_disruptive().await {

@@ -1,4 +1,4 @@
-//! Keeps the latest rounds (iterations of the control loop) for replay.
+//! Keeps the latest rounds for replay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use crate::model::{CopyOnWrite, History, PlannedStep};
 #[derive(Debug, Default)]
 pub(super) struct RecentRounds {
     ring: VecDeque<RecordedRound>,
-    /// The number of servers, operator overrides and tombstones (records of removed servers) in all rounds. Data shared
-    /// by consecutive rounds counts once.
+    /// The number of servers, operator overrides and tombstones in all rounds. Data shared by consecutive rounds counts
+    /// once.
     size: usize,
 }
 
@@ -22,10 +22,9 @@ impl RecentRounds {
     /// Parsed JSON of this length takes about as much memory as one server.
     const JSON_BYTES_PER_UNIT: usize = 128;
 
-    /// Records a round: its inputs, the step (change) that it chose, and the settings of the voter selection policy.
+    /// Records a round, with the promoter's settings.
     ///
-    /// Returns the `History` (the state carried between rounds) of an evicted round, so that its allocations can be
-    /// reused, unless it is still shared.
+    /// Returns the `History` of an evicted round, so that its allocations can be reused, unless it is still shared.
     pub(super) fn push(
         &mut self,
         inputs: Inputs,
@@ -58,8 +57,7 @@ impl RecentRounds {
         self.ring.back()
     }
 
-    /// The size of a round, excluding data shared with the adjacent round. The overrides are the cordoned and drained
-    /// servers, the maintenance windows, and the servers that are approved to stop (`leaving`).
+    /// The size of a round, excluding data shared with the adjacent round.
     fn size_of(inputs: &Inputs, evidence: &Evidence, adjacent: Option<&RecordedRound>) -> usize {
         fn unshared<T>(value: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
@@ -84,7 +82,6 @@ mod tests {
     use crate::model::{OverrideRequest, Overrides};
     use crate::testing::Situation;
 
-    /// Returns a cluster fixture with this many cordoned servers.
     fn cordoned(servers: usize) -> Situation {
         let mut situation = Situation::new("n1");
         for number in 0..servers {

@@ -1,15 +1,5 @@
-//! Runs a round, which is one iteration of the control loop: gathers the inputs, computes a state and a plan, and
-//! publishes them. A leader's first round also loads the ledger, the state that its predecessor stored.
-//!
-//! In `Mode::Watch` a round only checks health. In `Mode::Reconcile` it also plans a step: a membership change or a
-//! leadership transfer. Overrides are an operator's restrictions, such as a pause or a drain.
-//!
-//! `Task` is autopilot's background task. These are the fields used here whose names do not explain them:
-//! * `external` calls the Raft engine, the application and the promoter (the policy that selects the voters).
-//! * `loop_state` is what one round passes to the next, such as the health history.
-//! * `conditions` tracks the engine's alarms and slow disks.
-//! * `caught_up` is whether this server has applied everything that earlier leaders committed.
-//! * `published` holds the sending ends of the channels that the callers' handles read through `shared`.
+//! Runs a round: gathers the inputs, computes a state and a plan, and publishes them. A leader's first round also loads
+//! the ledger.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -118,7 +108,6 @@ impl Task {
         if self.ledger_load_error.is_some() { self.ensure_ready().await } else { Ok(()) }
     }
 
-    /// Gathers fresh inputs from the Raft engine and the application.
     pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
         self.catch_up(self.external.intervals.query).await?;
         self.gather_inputs(mode).await
@@ -145,7 +134,6 @@ impl Task {
         // Settles the changes whose outcome was unknown. Must precede the round, which counts completed changes.
         self.resolve_changes(&gathered.view).await;
         let gathered = Gathered {
-            // The operator overrides.
             hand: self.overrides.clone(),
             reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
             ..gathered
@@ -154,12 +142,12 @@ impl Task {
         if self.ledger_load_error.is_some() && self.caught_up && self.leads(&inputs.view) {
             self.load_ledger(&mut inputs, &mut evidence).await;
         }
-        // No change is made until the previous leader's overrides ("orders") are loaded.
+        // No change is made until the previous leader's overrides are loaded.
         inputs.orders_unread.clone_from(&self.ledger_load_error);
         Ok((inputs, Arc::new(evidence)))
     }
 
-    /// Runs a round. If the promoter (the promotion policy) fails or times out, the round runs without it.
+    /// Runs a round. If the promoter fails or times out, the round runs without it.
     async fn compute_round(&mut self, inputs: Inputs, evidence: &Arc<Evidence>) -> (Inputs, Round) {
         let (inputs, shared_evidence) = (Arc::new(inputs), Arc::clone(evidence));
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
@@ -210,11 +198,9 @@ impl Task {
         // Reuse the allocations of an evicted record's history.
         self.buffers.memory = self.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
         self.conditions.apply(&mut round.state);
-        // Findings are warnings for the operator.
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
         self.cluster_findings.extend(member_findings);
         self.publish_findings();
-        // Servers that were approved to stop count as available again once they have restarted.
         self.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);
         let previous_state = self.published.state.send_replace(Arc::new(round.state));

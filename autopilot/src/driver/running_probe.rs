@@ -1,4 +1,4 @@
-//! A write probe in flight: a no-op entry is being appended, to find out which servers can persist it.
+//! A probe in flight, with its write and its timer.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -6,9 +6,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::Probing;
 use crate::model::ClusterError;
 
-/// A probe with its write and its timer.
 pub(super) struct RunningProbe {
-    /// The probe's purpose, timeout and observations so far.
     pub(super) probing: Probing,
     /// The write of the no-op, until it has returned.
     pub(super) write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
@@ -26,7 +24,6 @@ impl RunningProbe {
         let Ok(written) = tokio::time::timeout_at(running.next_poll, write).await else { return };
         running.write = None;
         match written {
-            // Without a no-op, the servers only have to persist the existing log.
             Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
             // The probe can still succeed, because any other new entry proves the same.
             Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),

@@ -1,12 +1,4 @@
-//! Executes the I/O that a [`Sequence`] state machine asks for, either for one tick of the control loop (an update) or
-//! for one requested step (a membership change or leadership transfer).
-//!
-//! A typical update runs a round, which computes the cluster state and chooses a step. It then confirms the step with a
-//! probe (a test write), submits it to Raft, and stores the ledger (the autopilot state that survives a failover).
-//!
-//! `Task` runs the control loop. Its `loop_state` is carried between rounds, `conditions` holds the known alarms and
-//! slow disks, and `external` makes the calls to Raft and the application. A reconciliation is a round that may choose
-//! a step, and an `Actor` identifies the requester of a change.
+//! Executes the I/O that a [`Sequence`] asks for, either for one update or for one requested step.
 
 use raft_types::LogIndex;
 
@@ -64,7 +56,6 @@ impl Task {
                 Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
                     tracing::warn!(%step, %reason, "step deferred");
                     self.defer_step(&reason);
-                    // `refused` means that the probe rejected the step, which is also reported as an event.
                     if refused {
                         self.emit(self.new_event(EventKind::Refused, step.id().clone(), reason));
                     }

@@ -1,5 +1,4 @@
-//! The state of the autopilot task for one run (from a start until the next stop), and the values that the task
-//! publishes to handles after each round, or iteration, of the control loop.
+//! The state of the autopilot task for one run, and the values that it publishes to handles after each round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::model::{
 };
 use crate::promoter::Promoter;
 
-/// Why the ledger (the autopilot state that survives a failover) is not loaded at the start of a term.
+/// Why the ledger is not loaded at the start of a term.
 pub(super) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
@@ -31,9 +30,7 @@ pub(super) struct Published {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
-    /// The operator's manual exceptions to autopilot's decisions, such as a pause.
     overrides: watch::Sender<Arc<Overrides>>,
-    /// The warnings for the operator.
     findings: watch::Sender<Arc<[Finding]>>,
 }
 
@@ -80,18 +77,14 @@ impl Drop for Published {
 
 /// Everything that one run of autopilot owns.
 pub(super) struct Task {
-    /// The Raft implementation (the engine), the application that embeds autopilot, and the promotion policy.
     pub(super) external: ExternalCalls,
-    /// The channels and flags that the task shares with its handles.
     pub(super) shared: Arc<Shared>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) published: Published,
-    /// What the decision logic carries from one round to the next.
     pub(super) loop_state: Run,
     pub(super) overrides: Overrides,
-    /// Alarms and slow disks.
     pub(super) conditions: Conditions,
-    /// The test write in flight, which checks the disks of an idle cluster.
+    /// The probe in flight that checks the disks of an idle cluster.
     pub(super) periodic_probe: Option<RunningProbe>,
     pub(super) event_log: EventLog,
     /// The configuration used in the last round.
@@ -107,7 +100,7 @@ pub(super) struct Task {
     pub(super) ledger_load_error: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) overrides_dirty: bool,
-    /// Whether the request in progress was forced, and so skips the final check that its change is safe.
+    /// Whether the request in progress was forced, and so skips the gate.
     pub(super) skip_safety_check: bool,
 
     /// The findings of the last round, without those about failed calls to the application.
@@ -165,13 +158,11 @@ impl Task {
             .with_fast_repair(external.fast_repair)
     }
 
-    /// Returns the published state and plan.
     pub(super) fn latest_state_and_plan(&self) -> (Arc<State>, Arc<Plan>) {
         (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
     }
 
-    /// Makes the next tick of the control loop reconcile (change membership if needed), so that a follow-up step need
-    /// not wait for the full interval.
+    /// Makes the next tick of the control loop reconcile, so that a follow-up step need not wait for the full interval.
     pub(super) fn reconcile_soon(&mut self) {
         self.loop_state.reconcile_soon(self.now());
     }
@@ -219,7 +210,7 @@ impl Task {
         }
     }
 
-    /// Marks the step (membership change or leadership transfer) of the published plan as deferred, with the reason.
+    /// Marks the step of the published plan as deferred, with the reason.
     pub(super) fn defer_step(&self, reason: &Reason) {
         self.published.plan.send_modify(|published| {
             let plan = Arc::make_mut(published);

@@ -1,9 +1,5 @@
 //! Submits changes to the Raft engine and tracks them until their outcome is known. Each results in an event:
 //! completed, failed or outcome unknown.
-//!
-//! `Task` runs autopilot's control loop for one term. Its `external` field calls the engine (the Raft implementation)
-//! and the application, `loop_state` is what the decision logic keeps between iterations, and `unresolved_changes` are
-//! the changes whose outcome is unknown. A `Change::Step` comes from a plan; the other changes were requested directly.
 
 use std::time::Duration;
 
@@ -81,9 +77,7 @@ impl Task {
         // Otherwise an earlier attempt would be reported as completed too.
         self.unresolved_changes.retain(|other| !other.change.has_same_effect(&change));
         let known_server = change.demoted_or_removed().and_then(|id| self.known_server(id));
-        // A removal leaves a tombstone with the server's incarnation, a number that increases with each process start.
         let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
-        // The details for the history of completed changes.
         let (at, term, why) = (self.now(), self.shared.term(), &reason);
         let details = Performed { at, term, by: &by, why, index, incarnation };
         let tombstones = self.loop_state.history().tombstones.clone();
@@ -100,7 +94,6 @@ impl Task {
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
-                // Adding a server cancels its hold (an approval to stop).
                 if self.overrides.release_stop_hold(id) {
                     self.publish_overrides();
                 }
@@ -113,13 +106,11 @@ impl Task {
             Change::Transfer(_) => EventKind::Transferred,
         };
         if change.demoted_or_removed().is_some() {
-            // Drop the operator overrides of servers whose tombstones this removal has evicted.
             self.drop_orphaned_overrides(&tombstones);
         }
         let event = self.new_event(kind, change.server().clone(), reason);
         self.emit(Event {
             actor: by,
-            // The configuration index and the hash of the inputs on which the change was decided.
             decided_on: Some(precondition.index),
             index,
             inputs: precondition.inputs,
@@ -130,8 +121,6 @@ impl Task {
         else {
             return;
         };
-        // `class` is the kind of dead server. A failed one is known to the application, which reported it as failed or
-        // left.
         if class.is_failed() {
             // Only after the removal: if the application forgot a current member, it would look dead again.
             self.external.notify_removed(server).await;

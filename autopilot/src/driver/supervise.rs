@@ -1,5 +1,5 @@
-//! Starts autopilot when this server gains leadership, stops it on loss and restarts it after a panic. At most one
-//! instance, or run, exists at a time.
+//! Starts autopilot when this server gains leadership, stops it on loss and restarts it after a panic. At most one run
+//! exists at a time.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::handle::Autopilot;
 pub enum Leadership {
     /// This server is the leader.
     Leader {
-        /// The term.
+        /// The term in which it leads.
         term: Term,
     },
     /// This server is not the leader.
@@ -124,7 +124,6 @@ fn spawn_reader(mut source: impl LeadershipSource) -> (watch::Receiver<Leadershi
     (leadership, AbortOnDropHandle::new(reader))
 }
 
-/// The supervisor's state.
 struct SupervisorTask {
     builder: Builder,
     current: watch::Sender<Option<Autopilot>>,

@@ -1,9 +1,5 @@
 //! The main loop of the autopilot task. It computes the first state, and then serves requests and timers until
-//! autopilot is stopped. The timers start the next round (iteration of the control loop), or poll a probe (a test
-//! write).
-//!
-//! `Task::external` calls the application and the Raft implementation, `loop_state` is what the control loop carries
-//! between rounds, and `shared` is what the task shares with its handles. An update is one tick of the loop.
+//! autopilot is stopped. The timers start the next round, or poll a probe.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,7 +32,6 @@ impl Task {
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
         self.periodic_probe = None;
-        // Determine the outcome of the changes in flight, and reply to a pending removal request.
         self.resolve_on_stop().await;
         self.reply_to_removal();
         self.published.clear();
@@ -69,8 +64,8 @@ impl Task {
         }
     }
 
-    /// If autopilot is set to continue across terms (`follows_terms`) and this server leads a later one, resets its
-    /// state for that term. Another leader may have changed everything that autopilot knew.
+    /// If autopilot is set to continue across terms and this server leads a later one, resets its state for that term.
+    /// Another leader may have changed everything that autopilot knew.
     async fn follow_term(&mut self) {
         // A supervisor starts a new autopilot for each term instead.
         if self.shared.is_supervised || !self.shared.follows_terms.load(Ordering::Relaxed) {
@@ -83,9 +78,7 @@ impl Task {
         tracing::info!(term = %view.term, "autopilot continues in a new term");
         self.shared.term.store(view.term.0, Ordering::Relaxed);
         self.loop_state = Self::new_loop_state(&self.external, &self.shared);
-        // Forget the operator overrides, and the known alarms and slow disks (`conditions`).
         (self.overrides, self.conditions, self.periodic_probe) = Default::default();
-        // The ledger, the autopilot state that survives a failover, has to be loaded again.
         (self.caught_up, self.overrides_dirty, self.ledger_load_error) =
             (false, false, Some(String::from(NOT_REQUESTED_YET)));
         self.unresolved_changes.clear();

@@ -18,7 +18,7 @@ pub struct AuditEntry {
     pub sequence: u64,
     /// When it happened.
     pub at: Time,
-    /// The actor.
+    /// Who made the change: autopilot, or the name of an operator.
     pub actor: String,
     /// The [`EventKind`](super::EventKind), or the kind that the caller gave an entry that is not an event.
     pub kind: String,
@@ -26,7 +26,7 @@ pub struct AuditEntry {
     pub server: String,
     /// The code of the reason.
     pub code: String,
-    /// The reason.
+    /// The reason, as operators read it.
     pub text: String,
     /// The index of the configuration that the change was based on.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! The capabilities of the Raft implementation (the engine), and its view of the cluster.
+//! The capabilities of the engine, and its view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Errors returned by the Raft implementation (the engine).
+//! Errors returned by the engine.
 
 use raft_types::{ConfigurationError, LogIndex, ServerId};
 use thiserror::Error;

@@ -1,4 +1,4 @@
-//! Copy-on-write storage for values that the control loop clones in every iteration but rarely changes.
+//! Copy-on-write storage for values that the control loop clones in every round but rarely changes.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Plans, steps and decisions: the result of a round, which is one iteration of the control loop.
+//! Plans, steps and decisions: the result of a round.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub struct Plan {
 pub struct PlannedStep {
     /// What to do.
     pub step: Step,
-    /// Why.
+    /// The rule or proposal that calls for the step.
     pub reason: Reason,
 }
 
@@ -50,10 +50,10 @@ pub enum Step {
     /// Remove a dead server.
     Remove {
         id: ServerId,
-        /// Whether it is stale (unknown to the application) or failed, and whether it votes.
+        /// Whether it is stale or failed, and whether it votes.
         class: DeadClass,
     },
-    /// Replace a voter with a standby (a healthy non-voter) in one atomic change.
+    /// Replace a voter with a standby in one atomic change.
     Swap {
         /// The server to promote.
         id: ServerId,
@@ -181,8 +181,9 @@ impl fmt::Display for Action {
     }
 }
 
-/// The class of a dead server, in removal order: non-voters first, because their removal cannot affect quorum, and
-/// stale servers (unknown to the application) before failed ones.
+/// The class of a dead server. It is *stale* if the application does not know it, and *failed* if the application
+/// reports it as failed or left. The classes are in removal order: non-voters first, because their removal cannot
+/// affect quorum, and stale servers before failed ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeadClass {
@@ -239,9 +240,9 @@ pub struct Decision {
     pub server: ServerId,
     /// The proposed action.
     pub action: Action,
-    /// The outcome.
+    /// Whether the action is taken now, has to wait or is refused.
     pub verdict: Verdict,
-    /// Why.
+    /// The rule or proposal that led to the verdict.
     pub reason: Reason,
 }
 

@@ -1,4 +1,4 @@
-//! Conditions of the cluster that need an operator's attention.
+//! Findings about the cluster and its servers.
 
 use std::fmt;
 

@@ -17,8 +17,8 @@ pub struct ServerHealth {
     pub stable_since: Time,
     /// The failed checks, in a fixed order.
     pub reasons: Vec<HealthReason>,
-    /// Why the server is suspect: the checks that its latest sample failed, while too few recent samples have failed
-    /// to make it unhealthy.
+    /// Why the server is in doubt, or suspect: the checks that its latest sample failed, while too few recent samples
+    /// have failed to make it unhealthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<HealthReason>,
 }
@@ -75,7 +75,7 @@ pub enum HealthReason {
         /// The time since the last contact.
         #[serde(with = "duration_text")]
         last_contact: Duration,
-        /// The threshold.
+        /// The threshold that applies to this server.
         #[serde(with = "duration_text")]
         limit: Duration,
     },

@@ -1,4 +1,4 @@
-//! The state that is carried from one round (iteration) of the control loop to the next, and its updates after a step.
+//! The state that is carried from one round to the next, and its updates after a step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +24,7 @@ pub struct History {
     pub servers: BTreeMap<ServerId, ServerHistory>,
     /// The number of voters, less those that autopilot has since removed as unresponsive.
     pub voters: usize,
-    /// The number of voters that autopilot maintains: the most that the cluster has had while every voter was stable
-    /// (healthy for long enough), minus any later intentional reductions.
+    /// The [`State::stable_size`](super::State::stable_size) of the latest round.
     pub stable_size: Option<usize>,
     /// The current suspension of removals and demotions, if any.
     pub suspended: Option<Suspension>,
@@ -89,7 +88,7 @@ impl ServerHistory {
     }
 }
 
-/// A temporary suspension of removals and demotions.
+/// A period without removals and demotions, because the leader itself may be faulty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Suspension {
@@ -118,7 +117,7 @@ pub struct Performed<'a> {
     pub why: &'a Reason,
     /// The log index of the resulting configuration.
     pub index: Option<LogIndex>,
-    /// The generation of a removed server (a number that increases with each process start), if known.
+    /// The incarnation of a removed server, if known.
     pub incarnation: Option<u64>,
 }
 
@@ -126,8 +125,8 @@ impl History {
     /// How many removed servers are remembered.
     pub const TOMBSTONES_MAX: usize = 256;
 
-    /// Records an applied step. The rate limit counts only automatic steps; the removal budget (the rate limit on
-    /// removals) and the tombstones also count requested ones.
+    /// Records an applied step. The rate limit counts only automatic steps; the removal budget and the tombstones also
+    /// count requested ones.
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         if *details.by == Actor::AUTOPILOT {
             push(&mut self.changes, details.at);
@@ -139,7 +138,6 @@ impl History {
                     self.voters = self.voters.saturating_sub(1);
                 }
             }
-            // A swap replaces the voter `out`. `class`, the kind of dead server, is set if that voter is removed.
             Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, details),
             Step::Demote { id } => {
                 if self.servers.get(id).is_some_and(|history| !history.healthy) {

@@ -52,7 +52,7 @@ pub(crate) struct LatencyStats {
     pub(crate) in_flight: u64,
     /// How many members it cannot reach although another voter can; `None` if it has not reported its links.
     pub(crate) unreachable: Option<u64>,
-    /// For how long it has been an outlier: much slower than most voters, or unable to reach a member that they reach.
+    /// For how long it has been an outlier.
     pub(crate) outlier_for: Option<Duration>,
     pub(crate) outlier_cause: Option<String>,
 }

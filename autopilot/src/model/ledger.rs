@@ -1,4 +1,4 @@
-//! The ledger: the autopilot state that one leader passes to the next.
+//! The contents of the ledger, and the reasons to reject one.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -4,30 +4,30 @@
 //! instance that computed it; `Autopilot::now` reads that clock.
 //!
 //! Read in this order: `config`, `cluster`, `server`, `health`, `reason`, `state`, `decision`, `overrides`, `report`,
-//! `history`, and `ledger` (the state that survives a failover).
+//! `history`, and `ledger`.
 
 pub(crate) mod duration_text;
 
-mod audit; // The audit entries that one leader stores for the next.
-mod cluster; // The Raft implementation's capabilities and its view of the cluster.
+mod audit;
+mod cluster;
 mod cluster_error;
 mod config;
 mod copy_on_write;
-mod decision; // Plans, their steps, and the verdict on each proposed change.
-mod finding; // Warnings for the operator.
+mod decision;
+mod finding;
 mod health;
-mod history; // What one iteration of the control loop passes to the next.
-mod latency; // Measured disk sync times and network round trips.
+mod history;
+mod latency;
 mod ledger;
 mod member_report;
-mod overrides; // Operator overrides: cordon, drain, pause and maintenance.
-mod promoter_memory; // The promotion policy's own state.
-mod reason; // Why a change is made, deferred or refused.
-mod report; // Results of requests, and events.
+mod overrides;
+mod promoter_memory;
+mod reason;
+mod report;
 mod server;
-mod state; // The cluster state that one iteration computes.
-mod tolerance; // How many failure domains may fail.
-mod tombstone; // Records of removed servers.
+mod state;
+mod tolerance;
+mod tombstone;
 
 pub use audit::AuditEntry;
 pub use cluster::{Capabilities, ClusterView};

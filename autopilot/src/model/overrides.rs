@@ -1,6 +1,4 @@
-//! Operator overrides (cordon, drain, pause, maintenance), which apply until they are lifted or expire.
-//!
-//! They include stop holds: a server that was approved to stop counts as down until it has restarted.
+//! Operator overrides and stop holds, and the requests that set and lift them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,7 +28,7 @@ impl Actor {
         Self(name.into())
     }
 
-    /// The name.
+    /// Returns the name that events and the audit log show.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -43,7 +41,8 @@ impl fmt::Display for Actor {
     }
 }
 
-/// The author, reason and time of an operator override.
+/// The author, reason and time of an override: an operator's cordon, drain, pause or maintenance window, which applies
+/// until it is lifted or expires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Override {
@@ -57,7 +56,7 @@ pub struct Override {
 /// A temporary pause of automatic changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pause {
-    /// The override: its author, reason and time.
+    /// Who paused autopilot, why and when.
     #[serde(flatten)]
     pub order: Override,
     /// When the pause expires.
@@ -73,7 +72,7 @@ pub struct MaintenanceWindow {
     pub server: Option<ServerId>,
     pub from: Time,
     pub until: Time,
-    /// The override: its author, reason and time.
+    /// Who scheduled the window, why and when.
     #[serde(flatten)]
     pub order: Override,
 }
@@ -108,7 +107,8 @@ pub struct Overrides {
     pub drained: CopyOnWrite<BTreeMap<ServerId, Override>>,
     /// Current and future maintenance windows.
     pub windows: CopyOnWrite<Vec<MaintenanceWindow>>,
-    /// Stop holds: the servers approved to stop, and until when each counts as down.
+    /// The stop holds, and when each expires. An approval to stop a server places a hold, under which the server counts
+    /// as down until it has restarted and is healthy.
     pub leaving: CopyOnWrite<BTreeMap<ServerId, Time>>,
 }
 
@@ -119,8 +119,7 @@ impl Overrides {
     pub const TEXT_BYTES_MAX: usize = 1_024;
     /// The maximum duration of a pause or window, and the maximum delay before a window starts.
     pub const SPAN_MAX: Duration = Duration::from_secs(365 * 86_400);
-    /// The length of a stop hold: how long a server that was approved to stop counts as down. Stops and steps that
-    /// depend on it are refused during that time.
+    /// The longest time that a stop hold lasts. Stops and steps that depend on the server are refused during that time.
     pub const LEAVING: Duration = Duration::from_secs(60);
 
     /// Applies a request and returns whether anything changed.

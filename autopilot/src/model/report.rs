@@ -1,4 +1,4 @@
-//! Results of requests, and events. A step is a membership change or leadership transfer that autopilot planned.
+//! Results of requests, and events.
 
 use std::fmt;
 
@@ -19,9 +19,9 @@ pub struct PruneReport {
 /// A dead server that was removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedServer {
-    /// The server's id.
+    /// The id that it had as a member.
     pub id: ServerId,
-    /// Whether it was stale (unknown to the application) or failed, and whether it voted.
+    /// Whether it was stale or failed, and whether it voted.
     pub class: DeadClass,
     /// The log index of the configuration that removed it.
     pub index: LogIndex,
@@ -30,7 +30,7 @@ pub struct RemovedServer {
 /// A dead server that was not removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptServer {
-    /// The server's id.
+    /// Its id in the Raft configuration.
     pub id: ServerId,
     /// Why it was kept.
     pub reason: Reason,
@@ -50,7 +50,7 @@ pub struct ApplyReport {
 /// One step that was performed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedStep {
-    /// The step.
+    /// The change that was made.
     pub step: Step,
     /// The log index of the resulting configuration; `None` for a leadership transfer.
     pub index: Option<LogIndex>,
@@ -165,11 +165,11 @@ pub enum EventKind {
     Failed,
     /// A non-voter replaced a voter.
     Swapped,
-    /// A server was cordoned: it is not promoted or made leader.
+    /// A server was cordoned.
     Cordoned,
     /// A cordon was lifted.
     Uncordoned,
-    /// A drain started: the server gives up its vote and leadership.
+    /// A drain started.
     Draining,
     /// A drain completed.
     DrainDone,
@@ -189,7 +189,7 @@ pub enum EventKind {
     Readmitted,
     /// Removals and demotions were suspended, because the leader's observations are unreliable.
     Suspended,
-    /// A previous leader's health history was restored from the ledger (the state that survives a failover).
+    /// A previous leader's health history was restored from the ledger.
     LedgerTaken,
     /// A previous leader's health history was discarded.
     LedgerRefused,

@@ -1,4 +1,4 @@
-//! Per-server data reported by the application and by the Raft implementation (the engine).
+//! Per-server data reported by the application and by the engine.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,10 +28,11 @@ pub struct KnownServer {
     pub version: Arc<str>,
     /// Whether it is alive as far as the application can tell.
     pub node_status: NodeStatus,
-    /// Metadata for promoters (the policies that select the voters), for example `zone` or `read_replica`.
+    /// Metadata for promoters, for example `zone` or `read_replica`.
     #[serde(default)]
     pub meta: Metadata,
-    /// The generation: a number that increases with each process start, if the application tracks one.
+    /// The incarnation, or generation, of its process: a number that increases with each start, if the application
+    /// tracks one.
     #[serde(default)]
     pub incarnation: Option<u64>,
 }
@@ -181,7 +182,8 @@ pub struct ServerStats {
     pub last_index: LogIndex,
 }
 
-/// Reports from other servers about a server that the leader cannot reach.
+/// The reports of the witnesses: the other servers, which confirm or deny the failure of one that the leader cannot
+/// reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Witnesses {
     /// How many report it as dead.

@@ -1,8 +1,4 @@
-//! The cluster state that one round (iteration) of the control loop computes.
-//!
-//! The application is the program that embeds autopilot. An operator override is an instruction that restricts a
-//! server: a cordon bars it from promotion, a drain also takes its vote away, and during a maintenance window autopilot
-//! leaves it unchanged.
+//! The cluster state that a round computes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -35,11 +31,11 @@ pub struct State {
     pub failure_tolerance: usize,
     /// How many servers can fail one after another without loss of quorum, given time to replace each.
     pub optimistic_failure_tolerance: usize,
-    /// The failure tolerance by failure domain, if the promoter (the policy that selects the voters) reports domains.
+    /// The failure tolerance by failure domain, if the promoter reports domains.
     #[serde(default)]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// The number of voters that autopilot maintains: the most that the cluster has had while every voter was stable
-    /// (healthy for long enough), minus any later intentional reductions.
+    /// The number of voters that autopilot maintains: the most that the cluster has had while every voter was stable,
+    /// minus any later intentional reductions.
     #[serde(default)]
     pub stable_size: Option<usize>,
     /// How many voters make a quorum.
@@ -143,7 +139,7 @@ fn read_details<T: DeserializeOwned>(details: &BTreeMap<String, String>) -> Resu
 /// One member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerState {
-    /// The server id.
+    /// Its id in the Raft configuration.
     pub id: ServerId,
     /// The last display name reported by the application; empty if there was none.
     pub name: Arc<str>,
@@ -153,7 +149,7 @@ pub struct ServerState {
     pub version: Arc<str>,
     /// The application's metadata about it.
     pub meta: Metadata,
-    /// Whether the application knows it. A member that it does not know is stale.
+    /// Whether the application knows it.
     pub known: bool,
     /// Its liveness according to the application; `Left` if the application does not know it, and `Unknown`
     /// while the application fails to list its servers. `Alive` instead of `Failed` while it persists new entries.
@@ -214,7 +210,7 @@ impl ServerState {
         self.is_voter() && self.health.healthy
     }
 
-    /// Whether it is a healthy voter and not suspect: its latest measurement passed every check.
+    /// Whether it is a healthy voter and not suspect.
     #[must_use]
     pub fn is_undoubted_voter(&self) -> bool {
         self.is_healthy_voter() && !self.health.is_suspect()
@@ -276,8 +272,8 @@ impl ServerState {
         self.latency_stats().latency
     }
 
-    /// Returns whether it is much slower than most voters, or cannot reach a member that another voter reaches. Prefer
-    /// other servers as voters and as the leader.
+    /// Returns whether it is an outlier: a server that is much slower than most voters, or cannot reach a member that
+    /// another voter reaches. Prefer other servers as voters and as the leader.
     #[must_use]
     pub fn is_outlier(&self) -> bool {
         self.latency_stats().outlier_for.is_some()

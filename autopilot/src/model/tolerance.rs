@@ -22,7 +22,7 @@ pub struct DomainState {
     pub voters: usize,
     /// How many of those are healthy.
     pub healthy_voters: usize,
-    /// How many of its servers are standbys: healthy non-voters that are eligible to vote.
+    /// How many of its servers are standbys.
     pub standbys: usize,
     /// Whether the cluster keeps quorum if only this domain fails.
     pub expendable: bool,

@@ -10,7 +10,7 @@ use super::{Actor, NodeStatus, Reason};
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Tombstone {
     pub id: ServerId,
-    /// Its incarnation when it was removed, if known: a number that increases with each process start.
+    /// Its incarnation when it was removed, if known.
     #[serde(default)]
     pub incarnation: Option<u64>,
     /// Who removed it.
@@ -28,8 +28,6 @@ impl Tombstone {
     #[must_use]
     pub fn is_for_unresponsive(&self) -> bool {
         let is_unresponsive = match &self.why {
-            // `Stale`: the application did not know the server. `Replaces`: another server took its place in one atomic
-            // change.
             Reason::Failed { status } => *status != NodeStatus::Left,
             Reason::Stale | Reason::Replaces { .. } => true,
             _ => false,

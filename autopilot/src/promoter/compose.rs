@@ -1,4 +1,4 @@
-//! Combinators that build a promoter (a policy that selects the voters) from another one.
+//! Combinators that build a promoter from another one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::{Changes, Description, Eligibility, Promoter, PromoterInput, Settings
 use crate::model::{ServerState, State};
 
 /// Combinators for every [`Promoter`]. The result keeps the original's name and settings, the details that it reports,
-/// and the state that it stores between iterations of the control loop.
+/// and its memory.
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
     /// unless too few eligible servers would remain for the number of voters that this promoter asks for.

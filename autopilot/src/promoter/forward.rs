@@ -1,4 +1,4 @@
-//! Implements [`Promoter`], the trait of the policies that select voters, for `Arc` and `Box` by delegation.
+//! Implements [`Promoter`] for `Arc` and `Box` by delegation.
 
 use std::sync::Arc;
 

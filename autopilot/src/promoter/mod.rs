@@ -1,7 +1,4 @@
 //! Promotion policies. A [`Promoter`] proposes changes, and autopilot decides which are safe.
-//! Autopilot calls it in every round (one iteration of the control loop).
-//! A step is the one change that a round makes. Operator overrides are manual exceptions, such as a drain, which tells
-//! a server to give up its vote.
 //!
 //! | to | use |
 //! |---|---|
@@ -167,7 +164,7 @@ pub struct PromoterInput<'a> {
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// The operator overrides (changes made by hand); see [`PromoterInput::overrides`].
+    /// The operator overrides; see [`PromoterInput::overrides`].
     pub hand: &'a Overrides,
 }
 
@@ -205,7 +202,7 @@ impl<'a> PromoterInput<'a> {
             }
         }
         let others = self.state.voters.iter().rev().filter(|id| !chosen.contains(id));
-        // `stable_size` is the number of voters that autopilot maintains. Voters beyond it count as replacements.
+        // Voters beyond the stable size count as replacements.
         let surplus = self.state.voters.len().saturating_sub(self.state.stable_size.unwrap_or(usize::MAX));
         let mut replacements = changes.promotions.len() + surplus;
         let shrinks =

@@ -1,4 +1,4 @@
-//! Changes the settings of a promoter (a policy that selects the voters) at run time.
+//! Changes the settings of a promoter at run time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The default promoter, or policy that selects the voters.
+//! The default promoter.
 
 use super::{Changes, Promoter, PromoterInput};
 use crate::model::duration_text::short;

@@ -1,5 +1,4 @@
 //! Runs a supervised autopilot on each server of a test cluster, through that server's [`Cluster`] adapter.
-//! A `Supervisor` starts autopilot when its server becomes the leader, and stops it when leadership is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,8 +71,7 @@ impl Autopilots {
         for autopilot in self.running() {
             match autopilot.safe_to_stop(server.id.clone()).await {
                 Ok(response) if response.safe => {
-                    // A server that is approved to stop counts as down, which must not influence the next response.
-                    // `uncordon`, which lifts an operator's restrictions on a server, also revokes the approval.
+                    // The stop hold must not influence the next response, and `uncordon` releases it.
                     autopilot.uncordon(server.id.clone()).await.expect("the stop approval can be revoked");
                     return Ok(());
                 }

@@ -1,5 +1,4 @@
-//! The conformance suite for promoters, the policies that select the voters. It runs rounds (iterations of the control
-//! loop) on many cluster fixtures, each a [`Situation`].
+//! The conformance suite for promoters. It runs rounds on many [`Situation`]s.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,9 +33,8 @@ const KINDS: [Kind; 6] = [
 const ZONES: [&str; 3] = ["a", "b", "c"];
 const VERSIONS: [&str; 2] = ["1.0.0", "1.1.0"];
 const OTHERS_MAX: usize = 3;
-/// The number of rounds in the churn test.
 const CHURN_ROUNDS: usize = 1_000;
-/// The number of servers in the churn test. Half of them start as voters.
+/// Half of these servers start as voters.
 const CHURN_SERVERS: usize = 8;
 
 /// Runs the [`Conformance`] suite with the tags `zone`, `rack` and `read_replica`. Unlike [`Conformance::check`], it
@@ -59,16 +57,14 @@ fn untested_message(promoter: &dyn Promoter) -> String {
 
 /// The conformance suite for promoters.
 ///
-/// It checks every cluster of up to four servers. Each server is a voter or non-voter; healthy, new, failed or stale
-/// (unknown to the application); a declared read replica or not; in one of three zones and on one of two versions. It
-/// then checks a larger cluster in which servers fail and recover for a thousand rounds, and your own situations.
+/// It checks every cluster of up to four servers. Each server is a voter or non-voter; healthy, new, failed or stale; a
+/// declared read replica or not; in one of three zones and on one of two versions. It then checks a larger cluster in
+/// which servers fail and recover for a thousand rounds, and your own situations.
 ///
 /// The promoter must have a name and be deterministic. It may name only members, each once. It may promote only
 /// eligible non-voters, demote only voters, transfer leadership only to a healthy voter, and veto only the removal of
-/// dead members.
-/// [`Promoter::describe`] must agree with the methods that it replaces, and its memory (the state that it keeps)
-/// must not depend on the leader's clock.
-/// It must converge as its changes are applied, also after each failure and recovery.
+/// dead members. [`Promoter::describe`] must agree with the methods that it replaces, and its memory must not depend on
+/// the leader's clock. It must converge as its changes are applied, also after each failure and recovery.
 ///
 /// Each voter of a cluster of seven, and of your situations, is also failed before each step. In the end no dead voter
 /// may remain beside a standby that the promoter would take in its place, and the failure tolerance must be that of the
@@ -131,7 +127,6 @@ impl Conformance {
         assert!(!promoter.name().trim().is_empty(), "a promoter needs a name");
         let mut proposed = false;
         let mut examine = |mut situation: Situation| {
-            // `ask` passes the promoter's input to the closure, and `settle` applies steps until none remains.
             proposed |= situation.ask(promoter, |input| check(promoter, input));
             check_memory(promoter, &situation);
             situation.settle(promoter);
@@ -235,7 +230,6 @@ fn situation(others: usize, code: usize, options: usize) -> Situation {
     situation
 }
 
-/// Assigns a zone and a version to the server with this number.
 fn with_zone_and_version(situation: Situation, number: usize) -> Situation {
     let id = format!("n{number}");
     let situation = situation.meta(&id, "zone", ZONES[number % ZONES.len()]);

@@ -1,8 +1,4 @@
-//! The conformance suite for [`Cluster`] adapters, which connect autopilot to a Raft implementation (an engine). It
-//! runs on real servers.
-//!
-//! An adapter's *view* is the state of the cluster as its server sees it. Its *capabilities* are the optional
-//! operations that the engine supports, such as changing several members at once (`atomic`).
+//! The conformance suite for [`Cluster`] adapters. It runs on real servers.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A fake Raft implementation (the engine) and a fake application, for tests.
+//! A fake engine and a fake application, for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,13 +99,13 @@ impl FakeCluster {
         cluster
     }
 
-    /// The members.
+    /// Returns the ids of the current members.
     #[must_use]
     pub fn ids(&self) -> Vec<ServerId> {
         self.inner.lock().view.configuration.servers().iter().map(|server| server.id.clone()).collect()
     }
 
-    /// The voters.
+    /// Returns the ids of the current voters.
     #[must_use]
     pub fn voters(&self) -> Vec<ServerId> {
         self.inner.lock().view.configuration.voters().map(|server| server.id.clone()).collect()
@@ -281,7 +281,6 @@ struct ApplicationState {
     states: Vec<Arc<State>>,
     events: Vec<Event>,
     witnesses: BTreeMap<ServerId, Witnesses>,
-    /// The autopilot state that is stored for the next leader.
     ledger: Option<StoredLedger>,
     on_load: Behaviour,
     on_store: Behaviour,
@@ -305,7 +304,6 @@ impl Default for ApplicationState {
     }
 }
 
-/// How many notified states are remembered.
 const STATES_MAX: usize = 1_000;
 
 impl FakeApplication {
@@ -379,7 +377,7 @@ impl FakeApplication {
         self.inner.lock().events.clone()
     }
 
-    /// Sets how many other servers (witnesses) report an unresponsive server as dead and as alive.
+    /// Sets how many witnesses report an unresponsive server as dead and as alive.
     pub fn witness(&self, id: &str, witnesses: Witnesses) {
         self.inner.lock().witnesses.insert(id.into(), witnesses);
     }

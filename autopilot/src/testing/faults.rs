@@ -1,7 +1,6 @@
 //! The conformance suite for faults: autopilot runs on real servers while disks hang and links fail.
 //!
-//! The application reports every server as alive, so all evidence of a fault must come from the adapter, autopilot's
-//! interface to the Raft implementation under test (the engine).
+//! The application reports every server as alive, so all evidence of a fault must come from the adapter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,21 +2,16 @@
 //! conformance suites for [`Promoter`](crate::Promoter) and [`Cluster`](crate::Cluster), and fakes of the Raft
 //! implementation and the application.
 
-// Runs autopilot on each server of a test cluster.
 #[cfg(feature = "tokio")]
 mod autopilots;
 #[cfg(feature = "tokio")]
 mod clock;
-// The conformance suite for promotion policies.
 mod conformance;
-// The conformance suite for `Cluster` adapters, which connect a Raft implementation (an engine).
 #[cfg(feature = "tokio")]
 mod engine;
 mod fake;
-// The conformance suite for such adapters under hung disks and failed links.
 #[cfg(feature = "tokio")]
 mod faults;
-// Runs rounds of the control loop on a `Situation` until no change remains.
 mod settle;
 mod situation;
 mod voter_loss;

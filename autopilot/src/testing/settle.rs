@@ -1,5 +1,4 @@
-//! Runs the control loop on a cluster fixture, a [`Situation`], for several rounds (iterations): until the cluster has
-//! converged, or across a failover.
+//! Runs several rounds on a [`Situation`]: until the cluster has converged, or across a failover.
 
 use std::time::Duration;
 
@@ -73,8 +72,8 @@ impl Situation {
         self.inputs.history_mut().last_state_at = Some(now);
     }
 
-    /// Makes this voter the leader of the next term. It has another clock, and knows only the ledger, the
-    /// state that its predecessor exported.
+    /// Makes this voter the leader of the next term. It has another clock, and knows only the ledger that its
+    /// predecessor exported.
     ///
     /// # Panics
     /// If the server is not a voter.

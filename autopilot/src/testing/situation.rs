@@ -1,4 +1,4 @@
-//! A cluster fixture: builds the inputs of one round (iteration) of the control loop.
+//! A cluster fixture that builds the inputs of a round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,26 +50,19 @@ impl Situation {
             now,
             term: TERM,
             config: Some(Config::default()),
-            // The Raft implementation can change several members in one step (joint consensus).
             capabilities: Capabilities { atomic: true, ..Capabilities::default() },
             view,
-            // The servers that the application reports, and its own statistics of them (`fetched`).
             known: KnownServers::default(),
             fetched: None,
             stats_age_max: Duration::from_secs(6),
             mode: Mode::Reconcile,
             next_reconcile: None,
             reconciliation_enabled: true,
-            // Steps that failed recently and wait for a retry.
             cool_downs: Vec::new(),
-            // The operator overrides (`hand`) are empty and have been loaded (`orders_unread`).
             hand: Overrides::default(),
             orders_unread: None,
-            // What other servers report about the unreachable ones.
             witnesses: BTreeMap::new(),
-            // The promoter (the policy that selects the voters) responds in time.
             silent_promoter: None,
-            // The history carried between rounds.
             memory: History { first_state_at: Some(now - HOUR), ..History::default() },
         };
         Self { inputs }.voter(leader)
@@ -111,7 +104,6 @@ impl Situation {
         let since = self.inputs.now - HOUR;
         let history = ServerHistory {
             healthy: true,
-            // `proven` means that it has been healthy before.
             proven: true,
             since,
             stats,
@@ -139,7 +131,7 @@ impl Situation {
         self.status(id, NodeStatus::Failed)
     }
 
-    /// Makes the server stale: unknown to the application, and out of contact.
+    /// Makes the server stale and out of contact.
     #[must_use]
     pub fn stale(mut self, id: &str) -> Self {
         self.mark_unresponsive(id);
@@ -159,7 +151,6 @@ impl Situation {
             stats.last_contact = Some(Duration::from_millis(10));
         }
         if let Some(history) = self.inputs.history_mut().servers.get_mut(&server) {
-            // `credit` is healthy time that an earlier leader observed, and `samples` a bitmap of failed checks.
             (history.healthy, history.since, history.credit, history.samples) =
                 (true, now, Duration::ZERO, 0);
         }
@@ -202,14 +193,14 @@ impl Situation {
         self
     }
 
-    /// Drains the server: orders it to give up its vote and leadership.
+    /// Drains the server, with a placeholder actor and reason.
     #[must_use]
     pub fn drained(mut self, id: &str) -> Self {
         self.apply_override(OverrideRequest::Drain { server: id.into(), why: String::from(OVERRIDE_REASON) });
         self
     }
 
-    /// Cordons the server: bars it from promotion and leadership.
+    /// Cordons the server, with a placeholder actor and reason.
     #[must_use]
     pub fn cordoned(mut self, id: &str) -> Self {
         self.apply_override(OverrideRequest::Cordon {
@@ -255,7 +246,7 @@ impl Situation {
         self.round(promoter).state
     }
 
-    /// Calls `inspect` with the input that the promoter (the policy that selects the voters) would receive.
+    /// Calls `inspect` with the input that the promoter would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, inspect: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
         let state = Round::promoter_view(&self.inputs, promoter);
         let config = self.inputs.config.clone().unwrap_or_default();

@@ -11,7 +11,6 @@ fn run_at(now: Time) -> Run {
     Run::new(Term(3), now, SECOND * 2, SECOND * 10)
 }
 
-/// Returns the inputs for the cluster that the fixture describes.
 fn gathered(situation: &Situation) -> Gathered {
     Gathered {
         view: situation.inputs.view.clone(),
@@ -62,7 +61,6 @@ fn busy_time_does_not_count_as_pause() {
     }
 }
 
-/// Two promotions that always fail do not starve a third.
 #[test]
 fn failing_steps_do_not_starve_others() {
     let situation = Situation::new("a").nonvoter("b").nonvoter("c").nonvoter("d");

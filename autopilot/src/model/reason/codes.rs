@@ -1,11 +1,4 @@
 //! The stable code and the meaning of each reason for a decision. The table in the manual is generated from this list.
-//!
-//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop;
-//! to the ledger, the autopilot state that survives a failover; and to the write probe, a no-op entry that shows which
-//! servers can persist.
-//!
-//! The engine is the Raft implementation, and the application is the program that embeds autopilot. A step is one
-//! membership change or leadership transfer. A suspect server has failed a health check, but is not unhealthy yet.
 
 use super::{HealthReason, Reason};
 

@@ -1,8 +1,4 @@
 //! The text of each reason: a lower-case phrase that callers put after a colon or in parentheses.
-//!
-//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop;
-//! to the engine, the Raft implementation; and to the application, the program that embeds autopilot. `codes.rs` gives
-//! the meaning of each reason.
 
 use std::fmt;
 
@@ -21,7 +17,6 @@ impl fmt::Display for Reason {
             Self::Failed { status } => HealthReason::NotAlive { status: *status }.fmt(f),
             Self::Requested => f.write_str("on request"),
             Self::Healthy => f.write_str("all health checks pass"),
-            // The stabilization time before a promotion.
             Self::Probation { left, required } => {
                 let (left, required) = (short(*left), short(*required));
                 write!(f, "probation, {left} left of {required}")
@@ -92,7 +87,6 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::Stale => f.write_str("unknown to the application"),
         Reason::StatusUnknown => f.write_str("liveness unknown"),
         Reason::NotDead => f.write_str("not reported as failed"),
-        // A cordoned server gains no vote or leadership, and a drained one also gives them up.
         Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", parenthesized(why)),
         Reason::Drained { by, why } => write!(f, "drained by {by}{}", parenthesized(why)),
         Reason::Maintenance { by, why, left } => {
@@ -132,7 +126,6 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::Flapping { left, count } => {
             write!(f, "flapping (about {} recent failures), {} left", count / 1_000, short(*left))
         }
-        // The ledger is the autopilot state that survives a failover. It also holds the overrides ("orders").
         Reason::LedgerTaken { age } => {
             write!(f, "restored a previous leader's health history (at most {} old)", short(*age))
         }
@@ -157,7 +150,6 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
 /// Formats the reasons about the number of voters.
 fn voter_count(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
-        // `size` is the number of voters that autopilot maintains.
         Reason::Floor { voters, size } => {
             write!(f, "would leave {} instead of {size}, waiting for a replacement", count(*voters, "voter"))
         }
@@ -195,7 +187,6 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::Hung { before, after } => {
             write!(f, "hung, and failure tolerance rises from {before} to {after} without it")
         }
-        // An outlier is much slower, or worse connected, than the other voters.
         Reason::Outlier { leader, why } => write!(f, "server {leader} is an outlier{}", nested(why)),
         Reason::BrokenLink { from, to } => write!(f, "{from} cannot reach {to}"),
         Reason::Forced => f.write_str("forced on request, without the safety checks"),

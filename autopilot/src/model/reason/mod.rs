@@ -1,7 +1,6 @@
 //! The reasons for autopilot's decisions. Each has a stable code, structured fields and a text.
 //!
-//! A step is a membership change or a leadership transfer. A field named `left` is the time that remains until the
-//! reason expires. The Raft engine is the Raft implementation that autopilot controls.
+//! A field named `left` is the time that remains until the reason expires.
 
 use std::fmt;
 use std::sync::Arc;
