@@ -1,8 +1,4 @@
-//! A steady-state round (one iteration of the control loop) makes no per-server allocations: ten thousand servers need
-//! as many as ten.
-//!
-//! The tests build a round's inputs with `Situation`, and run it with a promoter (voter selection policy) that proposes
-//! nothing, or with the default `StablePromoter`.
+//! A steady-state round makes no per-server allocations: ten thousand servers need as many as ten.
 
 use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
 use autopilot::health::NodeType;
@@ -37,7 +33,6 @@ impl Promoter for NoopPromoter {
     }
 }
 
-/// The shape of the cluster.
 #[derive(Clone, Copy)]
 struct Layout {
     /// The number of voters. The other servers are non-voters.
@@ -72,7 +67,6 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
     members.reverse();
     let mut inputs = situation.inputs;
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
-    // Check health, but plan no change.
     inputs.mode = Mode::Watch;
     inputs
 }
@@ -91,7 +85,6 @@ fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
         assert_eq!(round.state.servers.len(), servers);
         inputs.now = inputs.now + std::time::Duration::from_secs(2);
         buffers.state = round.state;
-        // `memory` is the health history that one round passes to the next.
         buffers.memory = std::mem::replace(&mut inputs.memory, round.memory);
         last_count = Some(measured.count_total);
     }
@@ -159,7 +152,6 @@ fn first_round_allocates_per_server() {
 fn dead_server_cleanup_allocations_grow_linearly() {
     let count_allocations = |dead: usize| {
         let mut inputs = cluster(dead + 5, DEFAULT_LAYOUT);
-        // Plan a removal, as for a cleanup request.
         inputs.mode = Mode::Prune;
         for (id, server) in inputs.known.servers.iter_mut().skip(5) {
             server.node_status = NodeStatus::Failed;

@@ -1,12 +1,4 @@
-//! Promoters (the policies that select voters): their composition, settings, details and memory, and the conformance
-//! suite.
-//!
-//! A promoter's memory is the data that it keeps between rounds (control loop iterations). It is stored in the ledger,
-//! the autopilot state that survives a failover. The tests run on a `Situation`, a simulated cluster.
-//!
-//! Details are the key-value pairs that a promoter adds to the reported state. `reliable_voters` are the healthy voters
-//! that may keep their vote, and `candidates` are the non-voters that can be promoted now. An operator's cordon bars a
-//! server from promotion, and a drain also takes its vote away.
+//! Promoters: their composition, settings, details and memory, and the conformance suite.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::rounds::three_voters;
 
-/// Applies autopilot's changes until there are no more (`settle`), and returns them as text.
 fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<String> {
     situation.settle(promoter).iter().map(|planned| planned.step.to_string()).collect()
 }
 
-/// The default promoter, restricted so that spot instances never vote.
 fn no_spot() -> impl Promoter {
     StablePromoter.restrict("spot", |server| !server.meta.contains_key("spot"))
 }
@@ -69,8 +59,8 @@ impl Promoter for LowestIds {
     }
 }
 
-/// Wraps a promoter, and reports every server as a read replica. If the flag is set, it has a bug: `describe`, which
-/// describes all servers at once, only forwards to the inner promoter and so loses that node type.
+/// Wraps a promoter, and reports every server as a read replica. If the flag is set, it has a bug: `describe` only
+/// forwards to the inner promoter and so loses that node type.
 struct Wrapper(Box<dyn Promoter>, bool);
 
 impl Promoter for Wrapper {
@@ -98,7 +88,7 @@ impl Promoter for Wrapper {
     }
 }
 
-/// A promoter whose `remember`, the method that updates its memory in each round, is the given function.
+/// A promoter whose `remember` is the given function.
 pub(crate) struct Remembering(pub(crate) fn(&PromoterInput<'_>, &mut PromoterMemory));
 
 impl Promoter for Remembering {
@@ -159,7 +149,6 @@ fn promoter_that_demotes_every_leader_moves_nothing() {
 fn candidates_exclude_overrides_and_restrictions() {
     let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three_voters(), |cluster, id| cluster.nonvoter(id));
     let cluster = cluster.cordoned("n4").drained("n5").meta("n6", "spot", "true");
-    // `ask` calls the closure with the input that the promoter would receive.
     let ids =
         cluster.ask(&no_spot(), |input| input.candidates().map(|it| it.id.to_string()).collect::<Vec<_>>());
     assert_eq!(ids, ["n7"]);
@@ -167,8 +156,6 @@ fn candidates_exclude_overrides_and_restrictions() {
 
 #[test]
 fn failed_voter_is_demoted_only_for_a_replacement() {
-    // `stable_size` is the number of voters that autopilot maintains: the most that were healthy together for long
-    // enough. `atomic` is whether Raft can swap two voters in one change.
     let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
     assert!(cluster.ask(&lowest_ids(3), |input| lowest_ids(3).changes(input).is_empty()));
     for atomic in [true, false] {
@@ -275,7 +262,7 @@ fn memory_survives_an_outdated_ledger() {
     let ledger =
         Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now);
     let mut next = three_voters().with(|inputs| inputs.memory = History::default());
-    // The state that the next leader imports. It rejects the outdated health history, but not the promoter's memory.
+    // The next leader rejects the outdated health history, but not the promoter's memory.
     let imported = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
     assert!(imported.refused.is_some());
     next.inputs.memory = imported.memory;

@@ -1,6 +1,4 @@
 //! Checks autopilot's documentation against the code. `UPDATE_DOCS=1` rewrites the generated sections.
-//!
-//! `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

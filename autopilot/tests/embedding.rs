@@ -1,5 +1,4 @@
-//! Starting and querying autopilot as an application does: one run (instance) of autopilot per server, and the findings
-//! by which it reports conditions that need an operator.
+//! Starting and querying autopilot as an application does: one run per server, and its findings.
 
 use std::time::Duration;
 
@@ -74,8 +73,7 @@ async fn one_run_per_server_follows_leadership() {
         (false, false, Severity::Informational)
     );
 
-    // Each leader must see the previous leader's audit log and operator overrides, also when it leads again. The
-    // override here is a cordon, which bars a server from gaining a vote or leadership.
+    // Each leader must see the previous leader's audit log and operator overrides, also when it leads again.
     let mut leader = 0;
     for turn in 0..4 {
         let (run, next) = (runs[leader].acting_as(Actor::named("ops")), 1 - leader);
@@ -154,7 +152,7 @@ async fn slow_calls_and_invalid_config_are_findings() {
     assert!(findings.iter().any(|it| it.text.contains("`known_servers` failed: timed out")), "{findings:?}");
 }
 
-/// Implements only the required methods, so it does not store the ledger (autopilot's state that survives a failover).
+/// Implements only the required methods, so it does not store the ledger.
 struct Minimal(FakeApplication);
 
 #[async_trait]

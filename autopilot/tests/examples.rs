@@ -27,7 +27,6 @@ fn consul_pattern_promotes_once_it_leads() {
     assert_eq!(run("consul_pattern"), "voters: [n1, n2]\n");
 }
 
-/// A promoter is the policy that selects voters.
 #[test]
 fn custom_promoter_prints_decisions_with_reasons() {
     let output = run("custom_promoter");
@@ -63,7 +62,6 @@ fn replay_shows_decisions_under_other_config() {
     assert!(output.contains("with min_quorum 3: remove n3: refused (min-quorum:"), "{output}");
 }
 
-/// A drain moves a server's vote to another server, so that the first can be stopped safely.
 #[test]
 fn drain_shows_stop_approval_and_audit_log() {
     let output = run("drain");
@@ -74,7 +72,6 @@ fn drain_shows_stop_approval_and_audit_log() {
     assert!(output.contains("n4: swapped by autopilot: takes over from n3"), "{output}");
 }
 
-/// The ledger is autopilot's state that survives a failover. The output calls the stabilization time "probation".
 #[test]
 fn ledger_preserves_stabilization_time_across_election() {
     let output = run("ledger");
@@ -85,7 +82,6 @@ fn ledger_preserves_stabilization_time_across_election() {
     assert!(output.contains("without a ledger: promotion of n2 is blocked by: probation"), "{output}");
 }
 
-/// A standby is a healthy non-voter, and the floor is the minimum number of voters that cleanup preserves.
 #[test]
 fn replace_shows_atomic_and_sequential_plans() {
     let output = run("replace");
@@ -106,7 +102,6 @@ fn domains_shows_server_and_zone_tolerance() {
     assert!(output.contains("without zone a the cluster loses its quorum"), "{output}");
 }
 
-/// A suspension is a period without removals, because the leader itself may be faulty.
 #[test]
 fn steady_health_shows_hysteresis_flapping_and_suspension() {
     let output = run("steady_health");
@@ -127,7 +122,6 @@ fn weighted_voters_follow_new_settings() {
     assert!(output.contains("demote server n1: the three heaviest servers vote"), "{output}");
 }
 
-/// The example's policy does not promote a server until ten minutes after its last failure.
 #[test]
 fn cool_off_outlasts_a_failover() {
     let output = run("cool_off");

@@ -1,11 +1,4 @@
-//! Explanations of a server's status, dry-run plans, and the replay of recorded rounds (control loop iterations).
-//!
-//! `Situation` builds the inputs of a round, including the history from earlier rounds (`memory`), and
-//! `StablePromoter`, the default voter selection policy, proposes its changes. `Situation::plain` and
-//! `Config::reference()` select the rules of hashicorp/raft-autopilot.
-//!
-//! A step is a membership change or leadership transfer, and it is due once it need not wait any longer. The
-//! application is the program that tells autopilot which servers are alive.
+//! Explanations of a server's status, dry-run plans, and the replay of recorded rounds.
 
 use std::time::Duration;
 
@@ -28,7 +21,6 @@ fn facts_about(explanation: &Explanation, topic: Topic) -> Vec<(&'static str, &s
     facts.map(|fact| (fact.reason.code(), fact.text.as_str())).collect()
 }
 
-/// Probation is the stabilization time before a promotion.
 #[test]
 fn explanation_shows_when_probation_ends() {
     let situation = Situation::plain("n1").nonvoter("n2").healthy_for("n2", Duration::from_secs(4));
@@ -84,8 +76,7 @@ fn dry_run_lists_all_steps_and_waits() {
     assert!(healthy.complete && healthy.steps.is_empty());
 }
 
-/// If nothing else changes, the rounds take exactly the steps of the dry run. A stale server is a member that the
-/// application does not know.
+/// If nothing else changes, the rounds take exactly the steps of the dry run.
 #[test]
 fn dry_run_matches_later_rounds() {
     let mut situation =
@@ -123,7 +114,6 @@ async fn apply_runs_current_plan_and_rejects_stale_plan() {
     let refused = autopilot.apply(other).await.unwrap_err();
     assert_eq!(refused, ApplyError::OtherTerm { proposed: Term(2), current: Term(1) });
     let report = autopilot.apply(dry_run.clone()).await.unwrap();
-    // `left` counts the steps that remain, and `stopped` is the reason for stopping early.
     assert_eq!((report.performed.len(), report.left, report.stopped), (2, 0, None));
     assert_eq!(cluster.ids(), [id("n1"), id("n2"), id("n3")]);
     let refused = autopilot.apply(dry_run).await.unwrap_err();
@@ -141,7 +131,6 @@ async fn apply_skips_step_that_is_no_longer_due() {
     application.status("n4", NodeStatus::Alive);
     let report = autopilot.apply(dry_run).await.unwrap();
     assert_eq!((report.performed.len(), report.left), (0, 2));
-    // `overtaken`: the cluster has changed since the plan, so that the step is no longer due.
     assert_eq!(report.stopped.unwrap().code(), "overtaken");
     assert_eq!(cluster.performed(), []);
     autopilot.stop().await;
@@ -208,10 +197,9 @@ async fn replay_does_not_treat_slow_change_as_pause() {
 fn stricter_replay_does_not_treat_slow_change_as_pause() {
     let others = ["n2", "n3", "n4", "n5"];
     let mut situation = others.into_iter().fold(Situation::new("n1"), Situation::voter).failed("n5");
-    // By default, the removal of dead servers preserves the number of voters that the cluster had. Turn that off.
+    // The floor would prevent the removal.
     situation = situation.config(|config| config.removal.floor_from_size = false);
     let mut records = Vec::new();
-    // `Watch` only checks health; `Reconcile` also plans a change.
     for (mode, contact) in [(Mode::Watch, 150), (Mode::Reconcile, 10)] {
         situation.inputs.mode = mode;
         let stats = situation.inputs.view.stats.get_mut(&id("n2")).unwrap();
@@ -233,7 +221,7 @@ fn stricter_replay_does_not_treat_slow_change_as_pause() {
     );
 }
 
-/// The ledger (the state that the previous leader stored) may be loaded late, after several rounds have run.
+/// The ledger may be loaded late, after several rounds have run.
 #[test]
 fn replay_follows_ledger_loaded_mid_run() {
     let mut situation = Situation::new("n1").nonvoter("n2");
@@ -268,7 +256,6 @@ async fn replay_with_other_config_reports_differences() {
     let replayed = replay(&records, Config::clone, &StablePromoter);
     assert_eq!(replayed.len(), records.len());
     assert!(replayed.iter().all(|round| !round.differs()), "the same inputs should give the same decisions");
-    // `then` is the step that was originally chosen.
     assert_eq!(replayed.iter().filter(|round| round.then.is_some()).count(), 2);
     let config = Config { min_quorum: 5, ..Config::reference() };
     let stricter = replay(&records, |_| config.clone(), &StablePromoter);

@@ -1,11 +1,7 @@
-//! Failover: what a new leader restores from the ledger (the autopilot state that the previous leader stored), and how
-//! it treats servers that have not responded yet. Time is paused.
+//! Failover: what a new leader restores from the ledger, and how it treats servers that have not responded yet. Time is
+//! paused.
 //!
-//! A leader that seems to be partitioned suspends removals and demotions, because it may itself be faulty. A new leader
-//! must neither trigger nor inherit such a suspension.
-//!
-//! On the fake cluster, `in_contact` makes a server respond to the leader, `silent` sets the time since its last
-//! response, and `performed` lists the membership changes made so far.
+//! A leader that seems to be partitioned starts a suspension. A new leader must neither trigger nor inherit one.
 
 use std::time::Duration;
 
@@ -72,7 +68,6 @@ async fn new_leader_does_not_consider_itself_partitioned() {
         let second = builder.start(Term(2)).await;
         let state = second.state();
         assert!(state.servers.values().all(|server| server.health.healthy), "{state:#?}");
-        // `doubts` are failed health checks that do not make a server unhealthy yet.
         assert!(state.servers.values().all(|server| server.health.doubts.is_empty()), "{state:#?}");
         let events = application.events();
         assert!(events.iter().all(|event| event.what != EventKind::Suspended), "{events:#?}");
@@ -97,7 +92,6 @@ async fn suspension_is_not_inherited_by_next_leader() {
         events.iter().filter(|event| event.what == EventKind::Suspended).count()
     };
     assert_eq!(suspended(&application.events()), 1, "the partitioned leader should be suspended");
-    // A cordon is an operator override that bars a server from gaining a vote or leadership.
     first.cordon("n3", "").await.expect("the cordon stores the ledger");
     first.stop().await;
     elect(&cluster, Term(2));
@@ -135,7 +129,6 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
         matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })),
         "expected an error, not an empty list"
     );
-    // Tombstones are the records of removed servers.
     assert!(
         matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })),
         "expected an error, not an empty list"
@@ -157,7 +150,6 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     sleep_secs(60).await;
     assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of stabilization");
     let records = second.records().await.unwrap();
-    // `orders_unread` is set until the previous leader's overrides have been loaded.
     let mut decided = records.iter().filter(|record| record.inputs.orders_unread.is_none());
     assert!(decided.all(|record| record.inputs.config.as_ref() == Some(&newest)));
     second.stop().await;

@@ -1,5 +1,5 @@
-//! Fast repair: a standby (a promotable non-voter) replaces a failed voter in one atomic swap within seconds, without
-//! waiting for the reconcile interval. No other change is accelerated. Time is paused.
+//! Fast repair: a standby replaces a failed voter in one atomic swap within seconds, without waiting for the reconcile
+//! interval. No other change is accelerated. Time is paused.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::support::fakes::fake_application;
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// A promoter (voter selection policy) that keeps three healthy voters.
+/// Keeps three healthy voters.
 struct ThreeVoters;
 
 impl Promoter for ThreeVoters {
@@ -131,8 +131,7 @@ async fn approved_ten_second_restart_changes_no_voter() {
     }
 }
 
-/// In each case the voter is still replaced, by a regular reconciliation. `Config::reference()` selects the rules of
-/// hashicorp/raft-autopilot.
+/// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
 async fn ineligible_cases_wait_for_regular_reconciliation() {
     for case in ["approved stop", "explicit interval", "disabled", "reference", "no atomic swap"] {

@@ -1,8 +1,5 @@
-//! Tests the gate, the last safety check of every membership change, against real Raft servers. The tests send requests
-//! and false failure reports, then check the configuration and that writes still commit.
-//!
-//! The application is the program that embeds autopilot and tells it which servers are alive. `force()` returns a
-//! handle whose requests skip the gate.
+//! Tests the gate against real Raft servers. The tests send requests and false failure reports, then check the
+//! configuration and that writes still commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,7 +67,6 @@ async fn removal_that_loses_quorum_requires_force() {
     // Neither the application nor a health check has noticed yet.
     servers[2].shutdown().await;
     for needed in ["n1", "n2"] {
-        // After the removal, too few healthy voters would remain for a quorum.
         let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
         assert_eq!(
             autopilot.remove_server(needed).await,
@@ -206,7 +202,6 @@ async fn latencies_reach_the_state_and_replay() {
     .await;
     let record = autopilot.records().await.unwrap().pop().unwrap();
     let recorded = serde_json::from_str(&serde_json::to_string(&record.inputs).unwrap()).unwrap();
-    // Replay the recorded control loop iteration with the default voter selection policy.
     let state = autopilot::core::Round::run(&recorded, &autopilot::StablePromoter).state;
     assert!(state.servers.values().all(|it| is_measured(it) && it.meta.is_empty()), "{state:?}");
 }

@@ -1,10 +1,4 @@
-//! Health hysteresis, flapping, failure tolerance, and the suspension of removals and demotions while the leader itself
-//! may be faulty.
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
-//! default voter selection policy. `observe` advances time and runs one round with the given last contact in
-//! milliseconds. The standby n4 is a promotable non-voter, and `memory` is the history that one round passes to the
-//! next. Its `last_state_at` is the time of the previous round. `Mode::Reconcile` lets a round plan a change.
+//! Health hysteresis, flapping, failure tolerance and suspensions.
 
 use std::time::Duration;
 
@@ -24,7 +18,6 @@ fn two_of_three_late_heartbeats_make_server_unhealthy() {
     let mut situation = three_with_standby();
     let late = observe(&mut situation, "n4", 300, INTERVAL);
     assert!(late.health.healthy);
-    // The server is only suspect: `doubts` lists its failed checks.
     assert_eq!(late.health.doubts[0].code(), "last-contact");
     assert!(!observe(&mut situation, "n4", 300, INTERVAL).health.healthy);
     // Recovery takes two good samples out of three.
@@ -134,7 +127,7 @@ fn leadership_loss_does_not_count_as_flapping() {
 /// A dead voter and a dead non-voter that are due for removal, and a standby that is due for promotion.
 fn pending_cleanup() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5").nonvoter("n6");
-    // Let cleanup shrink the cluster below the voter count that it had while healthy, which is otherwise the minimum.
+    // The floor would keep the dead voter.
     situation.nonvoter("n7").failed("n5").failed("n6").config(|config| config.removal.floor_from_size = false)
 }
 
@@ -208,7 +201,6 @@ fn partitioned_leader_suspends_removals() {
         many = many.nonvoter(&server);
         let inputs = &mut many.inputs;
         inputs.view.stats.get_mut(&id(&server)).unwrap().last_contact = Some(Duration::from_secs(9));
-        // `samples` is a bitmap of recent failed health checks, newest in the lowest bit: the latest one has failed.
         inputs.memory.servers.get_mut(&id(&server)).unwrap().samples = 1;
     }
     let round = many.round(&StablePromoter);
@@ -246,7 +238,6 @@ fn tolerance_is_reported_per_failure_domain() {
     let state = spread.state(&Zones);
     let tolerance = state.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.best, state.failure_tolerance), (1, 1, 1));
-    // A zone is expendable if the quorum survives its loss.
     assert!(tolerance.domains.values().all(|domain| domain.expendable));
     assert_eq!((tolerance.domains["c"].voters, tolerance.domains["c"].standbys), (1, 1));
     // Two of three in one zone: one server may fail, but not that zone.
@@ -259,7 +250,6 @@ fn tolerance_is_reported_per_failure_domain() {
     assert_eq!((tolerance.worst, tolerance.domains["c"].healthy_voters), (0, 0));
     // A dead voter lowers the tolerance at once.
     assert_eq!(dead.failure_tolerance, 0);
-    // The optimistic tolerance counts failures one after another, with time to replace each failed voter.
     let stuck = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").failed("n2").nonvoter("n4");
     assert_eq!(
         stuck.state(&Zones).optimistic_failure_tolerance,

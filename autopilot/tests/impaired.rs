@@ -1,10 +1,4 @@
-//! How autopilot treats servers that are distant, hung, flapping, or outliers (much slower than most voters). It may
-//! demote such a voter, swap it atomically for a standby (a promotable non-voter), or report a finding (a condition
-//! that needs an operator).
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
-//! policy): `KeepThreeVoters` or the default `StablePromoter`. `memory` is the history that one round passes to the
-//! next.
+//! How autopilot treats servers that are distant, hung, flapping or outliers.
 
 use std::time::Duration;
 
@@ -54,7 +48,6 @@ impl Promoter for KeepThreeVoters {
     }
 }
 
-/// Three voters on a Raft implementation with atomic swaps.
 fn three_atomic() -> Situation {
     three_voters().with(|inputs| inputs.capabilities.atomic = true)
 }
@@ -89,8 +82,7 @@ fn flapping(situation: Situation, id: &str) -> Situation {
     })
 }
 
-/// Gives `slow` a commit time (what a write would take if it led) of 200 ms for the duration `lasted`, and the other
-/// servers one of 2 ms.
+/// Gives `slow` a commit time of 200 ms for the duration `lasted`, and the other servers one of 2 ms.
 fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
     for id in situation.inputs.known.servers.clone().keys().map(|id| id.as_str()) {
         situation = with_latency(situation, id, "commit-time", if id == slow { "200ms" } else { "2ms" });
@@ -101,7 +93,6 @@ fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
 #[test]
 fn thresholds_allow_for_distance() {
     assert!(distant(300).state(&StablePromoter).healthy);
-    // `Config::reference()` selects the rules of hashicorp/raft-autopilot.
     assert!(!distant(300).config(|config| *config = Config::reference()).state(&StablePromoter).healthy);
     let is_healthy = |threshold| {
         distant(300)
@@ -141,7 +132,6 @@ fn preview_predicts_unreachable_threshold() {
         view
     };
     let views = [5, 15, 25, 35, 45].map(view_after);
-    // Replace the recorded health samples with ones that are typical of these views.
     Preview::settle_health(&mut inputs, &views);
     assert_eq!(Preview::compute(&inputs, &StablePromoter).state.healthy_voters_count(), 1);
 }
@@ -149,7 +139,6 @@ fn preview_predicts_unreachable_threshold() {
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
     let (four, five) = (three_atomic().voter("n4"), three_atomic().voter("n4").voter("n5"));
-    // `step_text` describes the change that one round chooses, and is empty if there is none.
     assert_eq!(step_text(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(five, "n4"), &StablePromoter), "");
@@ -223,7 +212,6 @@ fn lasting_outlier_gives_up_leadership() {
         step_text(&outlier(three_atomic(), "n1", "30s"), &StablePromoter),
         "transfer leadership to server n2"
     );
-    // A cordon is an operator's order not to promote the server or make it the leader.
     assert_eq!(
         step_text(&outlier(three_atomic(), "n1", "30s").cordoned("n2"), &StablePromoter),
         "transfer leadership to server n3"
@@ -242,7 +230,6 @@ fn lasting_outlier_is_swapped_for_faster_standby() {
     assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &KeepThreeVoters), "");
     assert_eq!(step_text(&slow.clone().meta("n3", "keep", "pinned"), &KeepThreeVoters), "");
     assert_eq!(
-        // `FixedPromoter` always proposes the given changes.
         step_text(&slow.clone(), &FixedPromoter(Changes::default())),
         "",
         "this promoter proposes no standby"
@@ -258,7 +245,7 @@ fn demotion_waits_for_paired_promotion() {
     changes.promote(&"n9".into(), "nearer");
     changes.demote(&"n3".into(), "further");
     let early = three_atomic().nonvoter("n9").healthy_for("n9", ms(1));
-    // n9 is within its stabilization time (probation), so the demotion waits too.
+    // n9 is on probation, so the demotion waits too.
     assert_eq!(refusals(&early, &FixedPromoter(changes.clone())), ["probation", "awaits-promotion"]);
 
     changes.demote(&"n4".into(), "surplus");

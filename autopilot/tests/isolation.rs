@@ -1,6 +1,5 @@
-//! Isolation from an engine (Raft implementation), application or promoter (voter selection policy) that blocks its
-//! thread, panics or returns invalid data: the fault is reported, rounds (control loop iterations) continue without
-//! acting on the data, and `stop` completes.
+//! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the fault
+//! is reported, rounds continue without acting on the data, and `stop` completes.
 //!
 //! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
 
@@ -98,7 +97,6 @@ impl ApplicationIntegration for Gated<FakeApplication> {
         self.inner.notify_events(events).await;
     }
 
-    // The ledger is autopilot's state that survives a failover.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         self.gate.pass();
         self.inner.load_ledger().await
@@ -257,8 +255,7 @@ fn server(id: &str) -> Server {
     Server::voter(id, format!("{id}.test:8300"))
 }
 
-/// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot
-/// (`Config::reference`).
+/// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot.
 fn five_servers() -> (FakeCluster, FakeApplication) {
     let nonvoters = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(nonvoters).collect());
@@ -299,7 +296,6 @@ async fn dry_run(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
     tokio::time::timeout(TIMEOUT, retry).await.expect("the engine and the application should respond")
 }
 
-/// Whether the last plan reports a promoter fault.
 fn reports_promoter_fault(autopilot: &Autopilot) -> bool {
     autopilot.last_plan().decisions.iter().any(|decision| decision.reason.code() == "promoter-fault")
 }
@@ -425,7 +421,6 @@ impl ApplicationIntegration for InvalidApplication {
         Ok(ids.map(|id| KnownServer::alive(id, "")).into_iter().collect())
     }
 
-    // Witnesses are the servers that confirm or deny another's failure.
     async fn witnesses(&self, _: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         BTreeMap::from([("unknown".into(), Witnesses { dead: usize::MAX, alive: usize::MAX })])
     }

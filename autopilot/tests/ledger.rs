@@ -1,13 +1,4 @@
-//! Exporting the ledger (autopilot's state that survives a failover), and importing it on the next leader. It holds the
-//! operator overrides (the field `hand`), and in `memory` the health history, the usage of rate limits and the
-//! tombstones (records of removed servers).
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
-//! default voter selection policy. The standby n4 is a promotable non-voter, and a cordon is an override that bars a
-//! server from gaining a vote.
-//!
-//! An import can succeed in part: `refused` then says why the ledger's health history was rejected. A ledger is foreign
-//! if too few of its voters are members of the importing cluster.
+//! Exporting the ledger, and importing it on the next leader.
 
 use std::time::Duration;
 
@@ -36,7 +27,7 @@ fn next_leader(situation: &Situation) -> Situation {
     })
 }
 
-// Progress through probation (the stabilization time before a promotion) survives an election.
+// Progress through probation survives an election.
 #[test]
 fn next_leader_restores_health_history() {
     let ledger = exported(&three_with_standby().cordoned("n2").failed("n3"));
@@ -49,7 +40,6 @@ fn next_leader_restores_health_history() {
     assert!(next.inputs.overrides().cordoned.contains_key(&id("n2")));
     let round = next.round(&StablePromoter);
     assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }), "n4 has been healthy for an hour");
-    // The largest number of voters that were stable at the same time is restored too.
     assert_eq!(round.state.stable_size, Some(3));
     // A server that fails the new leader's first check restarts probation.
     let mut failing = next.clone().status("n4", NodeStatus::Failed);

@@ -1,5 +1,4 @@
-//! An application that replaces its promoter (the policy that selects voters) between two rounds (iterations of
-//! autopilot's control loop).
+//! An application that replaces its promoter between two rounds.
 
 use std::sync::Arc;
 
@@ -45,7 +44,6 @@ struct Application {
 impl Application {
     fn new(policy: Option<Allowlist>) -> Self {
         let inner = fake_application(&["n1", "n2", "n3"]);
-        // The rules of hashicorp/raft-autopilot.
         inner.set_config(Some(Config::reference()));
         Self { inner, policy: Arc::new(Mutex::new(policy)) }
     }

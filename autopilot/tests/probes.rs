@@ -1,11 +1,4 @@
-//! Write probes (no-op entries that show which servers can persist) and alarms, on an engine (Raft implementation)
-//! whose disks can hang or be slow. Time is paused.
-//!
-//! A probe decides whether a standby (a healthy non-voter) is promoted and whether a server may stop. A server that
-//! fails to persist it is `unproven`, and a slow disk is reported as a finding, a condition that needs an operator.
-//!
-//! `FakeCluster::silent` sets the time since the leader's last contact with a server, and `in_contact` resets it. An
-//! alarm is a fault that the engine itself reports, such as a full disk.
+//! Write probes and alarms, on an engine whose disks can hang or be slow. Time is paused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -131,8 +124,7 @@ fn findings(autopilot: &Autopilot) -> Vec<String> {
     autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }
 
-/// Returns the codes of the reasons why this server must not stop. For example, `quorum-after` means that the remaining
-/// voters would have no quorum.
+/// Returns the codes of the reasons why this server must not stop.
 async fn stop_blockers(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
     let response = autopilot.safe_to_stop(id).await.unwrap();
     assert_eq!(response.safe, response.reasons.is_empty());
@@ -187,7 +179,6 @@ async fn standby_with_newly_hung_disk_is_not_promoted() {
     engine.set_disk_latency("n4", HUNG);
     sleep_secs(30).await;
     assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
-    // Replaying the recorded control loop iterations with the default policy gives the same decisions.
     let replayed =
         autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
     assert!(replayed.iter().all(|round| !round.differs()));
@@ -255,13 +246,10 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
     assert!(autopilot.state().healthy);
 }
 
-/// A server that is approved to stop counts as down until it restarts. Meanwhile it is listed in `leaving`, and other
-/// stops are refused with the code `stop-hold`.
 #[tokio::test(start_paused = true)]
 async fn stop_approval_ends_on_restart_not_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
     let boot = |number| {
-        // The `incarnation` is the generation of the process, which each start raises.
         application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") });
     };
     boot(1);

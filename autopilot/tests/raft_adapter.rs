@@ -1,7 +1,4 @@
-//! Autopilot on real `raft` servers with an in-memory network and storage. Each server has a supervisor, which starts a
-//! run of autopilot whenever that server leads.
-//!
-//! `reference()` selects the settings of hashicorp/raft-autopilot.
+//! Autopilot on real `raft` servers with an in-memory network and storage.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, RwLock};
@@ -78,7 +75,6 @@ async fn autopilot_promotes_removes_and_follows_leadership() {
         state.healthy && state.server(&dead).is_none()
     })
     .await;
-    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), std::slice::from_ref(&dead));
 
     let before = servers[leader].supervisor().current().unwrap();
@@ -118,8 +114,6 @@ fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
 async fn new_server_replaces_dead_voter_atomically() {
     let network = MemoryNetwork::new();
     let application = FakeApplication::default();
-    // With `floor_from_size`, cleanup never goes below a floor: the number of voters that the cluster had while all of
-    // them were healthy and stable (`stable_size`). `swap` allows atomic replacement.
     let removal = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
     application.set_config(Some(Config {
         last_contact_threshold: Duration::from_secs(3),
@@ -208,8 +202,7 @@ async fn server_owned_by_autopilot_runs_until_supervisor_stops() {
     timeout(TIMEOUT, ended).await.expect("the server should stop with its last handle");
 }
 
-/// A state machine that stores the latest ledger (autopilot's state that survives a failover). `apply` blocks while
-/// `gate` is write-locked.
+/// A state machine that stores the latest ledger. `apply` blocks while `gate` is write-locked.
 #[derive(Clone, Default)]
 struct LedgerMachine {
     newest: Arc<Mutex<Option<Vec<u8>>>>,
@@ -295,7 +288,6 @@ async fn override_survives_failover_to_lagging_state_machine() {
         let _ = released.recv();
     });
     is_locked.await.unwrap();
-    // A cordon is an operator override that bars a server from gaining a vote or leadership.
     wait_until("the cordon is acknowledged", async || first.cordon("n3", "noisy disk").await.is_ok()).await;
     servers[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
     let second = run(successor).await;
@@ -368,7 +360,6 @@ impl TestCluster for RaftCluster {
         self.running.iter().map(TestServer::adapter).collect()
     }
 
-    /// The new server that the suite adds.
     fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {
         ("n4".into(), "n4:1".into())
     }

@@ -1,5 +1,5 @@
 //! Runs autopilot's conformance suite for Raft implementations under faults on the `raft` crate, in memory and with
-//! time paused. An adapter is a server's implementation of `Cluster`, the trait through which autopilot controls Raft.
+//! time paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,6 @@ impl TestCluster for Servers {
         self.running.values().map(TestServer::adapter).collect()
     }
 
-    /// The new server that the suite adds.
     fn newcomer(&self) -> (ServerId, ServerAddress) {
         ("n4".into(), "n4:1".into())
     }
@@ -72,7 +71,6 @@ impl FaultyCluster for Servers {
         self.hung_disks[&server.id].store(true, Ordering::Relaxed);
     }
 
-    /// Partitions the server from all others.
     async fn cut_off(&mut self, server: &Server) {
         self.network.isolate(server.address.clone());
     }

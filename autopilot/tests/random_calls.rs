@@ -1,8 +1,7 @@
 //! Random sequences of public API calls, against a Raft implementation and an application that randomly respond, hang,
 //! panic or refuse. Every call must return, every stop must complete, and no state may remain.
 //!
-//! After a stop or a leadership transfer, a new run (instance) of autopilot starts, with or without the ledger, the
-//! state that the previous one stored.
+//! After a stop or a leadership transfer, a new run starts, with or without the previous one's ledger.
 
 use std::time::Duration;
 
@@ -57,7 +56,6 @@ impl Rng {
 fn inject_fault(rng: &mut Rng, cluster: &FakeCluster, application: &FakeApplication) {
     let server = rng.server();
     match rng.below(12) {
-        // How the fake cluster responds to status queries, and to membership changes.
         0 => cluster.views(rng.behaviour()),
         1 => cluster.changes(rng.behaviour()),
         2 => application.behave(rng.behaviour()),
@@ -79,7 +77,6 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
     let lasts = Duration::from_secs(rng.below(90));
     match rng.below(22) {
         0 => drop(autopilot.add_server(server.clone(), format!("{server}.test:8300")).await),
-        // The server's own request to join, with the restart counter of its process.
         1 => drop(autopilot.admit(server.clone(), "elsewhere:1", Some(rng.below(3))).await),
         2 => drop(autopilot.remove_server(server).await),
         3 => drop(autopilot.remove_dead_servers().await),
@@ -89,7 +86,6 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
                 drop(autopilot.apply(proposal).await);
             }
         }
-        // A cordoned server gains no vote or leadership, and a drained one also gives them up.
         6 => drop(autopilot.cordon(server, "random").await),
         7 => drop(autopilot.uncordon(server).await),
         8 => drop(autopilot.drain(server, "random").await),
@@ -102,7 +98,6 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
             drop(autopilot.apply_override(OverrideRequest::Schedule { server, starts_in, lasts, why }).await);
         }
         13 => drop(autopilot.safe_to_stop(server).await),
-        // Tombstones are the records of removed servers.
         14 => drop((autopilot.audit().await, autopilot.tombstones().await)),
         15 => drop((autopilot.ledger().await, autopilot.records().await)),
         16 => drop(autopilot.voters_count().await),

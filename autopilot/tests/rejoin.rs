@@ -1,5 +1,4 @@
-//! A voter that dead server cleanup removed rejoins the cluster. Until then it still counts towards `stable_size`, the
-//! number of voters that autopilot maintains. The tests run on tokio's paused clock.
+//! A voter that dead server cleanup removed rejoins the cluster. The tests run on tokio's paused clock.
 
 use std::time::Duration;
 
@@ -37,7 +36,6 @@ async fn stable_size_counts_removed_voter_until_operator_confirms() {
     let alice = autopilot.acting_as(Actor::named("alice"));
     alice.remove_server("n5").await.expect("confirming an automatic removal succeeds");
     assert_eq!(autopilot.state().stable_size, Some(4));
-    // A tombstone records who removed a server, and why.
     let tombstones = autopilot.tombstones().await.expect("autopilot is running");
     assert_eq!((tombstones[0].by.as_str(), tombstones[0].why.code()), ("alice", "requested"));
     let again = alice.remove_server("n5").await;
@@ -45,8 +43,7 @@ async fn stable_size_counts_removed_voter_until_operator_confirms() {
     autopilot.stop().await;
 }
 
-/// Promotions normally wait for a reconciliation, the periodic check for membership changes. With the default
-/// intervals, the next one could be ten seconds away.
+/// Promotions normally wait for a reconciliation. With the default intervals, the next one could be ten seconds away.
 #[tokio::test(start_paused = true)]
 async fn returning_voter_is_promoted_before_next_reconciliation() {
     let (cluster, application, autopilot) = four_of_five().await;

@@ -1,13 +1,4 @@
 //! Limits on dead server cleanup, atomic voter swaps, and voters that return after removal.
-//!
-//! Cleanup removes failed servers and stale ones (members that the application does not know), and records each removal
-//! in a tombstone. It limits the removals per time window (the budget), and may ask other servers (witnesses) to
-//! confirm a failure. It keeps a minimum number of voters (the floor), by default the `stable_size` that the cluster
-//! had when all were stable, so a dead voter may stay until a standby (a non-voter past its stabilization time, or
-//! probation) replaces it.
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
-//! policy), by default `StablePromoter`. `memory` is the history that one round passes to the next.
 
 use std::time::Duration;
 
@@ -41,10 +32,8 @@ fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
         by: &Actor::AUTOPILOT,
         why: &planned.reason,
         index: None,
-        // The generation of the server's process is unknown.
         incarnation: None,
     };
-    // Records the step in the history.
     inputs.memory.performed(&planned.step, &performed);
 }
 
@@ -129,7 +118,7 @@ fn graceful_leave_and_requested_cleanup_bypass_floor() {
     let steps = run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
     assert_eq!(left.inputs.memory.stable_size, Some(4));
-    // A requested cleanup (`Mode::Prune`) ignores the floor.
+    // A requested cleanup ignores the floor.
     let requested = five_voters().failed("n5").with(|inputs| {
         inputs.memory.stable_size = Some(5);
         inputs.mode = autopilot::core::Mode::Prune;
@@ -233,7 +222,6 @@ fn server_installing_snapshot_is_not_removed() {
         let stats =
             autopilot::health::ServerStats { last_contact, ..autopilot::health::ServerStats::default() };
         inputs.view.stats.insert(id("n4"), stats);
-        // The leader is sending it a snapshot. A new server counts as "joining" while it catches up.
         inputs.view.installing.insert(id("n4"));
     });
     assert_eq!(run_for(&mut situation, Duration::from_secs(300), &StablePromoter), []);
@@ -306,7 +294,6 @@ fn dead_voter_is_swapped_atomically_if_supported() {
     let after = planned.step.apply(&situation.inputs.view.configuration).unwrap();
     assert_eq!((after.voters_count(), after.is_voter(&id("n6"))), (5, true));
     assert!(after.server(&id("n5")).is_none());
-    // The server's explanation mentions the swap.
     let explained = autopilot::core::explain(&round.state, &round.plan, &id("n6")).unwrap();
     assert!(explained.to_string().contains("Next step: replace failed voter n5 with standby n6."));
 }
@@ -317,7 +304,6 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     let new =
         five_voters().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
     assert_eq!(step(&new), None, "probation, and the floor");
-    // A cordon is an operator override that blocks a server's promotion.
     let cordoned = five_voters().nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
     assert_eq!(step(&cordoned), None);
     let short = five_voters().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
@@ -397,13 +383,11 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
         edit_stats(&mut dying.inputs.view, server, |stats| stats.last_contact = Some(Duration::from_secs(1)));
     }
     let state = run(&dying).state;
-    // n5 is suspect: `doubts` lists the checks that it has just failed.
     assert!(state.servers[&id("n5")].health.healthy && !state.servers[&id("n5")].health.doubts.is_empty());
     let demoted = dying.round(&Demotes(&["n3"]));
     assert_eq!(demoted.plan.step, None);
     let refused = decision(&demoted, "n3", Action::Demote);
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
-    // A drain is an operator's request that a server give up its vote.
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
     let response =
@@ -475,7 +459,6 @@ fn requested_removals_count_against_budget() {
     memory.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &performed);
     assert_eq!((memory.removals.len(), memory.voter_removed_at), (1, Some(performed.at)));
     performed.at = autopilot::Time::from_millis(9);
-    // Records a removal; the flag says whether the server was a voter.
     memory.removed(&id("n4"), false, &performed);
     assert_eq!((memory.removals.len(), memory.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
     memory.removed(&id("n3"), true, &performed);

@@ -1,9 +1,4 @@
-//! Rate limits never delay a repair (the replacement of a failed voter by a standby, a promotable non-voter), and any
-//! other cause of delay is reported as a finding (a condition that needs an operator).
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
-//! policy): `ReplaceUnhealthy` or the default `StablePromoter`. `memory` is the history that one round passes to the
-//! next.
+//! Rate limits never delay a repair, and any other cause of delay is reported as a finding.
 
 use std::time::Duration;
 
@@ -36,8 +31,7 @@ impl Promoter for ReplaceUnhealthy {
     }
 }
 
-/// Three voters, on a Raft implementation that cannot swap a voter atomically. `stable_size` is the number of voters
-/// that autopilot maintains: the most that were healthy together for the stabilization time.
+/// Three voters, on a Raft implementation that cannot swap a voter atomically.
 fn three() -> Situation {
     Situation::new("n1")
         .voter("n2")
@@ -45,8 +39,8 @@ fn three() -> Situation {
         .with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
 }
 
-/// Three voters, with the rate limits on removals (the budget) and on all changes used up. The cool-down, the minimum
-/// pause after a voter's removal, has just begun.
+/// Three voters, with the removal budget and the rate limit on all changes used up. The removal cool-down has just
+/// begun.
 fn exhausted() -> Situation {
     three().with(|inputs| {
         (inputs.memory.removals, inputs.memory.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
@@ -62,7 +56,6 @@ fn findings(situation: &Situation) -> String {
 #[test]
 fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
-    // `step_text` describes the change that one round chooses, and is empty if there is none.
     assert_eq!(step_text(&broken, &ReplaceUnhealthy), "promote server n4 at n4.test:8300");
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
     assert_eq!(step_text(&atomic, &ReplaceUnhealthy), "replace voter n3 with standby n4");
@@ -95,13 +88,12 @@ fn failed_repair_is_retried_if_nothing_else_is_due() {
 
 #[test]
 fn server_counts_once_against_budget() {
-    // The same server is first swapped out or demoted, and then removed. `class` is the way in which it is dead.
+    // The same server is first swapped out or demoted, and then removed.
     let inputs = three().failed("n3").inputs;
     let (at, term, by, why) = (inputs.now, inputs.term, &Actor::AUTOPILOT, &Reason::Stale);
     let performed = Performed { at, term, by, why, index: None, incarnation: None };
     let swap = Step::Swap { id: "n4".into(), address: "n4".into(), out: "n3".into(), class: None };
     for first in [swap, Step::Demote { id: "n3".into() }] {
-        // `Run` is the state that autopilot keeps during one term of leadership.
         let mut run = Run::new(term, at, MINUTE, MINUTE);
         run.memory = inputs.memory.clone();
         run.performed(&first, &performed);
@@ -115,7 +107,6 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
     let mut paused = three().failed("n3").nonvoter("n4");
     paused.apply_override(OverrideRequest::Pause { lasts: MINUTE, why: String::new() });
     let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
-    // A cordon bars a server from promotion and leadership. A drain also takes its vote away.
     for (situation, remedy) in [
         (paused, "resume autopilot"),
         (three().failed("n3").nonvoter("n4").cordoned("n4"), "uncordon it"),
@@ -135,7 +126,6 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
 
 #[test]
 fn unreachable_leader_transfers_leadership() {
-    // Witnesses are the other servers, which report whether they consider the leader, n1, dead or alive.
     let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };

@@ -1,5 +1,4 @@
-//! The supervisor restarts a run (autopilot's task on the leader) that dies of an uncaught panic, injected here through
-//! the `tracing` subscriber.
+//! The supervisor restarts a run that dies of an uncaught panic, injected here through the `tracing` subscriber.
 //!
 //! The subscriber must be global, because `tracing` caches a callsite's interest from the first thread that reaches it.
 //! So this test has its own process.
@@ -45,7 +44,6 @@ async fn crashed_run_restarts_with_exponential_backoff() {
     tracing::subscriber::set_global_default(PanickingSubscriber(3.into())).expect("no subscriber is set yet");
     let (_leadership, watched) = watch::channel(Leadership::Leader { term: Term(1) });
     let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
-    // The application reports n1 as alive.
     let builder = Autopilot::builder(cluster, FakeApplication::knowing(&["n1"])).clock(runtime_clock());
     let supervisor = supervise(WatchedLeadership::from(watched), builder);
     let start = tokio::time::Instant::now();

@@ -1,7 +1,4 @@
-//! Autopilot with an engine (the Raft implementation) or an application that is slow, hangs or panics.
-//!
-//! `cluster.views` and `cluster.changes` set how the fake engine responds to status queries and to membership changes.
-//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot.
+//! Autopilot with an engine or an application that is slow, hangs or panics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,8 +133,8 @@ async fn outdated_step_is_skipped_and_reported() {
     cluster.silent("n5", Duration::from_secs(60));
     let (query_delay, notify_delay) = (Duration::from_millis(700), Duration::ZERO);
     let application = SlowApplication { inner: application, query_delay, notify_delay };
-    // A control loop iteration takes longer than the interval, so its inputs are outdated by the time it plans a
-    // change. Two in a row do not yet count as a process pause.
+    // A round takes longer than the interval, so its inputs are outdated by the time it plans a change. Two in a row do
+    // not yet count as a process pause.
     let short = Duration::from_secs(1);
     let intervals = autopilot::config::Intervals {
         update: short,

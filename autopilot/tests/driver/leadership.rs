@@ -1,8 +1,4 @@
-//! Changes that coincide with a loss of leadership or a new term in the engine, the Raft implementation that autopilot
-//! controls.
-//!
-//! A supervisor starts autopilot whenever the server leads, and each such run ends with its term.
-//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot.
+//! Changes that coincide with a loss of leadership or a new term in the engine.
 
 use std::time::Duration;
 
@@ -133,7 +129,6 @@ async fn change_that_ends_leadership_still_emits_event() {
         let events = application.events();
         let last = events.last().unwrap();
         assert_eq!(last.what, expected);
-        // The event names the configuration index and the inputs on which the change was decided.
         assert!(last.decided_on.is_some() && last.inputs.is_some());
         supervisor.stop().await;
     }

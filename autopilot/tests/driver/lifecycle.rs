@@ -1,8 +1,6 @@
-//! Starting and stopping a run (autopilot's task for one term of leadership), its published state, and the supervisor
-//! that starts a run whenever the server leads.
+//! Starting and stopping a run, its published state, and the supervisor.
 //!
-//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. A
-//! test name that starts with an id such as `s2_` guards against that defect of hashicorp/raft-autopilot (listed in
+//! A test name that starts with an id such as `s2_` guards against that defect of hashicorp/raft-autopilot (listed in
 //! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::sync::Arc;
@@ -146,7 +144,6 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
     let (cluster, application) = (fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());
-    // Each regular control loop iteration leaves a record of its inputs.
     let records = autopilot.records().await.unwrap().len();
     sleep(Duration::from_millis(100)).await;
     cluster.edit(|view| view.configuration = Configuration::new(vec![Server::voter("n1", "moved:1")]));

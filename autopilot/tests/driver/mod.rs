@@ -13,8 +13,8 @@ use tokio::sync::broadcast;
 
 use crate::support::fakes::fake_application;
 
-/// An application that reports `ids` as alive and uses `Config::reference()`, the rules of hashicorp/raft-autopilot.
-/// The `overrides` tests cover the default rules.
+/// An application that reports `ids` as alive and uses `Config::reference()`. The `overrides` tests cover the default
+/// rules.
 fn reference_application(ids: &[&str]) -> FakeApplication {
     let application = fake_application(ids);
     application.set_config(Some(Config::reference()));

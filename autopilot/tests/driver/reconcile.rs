@@ -1,8 +1,4 @@
-//! Automatic promotions, which follow probation (the stabilization time), and automatic removals.
-//!
-//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. The
-//! reason `engine-refused` means that the Raft implementation rejected a change. `fake_cluster` takes the voters and
-//! the non-voters. Its `silent` sets the time since a server's last contact, and `performed` lists the changes made.
+//! Automatic promotions and removals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -79,7 +75,6 @@ async fn cleanup_removes_dead_servers_and_notifies_application() {
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     sleep_secs(20).await;
     assert_eq!(cluster.ids(), [id("n1"), id("n2")]);
-    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), [id("n3")]);
     autopilot.stop().await;
 }

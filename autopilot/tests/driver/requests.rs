@@ -1,9 +1,4 @@
-//! Membership changes that are requested from autopilot and carried out by the engine (the Raft implementation), and
-//! their audit log.
-//!
-//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. A
-//! member that it does not report is stale. `fake_cluster` takes the voters and the non-voters. Its `silent` sets the
-//! time since a server's last contact, and `performed` lists the changes made.
+//! Membership changes that are requested from autopilot and carried out by the engine, and their audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +27,6 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     let report = autopilot.remove_dead_servers().await.unwrap();
-    // `class` is the kind of dead server.
     let removed: Vec<_> = report.removed.iter().map(|r| (r.id.as_str(), r.class, r.index)).collect();
     assert_eq!(
         removed,
@@ -40,7 +34,6 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
     );
     let kept: Vec<_> = report.kept.iter().map(|k| (k.id.as_str(), k.reason.code())).collect();
     assert_eq!(kept, [("n3", "min-quorum")]);
-    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), [id("n4")]);
     autopilot.stop().await;
 }
@@ -85,7 +78,7 @@ async fn address_takeover_protects_live_servers_and_quorum() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    // n9 asks to join (`admit`), with a restart counter of 1, at the address of a server that still responds.
+    // n9 asks to join at the address of a server that still responds.
     let refused = autopilot.admit("n9", "n2.test:8300", Some(1)).await.unwrap_err();
     let AddServerError::AddressTaken { id: new_id, server, reason } = &refused else { panic!("{refused}") };
     assert_eq!((new_id, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));
@@ -163,7 +156,6 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
             }
             false => drop(autopilot.remove_server("n5").await.unwrap_err()),
         }
-        // A tombstone records a removed server, so that it does not rejoin automatically.
         assert_eq!(autopilot.tombstones().await.unwrap(), []);
         cluster.edit(|view| {
             let removal = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };

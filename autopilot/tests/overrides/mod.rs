@@ -1,5 +1,4 @@
-//! Operator overrides: cordons (a server gains no vote or leadership), drains (it also gives them up), pauses,
-//! maintenance windows and stop approvals.
+//! Operator overrides: cordons, drains, pauses, maintenance windows and stop approvals.
 
 mod persistence;
 mod planning;

@@ -1,11 +1,4 @@
-//! Operator overrides and tombstones (records of removed servers) are stored in the ledger, autopilot's state that
-//! survives a failover. Time is paused.
-//!
-//! Most tests set a cordon, the override that bars a server from gaining a vote or leadership, then stop that run of
-//! autopilot and start another in the next term. A fake's `Behaviour` makes its calls hang, panic, or respond normally
-//! (`Answer`).
-//! On the fake cluster, `silent` sets the time since a server's last response, and `performed` lists the membership
-//! changes made so far.
+//! Overrides and tombstones survive a failover in the ledger. Time is paused.
 
 use std::time::Duration;
 
@@ -84,7 +77,6 @@ async fn overrides_survive_delayed_ledger_load() {
         let state = next.state();
         assert!(next.now().since(state.at) < Duration::from_secs(10), "health checks should continue");
         let deferred = state.servers[&id("n4")].blocked_by.as_ref().unwrap();
-        // The overrides ("orders") have not been loaded.
         assert_eq!(deferred.reason.code(), "orders-unread");
         for refused in [next.cordon("n2", "").await, next.uncordon("n4").await] {
             let Err(OverrideError::Request(error)) = refused else { panic!("{refused:?}") };
@@ -175,7 +167,6 @@ async fn override_is_acknowledged_only_once_stored() {
         cluster.edit(|view| view.term = Term(2));
         let next = builder.start(Term(2)).await;
         assert_eq!(next.last_overrides().cordoned[&id("n2")].why, "bad disk");
-        // `leaving` lists the servers that are approved to stop.
         assert_eq!(next.last_overrides().leaving.len(), 1);
         next.stop().await;
     }
@@ -226,7 +217,6 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
             .paused
             .clone()
             .expect("autopilot pauses when the overrides are unknown");
-        // `order` holds the author and reason of the pause.
         assert_eq!(pause.order.by, Actor::AUTOPILOT);
         assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
         assert_eq!(cluster.performed(), []);

@@ -1,9 +1,4 @@
-//! How operator overrides affect the plan of a single round (one iteration of the control loop). A cordoned server
-//! gains no vote or leadership; a drained one also gives them up, if possible in an atomic swap with a standby (a
-//! promotable non-voter). A server that is approved to stop counts as down until it restarts or the approval expires.
-//!
-//! `Situation` builds a round's inputs, in which `hand` holds the overrides, `hand.leaving` the expiry of each stop
-//! approval, and `memory` the history of earlier rounds. `Situation::plain` uses the rules of hashicorp/raft-autopilot.
+//! How operator overrides affect the plan of a single round.
 
 use std::time::Duration;
 
@@ -121,7 +116,6 @@ fn pause_expires_and_allows_requests() {
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "paused"));
     assert_eq!(deferred.reason.to_string(), "paused by alice (audit), 90.0s left");
     assert_eq!(round.next_wake, Some(paused.inputs.now + Duration::from_secs(90)));
-    // `Prune` is an operator's request to remove dead servers.
     let requested = paused.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
     assert!(matches!(step(&requested), Some(Step::Remove { .. })), "a request should bypass the pause");
     let expired = paused.with(|inputs| inputs.now = inputs.now + Duration::from_secs(90));
@@ -243,7 +237,6 @@ fn steps_do_not_rely_on_stopping_servers() {
     );
 }
 
-/// An eviction removes a member to free its address for a new server.
 #[test]
 fn evictions_are_checked_cumulatively() {
     let seven = ["n2", "n3", "n4", "n5", "n6", "n7"].into_iter().fold(Situation::new("n1"), Situation::voter);
@@ -301,7 +294,6 @@ fn overrides_are_bounded() {
     assert_eq!(refused, Err(InvalidOverride::TooLong { bytes: Overrides::TEXT_BYTES_MAX + 1 }));
     for lasts in [Duration::ZERO, Overrides::SPAN_MAX + Duration::from_secs(1)] {
         let refused = overrides.apply(OverrideRequest::Pause { lasts, why: String::new() }, &by, now);
-        // The duration is zero or too long.
         assert_eq!(refused, Err(InvalidOverride::Span));
     }
     let json = serde_json::to_string(&cordon(1, "why")).unwrap();

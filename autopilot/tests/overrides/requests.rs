@@ -1,6 +1,4 @@
-//! Requests to a running autopilot: drains (a server gives up its vote and leadership), pauses, graceful leaves and
-//! stop approvals. A server that is approved to stop counts as down until it restarts or the approval expires after
-//! `Overrides::LEAVING`. Time is paused.
+//! Requests to a running autopilot: drains, pauses, graceful leaves and stop approvals. Time is paused.
 
 use std::time::Duration;
 
@@ -39,14 +37,12 @@ async fn drain_is_executed_audited_and_lifted() {
             (EventKind::Draining, "alice"),
             (EventKind::Demoted, "autopilot"),
             (EventKind::DrainDone, "autopilot"),
-            // The stop approval.
             (EventKind::Released, "alice"),
             (EventKind::Undrained, "alice"),
             (EventKind::Promoted, "autopilot"),
         ]
     );
     let demoted = &audit[1];
-    // `decided_on` is the index of the configuration on which the change was based.
     assert_eq!((demoted.decided_on, demoted.term), (Some(autopilot::LogIndex(1)), TERM));
     assert!(demoted.index > demoted.decided_on);
     assert_eq!(demoted.reason.to_string(), "drained by alice (new disk)");
@@ -88,7 +84,6 @@ async fn pause_expiry_is_audited() {
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
     sleep_secs(55).await;
     assert_eq!(cluster.performed(), []);
-    // `order` says who set the override and why.
     assert_eq!(autopilot.last_overrides().paused.as_ref().unwrap().order.why, "release");
     sleep_secs(20).await;
     assert_eq!(cluster.voters().len(), 2);
@@ -96,7 +91,6 @@ async fn pause_expiry_is_audited() {
     let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
     assert_eq!(kinds, [EventKind::Paused, EventKind::Resumed, EventKind::Promoted]);
     let refused = autopilot.pause(Duration::ZERO, "").await.unwrap_err();
-    // A duration of zero is invalid.
     assert_eq!(refused, OverrideError::Refused(InvalidOverride::Span));
     autopilot.stop().await;
 }
@@ -148,8 +142,6 @@ async fn readding_a_server_clears_its_stop_approval() {
 async fn removed_server_cannot_rejoin_until_restarted_or_added() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = fake_application(&["n1", "n2", "n3"]);
-    // Each start of a server's process raises its `incarnation`. The tombstone (the record of a removal) keeps the
-    // removed one from joining by its own request (`admit`).
     application.know(KnownServer { incarnation: Some(7), ..KnownServer::alive("n3", "n3.test:8300") });
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
@@ -194,8 +186,7 @@ async fn needed_voter_leaves_only_with_a_replacement() {
     cluster.silent("n3", Duration::from_secs(5));
     application.status("n3", NodeStatus::Failed);
     let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
-    // The quorum needs n2, and the cordon (a ban on promotion) keeps n4 from replacing it. `soon` would mean that a
-    // replacement may be ready within seconds.
+    // The quorum needs n2, and the cordon keeps n4 from replacing it.
     let refusal = LeaveResponse::Needed { reason, soon: false };
     assert_eq!(autopilot.leave("n2").await.unwrap(), refusal);
     assert_eq!(cluster.performed(), []);

@@ -10,7 +10,6 @@ use super::{members, replay, text};
 
 #[test]
 fn add_server_matches_reference() {
-    // Runs `check` on every recorded case.
     replay("add_server", check);
 }
 
@@ -29,7 +28,6 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         assert!(calls.is_empty() && error_kind == "raft_config", "{name}");
         return BTreeSet::new();
     }
-    // The names of the allowed differences from the reference (see `README.md`) that this case needs.
     let mut rules = BTreeSet::new();
     let configuration = Configuration::new(members(&case["raft_config"]));
     let server = &case["server"];

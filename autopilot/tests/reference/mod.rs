@@ -4,10 +4,10 @@
 //! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
 //! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.
 
-mod add_server; // Adding a server.
-mod prune; // Dead server cleanup.
-mod reconcile; // The order of promotions, demotions and leadership transfers.
-mod state; // Health and failure tolerance.
+mod add_server;
+mod prune;
+mod reconcile;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -151,8 +151,7 @@ fn stats(value: &Value) -> ServerStats {
     }
 }
 
-/// Builds a server state in which only the recorded fields matter. The others come from the test fixture `Situation`
-/// and `StablePromoter`, the default voter selection policy.
+/// Builds a server state in which only the recorded fields matter.
 fn member(id: &str, recorded: &Value) -> ServerState {
     let mut server = Situation::new(id).state(&StablePromoter).servers.remove(&ServerId::from(id)).unwrap();
     server.raft_state = raft_state(&recorded["state"]);
@@ -177,8 +176,8 @@ fn server_order_matches_reference() {
     });
 }
 
-/// Builds the inputs of a round (one control loop iteration) from the recorded servers, whose health history goes
-/// into `memory`. The recording names no leader, which affects no other server.
+/// Builds the inputs of a round from the recorded servers. The recording names no leader, which affects no other
+/// server.
 fn promoter_inputs(case: &Value) -> Inputs {
     let mut inputs = Situation::new("the leader").inputs;
     inputs.now = time(&case["now"]);
@@ -222,15 +221,13 @@ fn stable_promoter_matches_reference_after_probation() {
             assert_eq!(actual.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
             assert_eq!(actual.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
         }
-        // No operator overrides (`hand`) are active.
         let input = PromoterInput { now, config: &config, state: &state, hand: &Overrides::default() };
         let changes = StablePromoter.changes(&input);
         assert!(changes.demotions.is_empty() && changes.leader.is_none());
         let promoted: Vec<_> = changes.promotions.iter().map(|change| change.server.as_str()).collect();
         let expected = texts(&case["expected"]["promotions"]);
         assert!(promoted.iter().all(|id| expected.contains(id)), "{name}");
-        // The reference skips probation (the stabilization time) for a while after an election. This crate always
-        // applies it to non-voters.
+        // The reference skips probation for a while after an election. This crate always applies it to non-voters.
         let early: Vec<_> = expected.iter().filter(|id| !promoted.contains(*id)).collect();
         for id in &early {
             let stable_at = time(&case["servers"][**id]["stable_since"]) + config.server_stabilization_time;

@@ -1,9 +1,8 @@
 //! Compares dead server cleanup with the recorded decisions of hashicorp/raft-autopilot, the reference. Each allowed
 //! difference is a named rule in `README.md`.
 //!
-//! Each case runs rounds (control loop iterations) until no more removals are planned. A dead server is either failed,
-//! or stale: a member that the application does not know. In a recorded case, `filter_drop` lists the dead servers that
-//! the voter selection policy keeps, and `fail_remove` those whose removal fails.
+//! Each case runs rounds until no more removals are planned. In a recorded case, `filter_drop` lists the dead servers
+//! that the promoter keeps, and `fail_remove` those whose removal fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -21,7 +20,7 @@ use serde_json::Value;
 
 use super::{config, members, replay, text, texts};
 
-/// A promoter (voter selection policy) that keeps the listed servers, and records which servers are dead.
+/// A promoter that keeps the listed servers, and records which servers are dead.
 struct ScriptedPromoter {
     keep: BTreeSet<ServerId>,
     /// Whether each known server is of a node type that may vote.
@@ -66,7 +65,6 @@ fn status(case: &Value, id: &ServerId) -> Option<NodeStatus> {
 
 /// The recordings name no leader, so this picks the first alive voter, or else the first voter.
 fn inputs(case: &Value) -> Inputs {
-    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.config = (!case["config"].is_null()).then(|| config(&case["config"]));
     if let Some(config) = &mut inputs.config {

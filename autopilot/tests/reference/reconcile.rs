@@ -1,5 +1,5 @@
-//! Compares the order in which a round (control loop iteration) considers the changes of a promoter (voter selection
-//! policy) with the recorded decisions of hashicorp/raft-autopilot, the reference.
+//! Compares the order in which a round considers the changes of a promoter with the recorded decisions of
+//! hashicorp/raft-autopilot, the reference.
 //!
 //! Safety checks and the limit of one change per round are ignored. Each allowed difference is a named rule in
 //! `README.md`.
@@ -21,7 +21,6 @@ use crate::support::rounds::FixedPromoter;
 /// Builds inputs in which each server has its recorded health. Unhealthy servers do not respond to the leader.
 fn inputs(case: &Value) -> Inputs {
     let state = &case["state"];
-    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     let servers = state["servers"].as_object().unwrap();
     let times = servers.values().map(|server| time(&server["stable_since"]));

@@ -1,8 +1,8 @@
-//! Compares the state that a round (control loop iteration) computes with the recordings of hashicorp/raft-autopilot,
-//! the reference. Each state follows from the previous one, and each allowed difference is a named rule in `README.md`.
+//! Compares the state that a round computes with the recordings of hashicorp/raft-autopilot, the reference. Each state
+//! follows from the previous one, and each allowed difference is a named rule in `README.md`.
 //!
 //! A recorded case is a `chain` of steps, each with the inputs and the `expected` state of one round. `rules` collects
-//! the names of the rules that a case needed. A node type is the role label that a promoter gives a server.
+//! the names of the rules that a case needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::{config, members, raft_state, replay, stats, text, texts, time};
 
-/// A promoter (voter selection policy) that assigns node types and proposes no changes.
+/// A promoter that assigns node types and proposes no changes.
 struct FixedNodeTypes(BTreeMap<ServerId, NodeType>);
 
 impl Promoter for FixedNodeTypes {
@@ -47,12 +47,10 @@ fn known(step: &Value) -> KnownServers {
 }
 
 fn inputs(step: &Value, memory: History) -> Inputs {
-    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.now = time(&step["now"]);
     inputs.config = Some(config(&step["config"]));
     inputs.known = known(step);
-    // Compute the state, but plan no change.
     inputs.mode = Mode::Watch;
     // The reference never expires stats.
     inputs.stats_age_max = Duration::from_secs(u64::from(u32::MAX));

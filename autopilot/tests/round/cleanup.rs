@@ -1,15 +1,4 @@
-//! Which dead servers a round (one control loop iteration) removes, and in which order. A dead server is either failed,
-//! or stale: a member that the application does not know.
-//!
-//! `Situation` builds the inputs, including the health history (`memory`); `Situation::plain` and `reference_cluster`
-//! use the rules of hashicorp/raft-autopilot. `settle` applies steps until none is left, with a promoter (voter
-//! selection policy), and `Mode::Prune` is a requested cleanup.
-//!
-//! `refused` returns the code of the reason for which an action was refused. A `DeadClass` says whether a dead server
-//! is stale or failed, and whether it votes.
-//!
-//! A test name that starts with an id such as `s4_` guards against that defect of hashicorp/raft-autopilot (listed in
-//! `../reference/README.md`), and goes on to state the correct behaviour.
+//! Which dead servers a round removes, and in which order.
 
 use std::time::Duration;
 

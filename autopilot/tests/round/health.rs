@@ -1,9 +1,4 @@
-//! Health checks, and the state that a round (one iteration of the control loop) computes. `Situation` builds its
-//! inputs, including the health history from earlier rounds (`memory`). `reference_cluster` has three voters, and uses
-//! the rules of hashicorp/raft-autopilot. `run` runs a round, and `step` returns the change that it chose, if any.
-//!
-//! A test name that starts with an id such as `s1_` guards against that defect of hashicorp/raft-autopilot (listed in
-//! `../reference/README.md`), and goes on to state the correct behaviour.
+//! Health checks, and the state that a round computes.
 
 use std::time::Duration;
 
@@ -97,7 +92,6 @@ fn reasons_render_as_text_with_numbers() {
     );
     let new = reference_cluster().nonvoter("n4").healthy_for("n4", Duration::from_millis(3_800));
     let blocked = run(&new).state.servers[&id("n4")].blocked_by.clone().unwrap();
-    // Probation is the stabilization time before a promotion.
     assert_eq!(blocked.to_string(), "probation, 6.2s left of 10.0s");
     assert_eq!(blocked.earliest, Some(new.inputs.now + Duration::from_millis(6_200)));
     assert_eq!(run(&new).next_wake, blocked.earliest);
@@ -117,11 +111,9 @@ fn reasons_and_rounds_round_trip_through_json() {
         assert!(Reason::CODES.contains(&reason.code()));
         assert_eq!(serde_json::from_str::<Reason>(&text).unwrap(), reason);
     }
-    // A stale server is a member that the application does not know.
     let situation = reference_cluster().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
     let parsed: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
-    // `run` uses `StablePromoter`, the default voter selection policy.
     assert_eq!(Round::run(&parsed, &StablePromoter), run(&situation));
     let round = run(&situation);
     let text = serde_json::to_string(&round).unwrap();
@@ -167,7 +159,6 @@ fn missing_stats_report_only_no_stats() {
     let silent = Situation::new("n1").voter("n2").voter("n3").with(|inputs| {
         inputs.view.stats.remove(&id("n2"));
         let history = inputs.memory.servers.get_mut(&id("n2")).unwrap();
-        // Each set bit of `samples` is a recent failed check.
         (history.healthy, history.samples) = (false, 0b111);
     });
     let reasons = run(&silent).state.servers[&id("n2")].health.reasons.clone();

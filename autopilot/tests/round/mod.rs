@@ -1,7 +1,7 @@
-//! The rules of a single round (one iteration of the control loop), and regression tests for the defects of
-//! hashicorp/raft-autopilot.
+//! The rules of a single round, and regression tests for the defects of hashicorp/raft-autopilot.
 //!
-//! `Situation` builds a round's inputs, and a promoter (voter selection policy) proposes its changes.
+//! A test name that starts with an id such as `s4_` guards against the defect of that id in `../reference/README.md`,
+//! and goes on to state the correct behaviour.
 
 mod cleanup;
 mod health;
@@ -15,7 +15,7 @@ use autopilot::{Promoter, Step};
 
 use crate::support::rounds::decision;
 
-/// Three voters under the rules of hashicorp/raft-autopilot, which `Situation::plain` selects.
+/// Three voters under the rules of hashicorp/raft-autopilot.
 fn reference_cluster() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3")
 }

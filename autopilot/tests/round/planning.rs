@@ -1,10 +1,4 @@
-//! How a round (one iteration of the control loop) chooses its step: preconditions, probation (the stabilization time
-//! before a promotion), back-off and determinism.
-//!
-//! `Situation` builds the inputs, including the health history from earlier rounds (`memory`), and `StablePromoter`,
-//! the default voter selection policy, proposes the changes. `reference_cluster` runs under the rules of
-//! hashicorp/raft-autopilot. A test name that starts with an id such as `s6_` guards against that defect of
-//! hashicorp/raft-autopilot (listed in `../reference/README.md`), and goes on to state the correct behaviour.
+//! How a round chooses its step: preconditions, probation, back-off and determinism.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +33,6 @@ fn unmet_preconditions_defer_all_changes() {
         ("leader-not-ready", |inputs| inputs.view.ready = false),
         ("change-in-progress", |inputs| inputs.view.configuration_committed = false),
         ("reconciliation-disabled", |inputs| inputs.reconciliation_enabled = false),
-        // `Watch` only checks health.
         ("next-round", |inputs| inputs.mode = Mode::Watch),
     ];
     for (code, edit) in cases {
@@ -110,7 +103,6 @@ fn new_leader_skips_probation_only_for_voters() {
 
 #[test]
 fn round_is_deterministic() {
-    // A stale server is a member that the application does not know.
     let situation = reference_cluster().nonvoter("n4").failed("n3").stale("n2");
     assert_eq!(run(&situation), run(&situation));
 }
@@ -122,12 +114,10 @@ fn reused_buffers_do_not_affect_results() {
     let rounds = [
         reference_cluster(),
         four().failed("n3").stale("n2"),
-        // The operator overrides: a drain takes away a server's vote, and a cordon bars its promotion.
         four().drained("n2").cordoned("n4"),
         four().with(|inputs| inputs.view.leader = None),
         four().with(|inputs| inputs.config = None).status("n3", NodeStatus::Unknown),
         Situation::new("n4").nonvoter("n1").voter("n3").voter("n2").failed("n2"),
-        // `fetched` holds the application's own measurements, which replace those of the Raft implementation.
         four().with(|inputs| inputs.fetched = Some(BTreeMap::new())),
     ];
     let mut buffers = RoundBuffers::default();

@@ -1,10 +1,4 @@
-//! Custom promoters (the policies that select voters) whose proposals are unsafe or invalid, or that panic.
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds; `Situation::plain` and
-//! `reference_cluster` use the rules of hashicorp/raft-autopilot, and `settle` applies steps until none is left.
-//!
-//! A test name that starts with an id such as `s5_` guards against that defect of hashicorp/raft-autopilot (listed in
-//! `../reference/README.md`), and goes on to state the correct behaviour.
+//! Custom promoters whose proposals are unsafe or invalid, or that panic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,7 +78,6 @@ fn s5_unsafe_demotions_and_transfers_are_refused() {
     assert_eq!(refused(&unhealthy, "n2", Action::Demote), "no-quorum");
 }
 
-/// Probation is the stabilization time before a promotion.
 #[test]
 fn custom_promoter_cannot_skip_probation_or_health() {
     let promote = Scripted { promote: &["n4"], ..NO_CHANGES };

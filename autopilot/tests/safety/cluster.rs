@@ -1,5 +1,4 @@
-//! The model of a cluster, and the invariants that every step (a planned membership change or leadership transfer) must
-//! keep.
+//! The model of a cluster, and the invariants that every step must keep.
 
 use std::time::Duration;
 
@@ -22,7 +21,6 @@ pub(super) enum Condition {
     Failed,
     /// Left gracefully.
     Left,
-    /// A member that the application does not know.
     Stale,
     /// The application does not know whether it is alive.
     Unknown,
@@ -66,7 +64,6 @@ impl<'a> Cluster<'a> {
         self.id(0)
     }
 
-    /// Builds the inputs of a control loop iteration (a `Situation`) for this cluster.
     pub(super) fn situation(&self, min_quorum: usize) -> Situation {
         let mut situation = Situation::new(self.leader().as_str());
         situation = situation.config(|config| *config = Config { min_quorum, ..self.config.clone() });
@@ -85,7 +82,6 @@ impl<'a> Cluster<'a> {
                 Silent => situation.failed(name).status(name, NodeStatus::Alive),
                 Lagging => situation.with(|inputs| {
                     inputs.view.stats.get_mut(&id).unwrap().last_index = LogIndex(1);
-                    // `memory` is the health history from earlier iterations.
                     inputs.memory.servers.get_mut(&id).unwrap().healthy = false;
                 }),
                 Failed => situation.failed(name),
@@ -150,7 +146,6 @@ impl<'a> Cluster<'a> {
                 assert!(matches!(target, Failed | Left | Stale), "removed a live server: {}", context());
                 assert_ne!(self.condition(&leader), Stale, "{}", context());
             }
-            // The non-voter `id` atomically replaces the voter `out`. `class` is set if `out` is removed as dead.
             Step::Swap { id, out, class, .. } => {
                 assert_eq!(target, Healthy, "{}", context());
                 assert!(!before.is_voter(id) && before.is_voter(out), "{}", context());

@@ -1,5 +1,5 @@
-//! Exhaustive safety check of small clusters: whatever a promoter (voter selection policy) proposes and whichever
-//! servers are dead, no step loses the quorum.
+//! Exhaustive safety check of small clusters: whatever a promoter proposes and whichever servers are dead, no step
+//! loses the quorum.
 //!
 //! The clusters have up to seven servers. A server's kind is its suffrage and one of eight conditions, such as healthy,
 //! lagging or failed. The leader can be in any condition too.
@@ -19,8 +19,8 @@
 //! A plan has one step, so further proposals matter only through their order. Unless stated otherwise, `min_quorum`
 //! varies from one proposal to the next.
 //!
-//! Operator overrides are checked in clusters of up to five servers, each drained (to give up its vote), cordoned (to
-//! gain none) or neither, and in one of six conditions.
+//! Operator overrides are checked in clusters of up to five servers, each drained, cordoned or neither, and in one of
+//! six conditions.
 //!
 //! `AUTOPILOT_SAFETY=all` visits every cluster, and `AUTOPILOT_SAFETY=orders` every cluster with overrides. By default
 //! the larger clusters are sampled, and `AUTOPILOT_SAFETY=sample` takes a larger sample. See `Sample`.

@@ -1,15 +1,4 @@
-//! Checks every small cluster under cordons (a server gains no vote or leadership) and drains (it also gives them up),
-//! with and without atomic voter swaps.
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
-//! policy). A server's kind is its suffrage and one of these conditions:
-//!
-//! * `Healthy`, or `Suspect`: still healthy, but it missed the latest check.
-//! * `Silent`: alive according to the application, but not responding to the leader.
-//! * `Lagging`: alive, but far behind.
-//! * `Failed`, or `Left`: the application reports that it has failed, or left gracefully.
-//! * `Stale`: a member that the application does not know.
-//! * `Unknown`: the application does not know whether it is alive.
+//! Checks every small cluster under cordons and drains, with and without atomic voter swaps.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +12,6 @@ use super::cluster::{Cluster, Kind, kinds};
 use super::promoters::{ProposeAll, Random};
 use super::{for_each_multiset, is_selected};
 
-/// The operator override on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerOverride {
     Unset,
@@ -67,8 +55,7 @@ fn beneficiary(step: &Step) -> Option<&ServerId> {
     }
 }
 
-/// Runs a cluster with overrides, and checks each step against them and the floor (the number of voters that dead
-/// server cleanup preserves). Returns the actions performed.
+/// Runs a cluster with overrides, and checks each step against them and the floor. Returns the actions performed.
 fn run_with_overrides(
     cluster: &Cluster<'_>,
     case: &OverrideCase,
@@ -92,12 +79,11 @@ fn run_with_overrides(
             );
         }
         if let (Step::Remove { class, .. }, 0) = (step, case.min_quorum) {
-            // Without `min_quorum`, the floor is the number of voters that the cluster has had. These inputs have no
-            // such history, so autopilot uses the current number, minus one if it is even (a replacement in progress).
+            // Without `min_quorum`, the floor is the stable size. These inputs have none, so autopilot uses the current
+            // number of voters, minus one if it is even (a replacement in progress).
             let floor = (before.voters_count() - 1) | 1;
             assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", context());
         }
-        // A swap without a `class` (the kind of dead server) demotes the voter `out` instead of removing it.
         if let Step::Swap { class: None, out, .. } = step {
             let unhealthy = !matches!(cluster.condition(out), Healthy | Suspect);
             let justified = case.on_server(cluster, out) == ServerOverride::Drained || unhealthy;
@@ -117,8 +103,6 @@ fn run_with_overrides(
 #[test]
 fn overrides_and_swaps_keep_quorum() {
     use ServerOverride::{Cordoned, Drained, Unset};
-    // `AUTOPILOT_SAFETY` selects a longer run: `all` or `orders` (these overrides) checks every cluster, and `sample` a
-    // larger share than the default. One cluster in `stride` is checked.
     let (all, sample) = (is_selected("all") || is_selected("orders"), is_selected("sample"));
     let with_overrides = |kind: Kind| [Unset, Drained, Cordoned].map(|overrides| (kind, overrides));
     // `Lagging` and `Left` follow the same rules as the remaining conditions.

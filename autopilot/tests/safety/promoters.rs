@@ -1,4 +1,4 @@
-//! Promoters (the policies that select voters) that make unsafe, invalid or random proposals.
+//! Promoters that make unsafe, invalid or random proposals.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,6 @@ impl Promoter for ProposeAll {
     }
 }
 
-/// Proposes to demote every server.
 pub(super) struct DemoteAll;
 
 impl Promoter for DemoteAll {
@@ -66,7 +65,6 @@ impl Promoter for Random {
     }
 }
 
-/// A kind of change that a promoter can propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChangeKind {
     Promote,

@@ -1,13 +1,5 @@
-//! Checks every small cluster against every kind of change that a promoter (voter selection policy) can propose, under
-//! the default rules and the reference rules of hashicorp/raft-autopilot.
-//!
-//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds. A server's kind is its suffrage
-//! and its condition, such as failed, stale (a member that the application does not know), silent (alive according to
-//! the application, but not responding to the leader) or suspect (healthy, but it missed the latest check). The other
-//! conditions are healthy, lagging (alive, but far behind), left (gracefully) and unknown (the application lists it,
-//! but cannot tell whether it is alive).
-//!
-//! `Cluster::check` asserts that a step is safe, and returns the resulting configuration.
+//! Checks every small cluster against every kind of change that a promoter can propose, under the default rules and the
+//! reference rules of hashicorp/raft-autopilot.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +49,6 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
         assert!(converged, "{cluster:?} does not converge");
         check_cleanup(cluster, min_quorum, &start, &end);
     }
-    // A requested cleanup of dead servers.
     start.inputs.mode = Mode::Prune;
     for min_quorum in [0, number % (servers.len() + 1)] {
         let (_, converged) = run_steps(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
@@ -119,7 +110,6 @@ fn run_with_vetoes(
             Step::Remove { id, .. } => {
                 assert!(!promoter.hash_bit(id, 11), "removed a kept server: {}", context());
             }
-            // `id` replaces the voter `out`. If that is dead, `class` says in which way, and the swap removes it.
             Step::Swap { id, out, class, .. } => {
                 assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
                 assert!(
@@ -172,8 +162,7 @@ fn pairs(candidates: &[usize]) -> impl Iterator<Item = Vec<(ChangeKind, usize)>>
     proposals().flat_map(move |first| proposals().map(move |second| vec![first, second]))
 }
 
-/// Checks the clusters of up to seven servers whose leader is in this condition. Of the clusters with `n` servers, one
-/// in `sample.of(n)` is checked. `leader_last` gives the leader the highest id instead of the lowest.
+/// Checks the clusters of up to seven servers whose leader is in this condition.
 fn check_all_clusters(leader: Condition) {
     use Action::{Demote, Promote, Remove, Transfer};
     let sample = Sample::chosen();

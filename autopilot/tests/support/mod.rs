@@ -1,10 +1,7 @@
 //! Fixtures shared by the tests.
 
-// A fake Raft implementation and a fake application.
 pub(crate) mod fakes;
-// Runs single iterations (rounds) of autopilot's control loop.
 pub(crate) mod rounds;
-// A real `raft` server with an in-memory network and storage.
 pub(crate) mod server;
 
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Fixtures for building and inspecting rounds. A round is one iteration of the control loop: a pure function of a
-//! promoter (voter selection policy) and the inputs that `Situation` builds.
+//! Fixtures for building and inspecting rounds.
 
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use super::id;
 /// The default time between two rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Proposes fixed changes.
 pub(crate) struct FixedPromoter(pub(crate) Changes);
 
 impl Promoter for FixedPromoter {
@@ -31,7 +29,6 @@ pub(crate) fn three_voters() -> Situation {
     Situation::new("n1").voter("n2").voter("n3")
 }
 
-/// [`three_voters`] and the standby n4, a healthy non-voter that may be promoted.
 pub(crate) fn three_with_standby() -> Situation {
     three_voters().nonvoter("n4")
 }
@@ -67,11 +64,9 @@ pub(crate) fn observe(
 ) -> ServerState {
     let inputs = &mut situation.inputs;
     inputs.now = inputs.now + elapsed;
-    // Check health, but plan no change.
     inputs.mode = Mode::Watch;
     inputs.view.stats.get_mut(&id(server)).unwrap().last_contact = Some(Duration::from_millis(silence_ms));
     let mut round = Round::run(inputs, &StablePromoter);
-    // Pass the health history on to the next round.
     inputs.memory = round.memory;
     round.state.servers.remove(&id(server)).unwrap()
 }
