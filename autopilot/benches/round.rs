@@ -1,8 +1,8 @@
-//! The cost of one round (an iteration of the control loop), by number of servers. Run with `cargo bench -p autopilot`.
+//! The cost of one round, by number of servers. Run with `cargo bench -p autopilot`.
 //!
 //! * `steady`: no health changes, and the previous round's buffers are reused. This case runs every two seconds.
-//! * `voters`: the same, but all servers vote and the default promoter (voter selection policy) has nothing to do.
-//! * `first`: the first round after a start, without health history (`memory`).
+//! * `voters`: the same, but all servers vote and the default promoter has nothing to do.
+//! * `first`: the first round after a start, without health history.
 //! * `hash`: hashing the inputs, an extra cost of each round that makes a change.
 //!
 //! `steady` takes 3, 25 and 280 µs for 10, 100 and 1,000 servers. In hashicorp/raft-autopilot, state computation,
@@ -25,7 +25,6 @@ const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 /// differs from id order.
 fn cluster(servers: usize, voters: usize) -> Inputs {
     let leader = voters / 2;
-    // `Situation` is the test builder for the inputs of a round.
     let mut situation = Situation::new(&format!("n{leader:05}"));
     let mut members = situation.inputs.view.configuration.servers().to_vec();
     for number in (0..servers).filter(|number| *number != leader) {
@@ -40,7 +39,6 @@ fn cluster(servers: usize, voters: usize) -> Inputs {
     members.sort_by_key(|member| member.id.as_str().bytes().rev().collect::<Vec<_>>());
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs.mode = Mode::Reconcile;
-    // No operator overrides.
     inputs.hand = autopilot::Overrides::default();
     inputs
 }

@@ -1,7 +1,5 @@
-//! A promoter (the policy that selects voters) that promotes a server only ten minutes after it last failed, whichever
-//! leader saw that. The failures are kept in the promoter's memory, a key-value map that survives a failover.
-//!
-//! A `Situation` is a simulated cluster, and `settle` applies autopilot's changes to it until there are no more.
+//! A promoter that promotes a server only ten minutes after it last failed, whichever leader saw that. It keeps the
+//! failures in its memory, so that they survive a failover.
 
 use std::time::Duration;
 

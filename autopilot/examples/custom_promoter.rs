@@ -1,5 +1,4 @@
-//! A custom promoter (the policy that selects voters): one voter per rack. It is pure, so a test needs no servers:
-//! a `Situation` describes a cluster, and `round` runs one iteration of the control loop on it.
+//! A custom promoter: one voter per rack. It is pure, so a test needs no servers.
 
 use autopilot::testing::{Conformance, Situation};
 use autopilot::{Changes, Promoter, PromoterInput};

@@ -1,5 +1,4 @@
-//! Triggers dead-server removal and prints why any servers were kept. `Config::reference()` selects the rules of
-//! hashicorp/raft-autopilot.
+//! Triggers dead-server removal and prints why any servers were kept.
 
 use std::error::Error;
 use std::time::Duration;
@@ -11,7 +10,6 @@ use autopilot::{Autopilot, Config, NodeStatus, Server, Term};
 async fn main() -> Result<(), Box<dyn Error>> {
     let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
     let cluster = FakeCluster::new(voters.into_iter().chain([Server::nonvoter("n4", "n4:8300")]).collect());
-    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]); // n4 is no longer known
     application.set_config(Some(Config { min_quorum: 3, ..Config::reference() }));
     application.status("n3", NodeStatus::Failed);

@@ -1,6 +1,4 @@
-//! Reports how many zones may fail, using a zone-aware promoter (the policy that selects voters).
-//!
-//! A `Situation` describes a cluster for a test. A zone is `expendable` if the quorum survives its loss.
+//! Reports how many zones may fail, using a zone-aware promoter.
 
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter};
@@ -13,7 +11,6 @@ impl Promoter for Zones {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        // Promote as the default promoter does.
         StablePromoter.changes(input)
     }
 

@@ -1,5 +1,4 @@
-//! Server maintenance: drains a server, waits until it is safe to stop, returns it to service, and reads the
-//! audit log. A drain moves a server's vote to a standby (a healthy non-voter), and a cordon blocks a promotion.
+//! Server maintenance: drains a server, waits until it is safe to stop, returns it to service, and reads the audit log.
 
 use std::error::Error;
 use std::time::Duration;
@@ -14,7 +13,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let standby = Server::nonvoter("n4", "n4.test:8300");
     let cluster = FakeCluster::new(vec![voter("n1"), voter("n2"), voter("n3"), standby]);
     cluster.atomic(true); // a Raft implementation that changes two members in one step
-    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = Autopilot::builder(cluster.clone(), application);
     let autopilot = builder.clock(runtime_clock()).start(Term(1)).await;

@@ -1,5 +1,4 @@
-//! Stabilization time survives a failover. It is part of the ledger: the state that one leader's autopilot stores, and
-//! the next one loads.
+//! Stabilization time survives a failover, because it is part of the ledger.
 
 use std::error::Error;
 use std::time::Duration;
@@ -12,7 +11,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let servers = vec![Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
     for stored in [true, false] {
         let cluster = FakeCluster::new(servers.clone());
-        // Reports both servers as alive, and stores the ledger. A real application must replicate the ledger.
+        // The fake keeps the ledger in memory. A real application must replicate it.
         let application = FakeApplication::knowing(&["n1", "n2"]);
         let builder = Autopilot::builder(cluster.clone(), application.clone());
         let first = builder.reconciliation(false).clock(runtime_clock()).start(Term(1)).await;

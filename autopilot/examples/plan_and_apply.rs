@@ -7,7 +7,6 @@ use autopilot::{Autopilot, NodeStatus, Server, ServerId, Term};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(voters.to_vec());
-    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Left); // left gracefully, so no grace period applies
     // Only operators change this cluster.

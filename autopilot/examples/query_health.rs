@@ -9,9 +9,7 @@ use autopilot::{Autopilot, Server, Term};
 async fn main() {
     let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
     let cluster = FakeCluster::new(servers.into_iter().chain([Server::nonvoter("n4", "n4:8300")]).collect());
-    // The leader last had contact with n3 three seconds ago.
     cluster.silent("n3", Duration::from_secs(3));
-    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let autopilot = Autopilot::builder(cluster, application).start(Term(1)).await;
 

@@ -1,8 +1,4 @@
-//! Replaces a dead voter with a standby (a healthy non-voter): in one step if the Raft implementation supports it,
-//! otherwise in two.
-//!
-//! A `Situation` describes a cluster for a test, and `round` runs one iteration of the control loop on it with
-//! `StablePromoter`, the default policy for selecting voters.
+//! Replaces a dead voter with a standby: in one step if the Raft implementation supports it, otherwise in two.
 
 use std::time::Duration;
 

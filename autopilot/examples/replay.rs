@@ -1,8 +1,4 @@
-//! Replays recorded rounds (iterations of the control loop) under another configuration, to see if `min_quorum = 3`
-//! would have prevented an incident.
-//!
-//! The incident is built with the test fixture `Situation`. It uses the rules of hashicorp/raft-autopilot
-//! (`Situation::plain`, `Config::reference`) and the default voter selection policy, `StablePromoter`.
+//! Replays recorded rounds under another configuration, to see if `min_quorum = 3` would have prevented an incident.
 
 use std::time::Duration;
 
@@ -23,7 +19,6 @@ fn main() {
         .collect();
     let config = Config { min_quorum: 3, ..Config::reference() };
     for round in replay(&records, |_| config.clone(), &StablePromoter) {
-        // `then` is the step that was originally chosen.
         if let (true, Some(recorded)) = (round.differs(), &round.then) {
             println!("recorded: {}", recorded.step);
         }

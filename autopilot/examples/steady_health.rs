@@ -1,8 +1,5 @@
 //! Health hysteresis: one late response makes a server suspect and several make it unhealthy, a flapping server waits
 //! for promotion, and a leader whose clock jumped removes no servers.
-//!
-//! The example runs rounds (control loop iterations) on a `Situation`, a simulated cluster, with `StablePromoter`, the
-//! default voter selection policy.
 
 use std::time::Duration;
 
@@ -13,12 +10,10 @@ use autopilot::{NodeStatus, ServerState, StablePromoter};
 /// One observation, two seconds after the previous one, with n4's last contact in milliseconds.
 fn observe(situation: &mut Situation, last_contact_ms: u64) -> ServerState {
     let inputs = &mut situation.inputs;
-    // `Watch` checks health, but plans no change.
     (inputs.now, inputs.mode) = (inputs.now + Duration::from_secs(2), Mode::Watch);
     let silence = Duration::from_millis(last_contact_ms);
     inputs.view.stats.entry("n4".into()).or_default().last_contact = Some(silence);
     let round = situation.round(&StablePromoter);
-    // Pass the health history on to the next round.
     situation.inputs.memory = round.memory;
     round.state.servers[&"n4".into()].clone()
 }
@@ -29,7 +24,6 @@ fn main() {
     let mut late = healthy.clone();
     for last_contact_ms in [10, 300, 300, 10, 10] {
         let n4 = observe(&mut late, last_contact_ms);
-        // `doubts` are the failed checks of a suspect server.
         let reason = n4.health.reasons.first().or(n4.health.doubts.first());
         let reason = reason.map_or_else(|| String::from("no failed checks"), ToString::to_string);
         println!("last contact {last_contact_ms} ms ago: healthy {}, {reason}", n4.health.healthy);

@@ -1,7 +1,4 @@
-//! A promoter (the policy that selects voters) under which the three heaviest servers vote. The weights are settings
-//! that change at run time.
-//!
-//! A `Situation` is a simulated cluster, and `settle` applies autopilot's changes to it until there are no more.
+//! A promoter under which the three heaviest servers vote. The weights are settings that change at run time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
