@@ -19,8 +19,8 @@ pub(super) const SHORT_KEY_BYTES_MAX: usize = 1024;
 /// Returns the oldest release that reads a format.
 pub(crate) const fn oldest_release(format: u32) -> &'static str {
     match format {
-        0 => "0.1.0 (a34ca87)",
-        SESSIONS => "0.1.0 (17c2dac)",
+        0 => "0.1.0-beta",
+        SESSIONS => "0.1.0",
         _ => "0.1.1",
     }
 }

@@ -9,9 +9,9 @@ async fn health_shows_the_oldest_release_that_reads_the_data() {
     let (get, delete) =
         (format!(r#"[{{"KV": {{"Verb": "get", "Key": "{key}"}}}}]"#), format!("/v1/kv/{key}"));
     for (method, path, body, status, oldest) in [
-        ("PUT", "/v1/txn", get.as_str(), 409, "0.1.0 (a34ca87)"),
-        ("DELETE", &delete, "", 200, "0.1.0 (a34ca87)"),
-        ("PUT", "/v1/session/create", r#"{"Checks": []}"#, 200, "0.1.0 (17c2dac)"),
+        ("PUT", "/v1/txn", get.as_str(), 409, "0.1.0-beta"),
+        ("DELETE", &delete, "", 200, "0.1.0-beta"),
+        ("PUT", "/v1/session/create", r#"{"Checks": []}"#, 200, "0.1.0"),
         ("PUT", "/v1/session/create", "{}", 200, "0.1.1"),
     ] {
         assert_eq!(call(&agent, method, path, body.to_owned()).await.status, status);
