@@ -13,7 +13,7 @@ use autopilot::testing::FakeApplication;
 use autopilot::{Autopilot, Config, KnownServer, NodeStatus, State, Supervisor, supervise};
 use autopilot_openraft::OpenRaftCluster;
 use autopilot_operator::Operator;
-use network::Network;
+use network::{Network, Raft, Registry};
 use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]
@@ -30,10 +30,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     (config.removal.voter_after, config.health.suspension) = (Some(second), second);
     application.set_config(Some(config));
 
-    let (network, mut rafts, mut supervisors) = (Network::default(), Vec::new(), Vec::new());
+    let (servers, mut rafts, mut supervisors) = (Registry::default(), Vec::new(), Vec::new());
     for id in 0..4 {
         application.know(KnownServer::alive(id.to_string(), id.to_string()));
-        let raft = network.start(id).await;
+        let raft = start(&servers, id).await;
         let cluster = OpenRaftCluster::new(raft.clone());
         let leadership = cluster.leadership();
         let autopilot = Autopilot::builder(cluster, application.clone());
@@ -89,4 +89,18 @@ async fn wait_until(server: &Supervisor, condition: impl Fn(&State) -> bool) -> 
 #[test]
 fn example_runs_to_completion() {
     main().unwrap();
+}
+
+async fn start(servers: &Registry, id: u64) -> Raft {
+    let config = openraft10::Config {
+        heartbeat_interval: 100,
+        election_timeout_min: 3000,
+        election_timeout_max: 4000,
+        ..Default::default()
+    };
+    let (log, machine) = memstore10::new_mem_store();
+    let raft =
+        Raft::new(id, Arc::new(config), Network::new(servers), log, machine).await.expect("empty stores");
+    servers.lock().insert(id, raft.clone());
+    raft
 }

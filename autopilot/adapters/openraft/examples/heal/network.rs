@@ -1,42 +1,45 @@
-//! In-memory stores and network for openraft 0.10. A real program already has its own.
+//! An in-memory network for openraft 0.10. A real program already has its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use memstore10::{MemStateMachine, TypeConfig as Types};
 use openraft10::alias::{SnapshotOf, VoteOf};
 use openraft10::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft10::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft10::raft as rpc;
 use openraft10::storage::RaftStateMachine;
-use openraft10::{Config, raft as rpc};
 use parking_lot::Mutex;
 
 pub(crate) type Raft = openraft10::Raft<Types, Arc<MemStateMachine>>;
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
-#[derive(Clone, Default)]
+pub(crate) type Registry = Arc<Mutex<BTreeMap<u64, Raft>>>;
+
+/// One server's connections to the others.
+#[derive(Clone)]
 pub(crate) struct Network {
-    servers: Arc<Mutex<BTreeMap<u64, Raft>>>,
+    servers: Registry,
+    pub(crate) is_reachable: Arc<dyn Fn(u64) -> bool + Send + Sync>,
+    pub(crate) snapshot_delay: Duration,
     /// The server that this clone sends to.
     to: u64,
 }
 
 impl Network {
-    pub(crate) async fn start(&self, id: u64) -> Raft {
-        let config = Config {
-            heartbeat_interval: 100,
-            election_timeout_min: 3000,
-            election_timeout_max: 4000,
-            ..Config::default()
-        };
-        let (log, machine) = memstore10::new_mem_store();
-        let raft = Raft::new(id, Arc::new(config), self.clone(), log, machine).await.expect("empty stores");
-        self.servers.lock().insert(id, raft.clone());
-        raft
+    pub(crate) fn new(servers: &Registry) -> Self {
+        Self {
+            servers: Arc::clone(servers),
+            is_reachable: Arc::new(|_| true),
+            snapshot_delay: Duration::ZERO,
+            to: 0,
+        }
     }
 
     fn peer(&self) -> Result<Raft, Unreachable<Types>> {
-        self.servers.lock().get(&self.to).cloned().ok_or_else(|| Unreachable::from_string("not started"))
+        let peer = self.servers.lock().get(&self.to).cloned();
+        peer.filter(|_| (self.is_reachable)(self.to)).ok_or_else(|| Unreachable::from_string("no route"))
     }
 }
 
@@ -83,6 +86,7 @@ impl RaftNetworkV2<Types> for Network {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<rpc::SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::time::sleep(self.snapshot_delay).await;
         Ok(self.peer()?.install_full_snapshot(vote, snapshot).await.map_err(Unreachable::from_string)?)
     }
 }

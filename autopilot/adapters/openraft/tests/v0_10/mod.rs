@@ -1,5 +1,6 @@
 //! A test cluster of openraft 0.10, and the tests specific to that version.
 
+#[path = "../../examples/heal/network.rs"]
 mod network;
 mod store;
 
@@ -15,16 +16,17 @@ use memstore10::{ClientRequest, IntoMemClientRequest};
 use openraft10::async_runtime::WatchReceiver;
 use openraft10::{Config, EntryPayload, Membership};
 
-use self::network::{Network, Raft};
+use self::network::{Network, Raft, Registry};
 use self::store::Store;
 use crate::faults::{VersionedCluster, add_learner, server};
-use crate::links::{SNAPSHOT_TRANSFER_TIME, node_id};
+use crate::links::{Links, SNAPSHOT_TRANSFER_TIME, node_id};
 use crate::wait_until;
 
 #[derive(Default)]
 pub(crate) struct Servers {
     stores: BTreeMap<u64, Store>,
-    network: Network,
+    registry: Registry,
+    links: Links,
     running: BTreeMap<u64, (Raft, Arc<dyn Cluster>)>,
 }
 
@@ -42,10 +44,11 @@ impl Servers {
         };
         let store = self.stores.entry(id).or_default();
         let machine = Arc::clone(&store.machine);
-        let raft = Raft::new(id, Arc::new(config), self.network.for_sender(id), store.clone(), machine)
-            .await
-            .unwrap();
-        self.network.servers.lock().insert(id, raft.clone());
+        let (mut network, links) = (Network::new(&self.registry), self.links.clone());
+        network.is_reachable = Arc::new(move |to| links.is_connected(id, to));
+        network.snapshot_delay = SNAPSHOT_TRANSFER_TIME;
+        let raft = Raft::new(id, Arc::new(config), network, store.clone(), machine).await.unwrap();
+        self.registry.lock().insert(id, raft.clone());
         let adapter = OpenRaftCluster::new(raft.clone())
             .with_nodes(|id, ()| format!("at {id}").into(), |id, _| Some((id.as_str().parse().ok()?, ())));
         self.running.insert(id, (raft, Arc::new(adapter)));
@@ -90,11 +93,11 @@ impl FaultyCluster for Servers {
     }
 
     async fn cut_off(&mut self, server: &Server) {
-        self.network.links.isolate(node_id(server));
+        self.links.isolate(node_id(server));
     }
 
     async fn reconnect(&mut self) {
-        self.network.links.reconnect();
+        self.links.reconnect();
     }
 
     async fn restart(&mut self, server: &Server) {
