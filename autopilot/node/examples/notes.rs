@@ -1,5 +1,4 @@
-//! A service that keeps its state in redb and has its own promoter, the policy that decides which servers vote. It
-//! takes the flags of `autopilot agent`.
+//! A service that keeps its state in redb and has its own promoter. It takes the flags of `autopilot agent`.
 //!
 //! `POST /notes/KEY` appends the body to a note, and `GET /notes/KEY` reads it. Start each server with `--meta rack=NAME`.
 

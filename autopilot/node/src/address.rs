@@ -12,11 +12,11 @@ use thiserror::Error;
 /// The advertised addresses of a server. A configured port 0 is replaced by the bound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// HTTP.
+    /// The address of the HTTP API.
     pub http: SocketAddr,
-    /// Raft over TCP.
+    /// The TCP address of Raft.
     pub raft: SocketAddr,
-    /// Gossip over UDP.
+    /// The UDP address of gossip.
     pub gossip: SocketAddr,
 }
 

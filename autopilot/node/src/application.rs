@@ -1,5 +1,5 @@
 //! The name and version of the application that embeds a node. The name keeps its data, backups and cluster apart from
-//! those of other applications, such as the agent: the built-in key-value store that the `autopilot` binary runs.
+//! those of other applications.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Application {
     pub(crate) name: String,
     pub(crate) version: String,
-    /// The highest format (version of the application's commands and snapshots) that this program can read.
+    /// The highest format that this program supports.
     pub(crate) format: u32,
     /// The type of the state, if it is a [`TypedState`](crate::TypedState).
     pub(crate) state_type: Option<&'static str>,
@@ -29,7 +29,8 @@ pub struct Application {
     pub(crate) checks_commands: bool,
     /// Whether it can check that a snapshot decodes.
     pub(crate) checks_snapshots: bool,
-    /// A checksum of the executable. Servers with equal ones decode alike. Set at startup, and always odd from then on.
+    /// The build id: a checksum of the executable. Servers with equal ones decode alike. It is set at startup if the
+    /// application checks commands, and is always odd from then on.
     pub(crate) build_id: u32,
     /// Additional keys of `Config` in `/v1/agent/self`.
     pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
@@ -53,13 +54,13 @@ impl Application {
         }
     }
 
-    /// Returns the name.
+    /// Returns the name that was given to the builder.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the version.
+    /// Returns the version that the upgrade policies compare.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version

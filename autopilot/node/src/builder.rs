@@ -33,11 +33,9 @@ use crate::proposer::Proposer;
 use crate::repair::identity::IdentityCopy;
 use crate::server::{self, Machine, ServerSpec, StartError};
 
-/// What opening a state machine needs.
 struct OpenContext<'a> {
     data_dir: &'a Path,
     application: &'a Application,
-    /// Where the state machine reports its status.
     progress: Arc<Progress>,
     check_snapshot: SnapshotCheck,
 }
@@ -63,8 +61,6 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
-/// Wraps an application's state machine in an `Envelope`, which adds request deduplication and autopilot's replicated
-/// state. `CONTROL_MARKER`, in the metadata (`extensions`) of a log entry, marks a command for that state.
 fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, data_dir } = context;
     let (envelope, store) =
@@ -149,9 +145,9 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
 }
 
 impl<R: ControlStore + Clone> Node<Controlled<R>> {
-    /// Creates a builder for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s (changes
-    /// to autopilot's replicated state) itself and so keeps its own log and snapshot format, as the agent does. Its
-    /// commands are not deduplicated: propose with [`Node::raft`] in an [`Endpoint`] that is served on the leader.
+    /// Creates a builder for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s itself
+    /// and so keeps its own log and snapshot format, as the agent does. Its commands are not deduplicated: propose with
+    /// [`Node::raft`] in an [`Endpoint`] that is served on the leader.
     pub fn controlled_builder(name: &str, machine: impl StateMachine, reader: R) -> Builder<Controlled<R>> {
         let machine = Machine {
             machine: Box::new(machine),
@@ -260,8 +256,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Declares the highest format (version of the application's commands and rules) that this program supports; the
-    /// default is 0. Raise it when a release changes a rule in `apply`, or adds a command.
+    /// Declares the highest format that this program supports; the default is 0. A format is a version of the
+    /// application's commands and of the rules that apply them. Raise it when a release changes a rule in `apply`, or
+    /// adds a command.
     ///
     /// For a [`TypedState`], a format is activated once every member supports it, and from then on no older
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
@@ -286,8 +283,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Sets the promoter, which decides which servers vote, in place of the policies that operators configure. If it
-    /// implements [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
+    /// Sets the promoter to use in place of the policies that operators configure. If it implements
+    /// [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
     pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
         self.spec.promoter = Some(Arc::new(promoter));
         self

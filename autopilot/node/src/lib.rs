@@ -50,7 +50,6 @@
 pub mod address;
 pub mod backup;
 pub mod config;
-// Autopilot's part of the replicated state, such as its configuration.
 pub mod control;
 pub mod gossip;
 pub mod headers;
@@ -61,38 +60,25 @@ pub mod security;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-// The name and version of the application that embeds the node.
 mod application;
 mod builder;
-// Encodes commands, responses and state as MessagePack.
 mod codec;
 mod deprecated;
-// Refuses writes when disk space is low.
 mod disk;
 mod files;
 mod http;
-// Connects autopilot and the operator API to gossip and the replicated state.
 mod integration;
-// The process's logger, not the Raft log.
 mod log;
-// The kinds of state machine that a node runs.
 mod machine;
 mod membership;
-// Watches certificate expiry and the security settings of the other servers.
 mod monitor;
-// The handle of a running server.
 mod node;
-// Network partitions, for tests.
 mod partition;
 mod peer_client;
-// Proposes a command on any server and applies it exactly once.
 mod proposer;
-// Recovers from quorum loss.
 mod recovery;
-// Repairs damaged files and diverged state.
 mod repair;
 mod reports;
-// Starts and stops the parts of a server.
 mod server;
 #[cfg(test)]
 mod tests;

@@ -3,12 +3,7 @@
 //! Both directions stream. An upload is unpacked into an unlinked file in the data directory, and reaches Raft only
 //! after it is verified.
 //!
-//! Beside the application's state, a snapshot holds the control state: autopilot's replicated configuration and
-//! records. A restore is refused unless every member supports the snapshot's format, which is the version of the
-//! application's commands and rules.
-//!
-//! To *stage* a backup is to check it and copy it, without its control state, into the unlinked file. `Membership`
-//! holds this server's handles to Raft, the leader and the control state.
+//! A restore is refused unless every member supports the snapshot's format.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
@@ -38,7 +33,6 @@ use crate::membership::{Membership, earlier_version, format};
 use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
 
-/// The idle timeout of an upload.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a restore that was forwarded to the leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -55,7 +49,6 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    /// Returns the routes. `Place` selects the server that handles each request (`Call`).
     pub(crate) fn endpoints(self) -> Vec<Endpoint> {
         Routes::new(Arc::new(self))
             .route(Method::GET, "/v1/snapshot", Place::LeaderUnlessStale, Permission::Everything, save)
@@ -133,7 +126,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
-    // Older versions cannot decode a policy, the configured rules by which autopilot chooses voters.
+    // Older versions cannot decode a policy.
     if staged.control.policy.is_some()
         && let Some(incompatibility) = earlier_version::policy_incompatibility(membership)
     {
@@ -246,7 +239,6 @@ fn receive(upload: &mut Upload, membership: &Membership) -> Result<(Meta, Staged
     Ok((meta, staged, file.into_inner().map_err(|error| write_error(error.into_error()))?))
 }
 
-/// A blocking reader for a body.
 struct Upload {
     body: Body,
     /// Received but unread data.

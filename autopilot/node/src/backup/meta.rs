@@ -10,15 +10,14 @@ pub(super) const META: &str = "meta.json";
 pub(super) const STATE: &str = "state.bin";
 pub(super) const SUMS: &str = "SHA256SUMS";
 
-/// The product in `meta.json`. Every application but the agent (the built-in key-value store of the `autopilot` binary)
-/// appends a slash and its name.
+/// The product in `meta.json`. Every application but the agent appends a slash and its name.
 const PRODUCT: &str = "autopilot";
 
 /// An archive's metadata. The keys up to `Size` are those of hashicorp/raft, as in Consul's archives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta {
-    /// The format version.
+    /// The version of the archive's layout.
     pub version: u64,
     /// A unique name.
     #[serde(rename = "ID")]

@@ -1,5 +1,4 @@
-//! Streams a snapshot into a backup archive: a gzipped tar file with the metadata (`META`), the snapshot data (`STATE`)
-//! and the SHA-256 checksums of both (`SUMS`).
+//! Streams a snapshot into a backup archive.
 
 use std::io::{self, Read, Write};
 

@@ -38,7 +38,6 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const STAGGER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Schedule {
-    /// This server's id, settings and Raft handle.
     membership: Arc<Membership>,
     /// Each update cancels the current attempt.
     config: watch::Sender<Option<BackupConfig>>,

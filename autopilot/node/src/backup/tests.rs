@@ -77,7 +77,6 @@ fn damaged_archive_is_rejected_or_decodes_unchanged() {
     assert!(unpack_bytes(&longer).is_err());
 }
 
-/// A foreign archive was made by another product. An unknown one is intact, but its state cannot be decoded.
 #[test]
 fn foreign_unknown_and_damaged_archives_are_distinguished() {
     let foreign = pack(&Meta { product: String::new(), ..meta(STATE.len()) }, STATE);

@@ -1,5 +1,4 @@
-//! Reads a backup archive as a stream, and verifies it at the end. The archive is a gzipped tar file that holds
-//! metadata (`META`), the state machine's snapshot (`STATE`) and their checksums (`SUMS`).
+//! Reads a backup archive as a stream, and verifies it at the end.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -143,7 +142,6 @@ fn verify_trailer(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError>
     }
 }
 
-/// A reader that hashes its data.
 struct HashingReader<R> {
     inner: R,
     sum: Context,

@@ -1,5 +1,4 @@
-//! Encodes a value as `MessagePack` only if it decodes to the same value. The two values are compared by their digests
-//! (hashes).
+//! Encodes a value as `MessagePack` only if it decodes to the same value. The two values are compared by their digests.
 
 use std::any::type_name;
 use std::io;

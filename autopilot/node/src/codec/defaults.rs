@@ -2,8 +2,6 @@
 //! it.
 //!
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
-//!
-//! A field is flagged by encoding its name with a longer `MessagePack` length prefix than it needs.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -34,7 +34,7 @@ pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> 
     Ok(value)
 }
 
-/// A hash of the paths of all fields; zero without fields. `field.path` is itself a hash of the field's location.
+/// A hash of the paths of all fields; zero without fields.
 fn hash_field_paths(bytes: &[u8]) -> u64 {
     let mut sum = 0_u64;
     msgpack::fields(bytes, |_| true, |field| sum = sum.wrapping_add(field.path));

@@ -3,18 +3,13 @@
 //! Two rules keep the replicas identical. First, a value is encoded only if it decodes to the same value. Second, a
 //! version of the application may ignore an unknown field only if that field has its default value.
 
-// Encodes a value only if it decodes to the same value.
 mod checked;
-// Flags the fields that have their default value.
 mod defaults;
-// Hashes and compares values.
 mod digest;
-// Decodes a value, and fails if that would drop an unknown field with a non-default value.
 mod lossless;
 mod msgpack;
 #[cfg(test)]
 mod tests;
-// Plain encoding and decoding, which enforce neither rule.
 mod unchecked;
 
 pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};

@@ -1,7 +1,7 @@
 //! Finds and rewrites the fields of a `MessagePack` value without knowing its Rust type.
 //!
-//! A marker is the type byte that starts a value. A field is flagged as having its default value by encoding its name
-//! with the `Str16` marker, although a shorter one would do.
+//! A field is flagged as having its default value by encoding its name with the `Str16` marker, although a shorter one
+//! would do.
 
 use std::ops::Range;
 

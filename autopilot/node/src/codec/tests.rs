@@ -1,5 +1,4 @@
-//! Tests that the codec (`MessagePack` with field names) loses no data, within one version of a type and between an old
-//! and a new one.
+//! Tests that the codec loses no data, within one version of a type and between an old and a new one.
 
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -174,7 +173,6 @@ fn ordinary_values_pass() {
 #[test]
 fn list_order_matters_only_if_significant() {
     let (one, other) = (vec![1, 2], vec![2, 1]);
-    // `difference` returns the path to the first difference, if there is one.
     assert_eq!(difference(&one, &other, SequenceOrder::Ignored).ok(), Some(None));
     assert_eq!(difference(&one, &other, SequenceOrder::Significant).ok(), Some(Some(String::new())));
 }

@@ -107,7 +107,7 @@ pub struct AgentConfig {
     pub meta: BTreeMap<String, String>,
     /// Name of the datacenter.
     pub datacenter: String,
-    /// The built-in policy that decides which servers are promoted to voters.
+    /// The built-in promoter, which applies while the cluster has no policy.
     pub promoter: PromoterKind,
     /// The log verbosity.
     pub log_level: LogLevel,
@@ -206,7 +206,7 @@ impl AgentConfig {
         config.validate_durations().map(|()| config)
     }
 
-    /// Applies a file and the flags over it. `extra` is the part of the file that `Settings` has no fields for.
+    /// Applies a file and the flags over it.
     pub(super) fn apply(
         &mut self,
         file: Settings,
@@ -526,7 +526,6 @@ mod tests {
     }
 
     #[test]
-    // `health`, `removal` and `changes` are groups of autopilot settings, each with its own table.
     fn group_tables_override_defaults() {
         let file =
             "[autopilot]\nremoval = { budget = 2, voter_after = \"1m\" }\n[autopilot.health]\nsamples = 5\n";
@@ -541,7 +540,6 @@ mod tests {
 
     #[test]
     fn policy_is_parsed_alongside_other_groups() {
-        // Aim for five voters, and prefer a leader in zone a. `settle` is a leader's minimum tenure.
         let file = r#"
             [autopilot]
             min_quorum = 3
@@ -576,7 +574,7 @@ mod tests {
             check_error(&format!("[{group}]\n{key} = \"30\""), &[], &["agent.toml:2", key, "write 30s"]);
             check_error(&format!("[{group}]\n{key} = \"5M\""), &[], &["agent.toml:2", key, "write 5m"]);
         }
-        // One duration of each group; `suspension` is how long removals pause when the leader itself may be faulty.
+        // One duration of each group.
         for (group, key) in [("health", "suspension"), ("removal", "voter_after"), ("changes", "window")] {
             check_error(&format!("[autopilot.{group}]\n{key} = 30"), &[], &[key, "write \"30s\""]);
             check_error(&format!("[autopilot.{group}]\n{key} = \"30\""), &[], &[key, "write 30s"]);

@@ -1,4 +1,4 @@
-//! `[backup]`: the settings of scheduled backups. A `Span` is a duration written as text, such as `1h30m`.
+//! `[backup]`: the settings of scheduled backups.
 
 use std::path::PathBuf;
 use std::time::Duration;

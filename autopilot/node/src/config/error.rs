@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-/// Maximum size of the configuration file, in bytes.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// An invalid configuration, which the operator must fix. Nothing was started or written.
@@ -14,7 +13,7 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {cause}", .path.display())]
     Unreadable {
-        /// The file path.
+        /// The path that was given for the file.
         path: PathBuf,
         /// The I/O error. Included in the message, so not exposed as a source.
         cause: std::io::Error,
@@ -22,13 +21,13 @@ pub enum ConfigError {
     /// The file exceeds the size limit.
     #[error("the configuration file {} is larger than {FILE_BYTES_MAX} bytes", .path.display())]
     TooLarge {
-        /// The file path.
+        /// The path that was given for the file.
         path: PathBuf,
     },
     /// The file cannot be parsed.
     #[error("{}:{line}: {message}", .path.display())]
     File {
-        /// The file path.
+        /// The path that was given for the file.
         path: PathBuf,
         /// The 1-based line number.
         line: usize,

@@ -19,13 +19,10 @@ use crate::gossip::Keyring;
 /// The validated extra settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExtraConfig {
-    /// The initial rules for choosing voters, in a cluster that this server bootstraps.
+    /// The initial policy of a cluster that this server bootstraps.
     pub(crate) policy: Policy,
-    /// The gossip encryption keys.
     pub(crate) gossip: Keyring,
-    /// Certificates, tokens and rate limits.
     pub(crate) security: SecurityConfig,
-    /// Whether the process logs JSON.
     pub(crate) log_json: bool,
     /// Keeps a server without data out of clusters with another name.
     pub(crate) cluster_name: Option<String>,
@@ -130,7 +127,6 @@ impl ExtraFile {
             security: self.security.validate()?,
             log_json: self.keys.log_json.unwrap_or(false),
             cluster_name: self.keys.cluster_name,
-            // A `Span` is a duration parsed from text.
             shutdown_wait: self.keys.shutdown_wait.map(|Span(wait)| wait),
             repair_at_start: self.keys.repair_at_start,
             backup: self.keys.backup.validate()?,

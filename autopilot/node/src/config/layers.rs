@@ -1,6 +1,4 @@
 //! Merges the sources of settings. Each layer overrides the settings that it sets, and keeps the rest.
-//!
-//! The *extra* settings are those that cannot be added to [`AgentConfig`], because it is public and exhaustive.
 
 use std::sync::Arc;
 

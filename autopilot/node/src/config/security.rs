@@ -202,7 +202,6 @@ impl TlsSection {
     }
 }
 
-/// Validates the entries and builds the token set.
 fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     let mut tokens = Tokens::default();
     for entry in entries {

@@ -1,8 +1,4 @@
-//! Unvalidated settings from the configuration file and the command line. Durations are parsed from text such as
-//! `1m30s` into a `Span`.
-//!
-//! `ExtraFile` holds the parts of the file that are not in `Settings`, such as `[tls]`. A promoter is the policy that
-//! selects the voters.
+//! Unvalidated settings from the configuration file and the command line.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

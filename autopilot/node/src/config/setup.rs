@@ -12,15 +12,13 @@ use super::layers::{self, Layer, SetupArgs};
 use super::settings::{self, AgentArgs};
 use crate::security::certificates;
 
-/// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy for
-/// selecting voters.
+/// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
 ///
 /// Build it from flags, from a value with the keys of the configuration file, or from an [`AgentConfig`].
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// The settings that callers may modify; validated again at startup.
     pub config: AgentConfig,
-    /// The remaining settings, such as tokens, limits and gossip keys.
     pub(crate) extra: ExtraConfig,
     /// The sources, kept for merges and reloads.
     sources: Vec<Layer>,

@@ -1,5 +1,4 @@
-//! Reads and changes the control state, the part of the replicated state that belongs to autopilot and not to the
-//! application.
+//! Reads and changes the control state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +12,8 @@ use super::encoding::Outcome;
 use super::state::ControlState;
 use super::store::ControlStore;
 
-/// Marks a log entry as a control command, in the entry's metadata bytes (its extensions). Not used if the
-/// application's state machine stores the control state itself.
+/// Marks a log entry as a control command, in the entry's extensions. Not used if the application's state machine
+/// stores the control state itself.
 pub(crate) const CONTROL_MARKER: &[u8] = b"APc1";
 /// After this time the outcome of a proposal counts as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +24,7 @@ pub(crate) struct Control {
     pub(crate) store: Arc<dyn ControlStore>,
     /// The extensions that the state machine expects of a control command.
     pub(crate) extensions: Bytes,
-    /// The built-in policy for choosing voters, which applies while the cluster has no configured one.
+    /// Applies while the cluster has no policy.
     pub(crate) promoter: PromoterKind,
 }
 
@@ -34,7 +33,6 @@ impl Control {
         self.store.control()
     }
 
-    /// Returns the current rules for choosing voters.
     pub(crate) fn rules(&self) -> Rules {
         let state = self.state();
         let settings = state.autopilot.map(|stored| stored.value.clone()).unwrap_or_default();
@@ -67,8 +65,7 @@ impl Control {
         Ok(self.propose(&command).await? == Outcome::Applied)
     }
 
-    /// Keeps a removed server out of the cluster until it restarts. `generation` (the command's `life`) identifies its
-    /// current process and rises at each start; 0 readmits the server. Idempotent.
+    /// Keeps this generation of a removed server out of the cluster; 0 readmits the server. Idempotent.
     pub(crate) async fn exclude_server(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
         self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life: generation }).await.map(drop)
     }

@@ -1,6 +1,4 @@
-//! The commands that change the control state, and their encoding. That state holds autopilot's configuration, the
-//! servers that an operator removed, and the ledger: the health history and operator overrides that a leader passes on
-//! to the next.
+//! The commands that change the control state, and their encoding.
 //!
 //! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store. A
 //! server stops at a command that it cannot decode, so a release must read a new form before any release writes it.
@@ -30,7 +28,7 @@ const CONFIGURE: u8 = 6;
 /// A ledger without [`LedgerVersion`]; no longer written.
 const STORE_LEDGER_LEGACY: u8 = 7;
 const STORE_LEDGER: u8 = 9;
-/// Settings with a policy (the rules for choosing voters), which the first release cannot read.
+/// Settings with a policy, which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
 const RAISE_FORMAT: u8 = 32;
 
@@ -52,7 +50,7 @@ pub struct LedgerVersion {
     pub sequence: u64,
 }
 
-/// A stored ledger, which a leader replicates for the next leader.
+/// A ledger as it is stored in the control state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptLedger {
     /// The ledger as JSON.
@@ -78,15 +76,15 @@ pub enum ControlCommand {
     },
     /// Keeps a running server that an operator removed out of the cluster: no leader adds it again until it restarts.
     KeepOut {
-        /// The server.
+        /// The id of the removed server.
         id: String,
-        /// Its generation, a number that each start of its process raises; 0 deletes the record.
+        /// Its generation at the removal; 0 deletes the record.
         life: u64,
     },
     /// Stores a ledger, unless a later one is stored.
     KeepLedger(KeptLedger),
-    /// Activates a [format](crate::Builder::format), a version of the application's commands and rules, unless a higher
-    /// one is active. Proposed only for a [`Replicated`](crate::Replicated) state machine.
+    /// Activates a [format](crate::Builder::format), unless a higher one is active. Proposed only for a
+    /// [`Replicated`](crate::Replicated) state machine.
     RaiseFormat(u32),
 }
 

@@ -58,7 +58,7 @@ pub enum DecodeError {
     /// A format version or a tag that this version does not know.
     #[error("unknown {what} {value}")]
     Unknown {
-        /// The field.
+        /// The name of the field that holds it.
         what: &'static str,
         /// Its value.
         value: u8,
@@ -66,7 +66,7 @@ pub enum DecodeError {
     /// A length above its limit.
     #[error("{what}: the length is {length}, the limit is {limit}")]
     TooLong {
-        /// The field.
+        /// The name of the field that is too long.
         what: &'static str,
         /// Its length in bytes or elements.
         length: usize,
@@ -76,13 +76,13 @@ pub enum DecodeError {
     /// Text that is not UTF-8.
     #[error("{what} is not UTF-8")]
     NotUtf8 {
-        /// The field.
+        /// The name of the field that holds the text.
         what: &'static str,
     },
     /// JSON that this version cannot parse.
     #[error("{what} cannot be read: {problem}")]
     Malformed {
-        /// The field.
+        /// The name of the field that holds the JSON.
         what: &'static str,
         /// The parse error.
         problem: String,
@@ -97,7 +97,6 @@ pub enum DecodeError {
 /// # Panics
 /// If it has 4 GiB or more.
 pub fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
-    // Callers limit fields to far less than 4 GiB.
     out.put_u32_le(u32::try_from(bytes.len()).expect("fields are limited to less than 4 GiB"));
     out.put_slice(bytes);
 }
@@ -120,7 +119,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Creates a reader.
+    /// Creates a reader at the start of the buffer.
     #[must_use]
     pub const fn new(rest: Bytes) -> Self {
         Self { rest }

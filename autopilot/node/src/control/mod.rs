@@ -1,11 +1,8 @@
-//! The control state: autopilot's configuration, the servers that an operator removed, and the ledger, which holds the
-//! health history and operator overrides that a leader passes on to the next.
+//! The [`ControlState`], its commands and their encoding.
 //!
-//! It is replicated in the application's log, so it survives a failover. A node wraps the application's state machine
-//! to hold it. This module is needed only by a state machine that stores the control state itself, to keep its own
-//! snapshot format: see [`Node::controlled_builder`](crate::Node::controlled_builder).
-//!
-//! [`KeptLedger`] is a ledger as stored, and [`KEPT_OUT_MAX`] limits how many removed servers are remembered.
+//! The state is replicated in the application's log, so it survives a failover. A node wraps the application's state
+//! machine to hold it. This module is needed only by a state machine that stores the control state itself, to keep its
+//! own snapshot format: see [`Node::controlled_builder`](crate::Node::controlled_builder).
 
 #[doc(hidden)]
 pub mod encoding;

@@ -1,4 +1,4 @@
-//! The control state, which is autopilot's part of the replicated state, with its transitions and snapshot records.
+//! The control state, with its transitions and snapshot records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,22 +25,21 @@ const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
 const RECORD_FORMAT: u8 = 9;
 
-/// The replicated state of autopilot and membership. Cheap to clone.
+/// The part of the replicated state that belongs to the node and not to the application: autopilot's configuration and
+/// ledger, the servers that an operator removed, and the format in force. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ControlState {
     /// The configuration; `None` until the first leader stores it.
     pub autopilot: Option<Arc<Versioned<AutopilotSettings>>>,
-    /// The rules for choosing voters; `None` until they are set. From then on the first release can read neither log
-    /// nor snapshots.
+    /// The cluster's policy; `None` until one is set. From then on the first release can read neither log nor
+    /// snapshots.
     pub policy: Option<Arc<Policy>>,
-    /// The last leader's ledger: the health history and operator overrides that must survive a failover.
+    /// The latest ledger that a leader has stored.
     pub ledger: Option<KeptLedger>,
-    /// The servers that an operator removed, each with its generation at that time. The generation (`life` in a
-    /// command) rises at each start of a server's process, so a restart ends the exclusion.
+    /// The servers that an operator removed, each with its generation at that time. A restart ends the exclusion.
     pub kept_out: Arc<BTreeMap<String, u64>>,
-    /// The active version of the application's commands and rules. Once it is set, release 0.1.0 can read neither log
-    /// nor snapshots.
+    /// The format in force. Once it is set, release 0.1.0 can read neither log nor snapshots.
     pub format: Option<u32>,
 }
 
@@ -73,7 +72,7 @@ impl ControlState {
                 }
             }
             ControlCommand::KeepLedger(ledger) => {
-                // Compare the versions (`made`): an earlier ledger that arrives late may lack acknowledged overrides.
+                // An earlier ledger that arrives late may lack acknowledged overrides.
                 if ledger.made != LedgerVersion::default()
                     && self.ledger.as_ref().is_some_and(|stored| ledger.made < stored.made)
                 {

@@ -1,4 +1,4 @@
-//! How a node reads the control state, autopilot's part of the replicated state, from the state machine that holds it.
+//! How a node reads the control state from the state machine that holds it.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -10,8 +10,8 @@ pub trait ControlStore: Send + Sync + 'static {
     /// Returns the control state as this server has applied it.
     fn control(&self) -> ControlState;
 
-    /// Returns the [format](crate::Builder::format) (version of the application's commands and rules) that a server
-    /// must support to read this state. A server that does not support it cannot join.
+    /// Returns the [format](crate::Builder::format) that a server must support to read this state. A server that does
+    /// not support it cannot join.
     fn format_in_use(&self) -> u32 {
         0
     }

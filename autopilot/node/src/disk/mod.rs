@@ -40,7 +40,6 @@ impl DiskGuard {
         Self { config, raft, budget, reports, local_shortage: Mutex::default() }
     }
 
-    /// Describes this server's shortage, if it has one.
     pub(crate) fn local_shortage(&self) -> Option<String> {
         self.local_shortage.lock().clone()
     }

@@ -156,7 +156,7 @@ impl AddressBook {
         }
     }
 
-    /// Records the highest version of the application's data format that a server supports. Returns whether it changed.
+    /// Returns whether the server's format changed.
     pub(super) fn set_format(&mut self, id: &str, format: Option<u32>) -> bool {
         self.entries
             .get_mut(id)
@@ -226,7 +226,6 @@ mod tests {
     fn member(host: u8, liveness: Liveness) -> MemberView {
         let KnownPeer { id, name, gossip, raft, http, .. } = peer(host);
         let profile = Profile { id, name, raft, http, ..Profile::default() };
-        // `life` is the generation of its process, which the address book ignores.
         MemberView { gossip, life: 1, liveness, since: Instant::now(), profile }
     }
 

@@ -18,7 +18,6 @@ const TRACKED_MAX: usize = 4096;
 
 #[derive(Debug)]
 struct PeerState {
-    /// Identifies the member's process: each start raises it, so the newer of two servers has the higher one.
     generation: u64,
     /// When to announce to it. `None` once it has sent a datagram, which shows that it knows this server.
     retry: Option<Retry>,

@@ -1,10 +1,8 @@
 //! Carries each member's cluster id in gossip.
 //!
-//! The id is stored under a reserved metadata key in the member's profile (its advertised attributes), so that older
-//! versions can decode and forward it, and is stripped before the profile is exposed. A server without an id has an
-//! empty disk or data from an older version; any cluster accepts it. A server without the key runs an older version.
-//!
-//! An `Identity` is the size-limited record that gossip spreads about a member, and contains its profile.
+//! The id is stored under a reserved metadata key in the member's profile, so that older versions can decode and
+//! forward it, and is stripped before the profile is exposed. A server without an id has an empty disk or data from an
+//! older version; any cluster accepts it. A server without the key runs an older version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +20,6 @@ const NONE: &str = "none";
 /// Limit on the servers of other clusters that are tracked to log each only once.
 const FOREIGN_PEERS_MAX: usize = 64;
 
-/// Returns the cluster id that a member advertises.
 pub(super) fn advertised_id(identity: &Identity) -> Option<ClusterId> {
     identity.profile.meta.get(KEY).and_then(|text| ClusterId::parse(text))
 }
@@ -52,7 +49,7 @@ pub(super) fn strip_other_meta(profile: &mut Profile) {
     profile.meta.retain(|key, _| key == KEY);
 }
 
-/// Returns the profile without the cluster id and the other reserved keys (`labels`).
+/// Returns the profile without the cluster id and the other reserved keys.
 pub(super) fn public_profile(profile: &Profile) -> Profile {
     let mut profile = profile.clone();
     profile.meta.remove(KEY);

@@ -27,14 +27,11 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     socket: UdpSocket,
     keyring: watch::Receiver<Keyring>,
-    /// The servers from which a test has cut this one off; empty outside tests.
     partition: Arc<Partition>,
     gossip: Gossip,
-    /// When a rejected datagram was last logged.
     last_rejection_log: Option<Instant>,
     /// Counters of rejected datagrams, by reason code.
     counters: Vec<(&'static str, metrics::Counter)>,
-    /// The task that persists peer addresses.
     persist_task: Option<JoinHandle<()>>,
 }
 

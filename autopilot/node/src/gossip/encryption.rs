@@ -20,7 +20,6 @@ use thiserror::Error;
 
 use super::identity::DATAGRAM_BYTES_MAX;
 
-/// Key length in bytes.
 const KEY_BYTES: usize = 32;
 /// Salt length: that of an XChaCha20 nonce, so random values do not collide.
 pub(super) const SALT_BYTES: usize = 24;
@@ -76,13 +75,11 @@ impl fmt::Debug for Key {
 /// Why keys cannot be used.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(crate) enum KeyError {
-    /// The text is not a key.
     #[error("a key must be 32 bytes in base64; create one with: autopilot keygen")]
     Malformed,
     /// The list is empty, which must not silently disable encryption.
     #[error("the list has no keys; omit it to disable gossip encryption")]
     None,
-    /// The list has too many keys.
     #[error("more than {KEYS_MAX} keys; remove those that no server encrypts with any more")]
     TooMany,
 }
@@ -112,10 +109,8 @@ pub(crate) struct Keyring {
 /// Why a datagram was rejected. Nothing was changed.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub(super) enum Rejection {
-    /// It is not encrypted.
     #[error("it is not encrypted, and this server requires gossip encryption")]
     Plaintext,
-    /// No key decrypts it.
     #[error("none of this server's gossip keys decrypts it")]
     Key,
 }

@@ -2,8 +2,6 @@
 //!
 //! Like the cluster id, the mark is stored in the metadata so that older versions can decode and forward it. They
 //! show such a member as left.
-//!
-//! An `Identity` is the size-limited record that gossip spreads about a member. Its profile holds the metadata.
 
 use super::cluster;
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};

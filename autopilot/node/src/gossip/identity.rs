@@ -48,7 +48,8 @@ pub struct Profile {
 pub struct Identity {
     /// The gossip address.
     pub address: SocketAddr,
-    /// The generation: increases at each start of the process and is constant while the process runs.
+    /// The generation, which identifies one process of a server. It is the start time in Unix milliseconds, raised if
+    /// necessary to exceed that of the previous start.
     pub life: u64,
     /// The version of this record, unrelated to the software version in the profile. It increases within a generation
     /// on each change, and when the member learns that it was declared down. For one address, the higher generation
@@ -67,7 +68,6 @@ impl Identity {
         Self { address, life: generation, version, left: false, profile: Profile::default() }
     }
 
-    /// Returns the number that identifies the server's current process.
     pub(crate) const fn generation(&self) -> u64 {
         self.life
     }
@@ -124,21 +124,13 @@ impl foca::Identity for Identity {
 /// Why a datagram was dropped. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(super) enum DatagramError {
-    /// The datagram is truncated.
     #[error("the datagram ends in the middle of a field")]
     Short,
     /// A value is unknown to this release.
     #[error("unknown {what} {value}")]
-    Unknown {
-        /// The field name.
-        what: &'static str,
-        /// Its value.
-        value: u8,
-    },
-    /// Text is not UTF-8 or has control characters.
+    Unknown { what: &'static str, value: u8 },
     #[error("text in the datagram is not printable UTF-8")]
     Text,
-    /// An identity exceeds the size limit.
     #[error("an identity is larger than {IDENTITY_BYTES_MAX} bytes")]
     TooLarge,
     /// The datagram is full; the rest goes into the next one.
@@ -146,7 +138,6 @@ pub(super) enum DatagramError {
     Full,
 }
 
-/// Encodes and decodes datagrams.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DatagramCodec;
 

@@ -1,9 +1,7 @@
-//! Carries two labels of a member in gossip: its cluster name and its format. The format is the highest version of the
-//! application's commands and apply logic that the member supports.
+//! Carries two labels of a member in gossip: its cluster name and the highest format that it supports.
 //!
 //! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward
-//! them. A member's `Identity` is the size-limited record that gossip spreads about it. Its `Profile` is the part that
-//! describes the server, and includes the metadata.
+//! them.
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 

@@ -22,18 +22,17 @@ pub enum Liveness {
 pub struct MemberView {
     /// The gossip address.
     pub gossip: SocketAddr,
-    /// The generation: increases at each start of the server and is constant while it runs.
+    /// The member's [generation](super::Identity::life).
     pub life: u64,
     /// The current status.
     pub liveness: Liveness,
     /// When this server first observed the current status.
     pub since: Instant,
-    /// The attributes that the member advertises, such as its id, name, zone and addresses.
+    /// What the member advertises about itself.
     pub profile: Profile,
 }
 
 impl MemberView {
-    /// Returns the number that identifies the server's current process.
     pub(crate) const fn generation(&self) -> u64 {
         self.life
     }

@@ -1,25 +1,19 @@
 //! Membership and failure detection by gossip over UDP.
 //!
-//! One task owns the socket and the clock and drives the SWIM state machine ([foca]). It publishes the member list on
-//! a watch channel and takes requests from a bounded queue. Members are keyed by Raft server id. Each start of a server
-//! raises its generation number, and the latest generation of an id wins. [foca] only tracks up and down, so a member's
-//! identity records whether it failed or left gracefully, along with its advertised attributes (its [`Profile`]).
+//! One task owns the socket and the clock and drives the SWIM state machine ([foca]). It publishes the member list on a
+//! watch channel and takes requests from a bounded queue. Members are keyed by Raft server id, and the latest
+//! generation of an id wins. [foca] only tracks up and down, so a member's identity records whether it failed or left
+//! gracefully.
 
-// The last known addresses of peers, and when to retry those that do not respond.
 mod address_book;
-// Introduces this server to members that it knows only indirectly.
 mod announce;
-// Carries each member's cluster id.
 mod cluster;
 mod driver;
 mod encryption;
-// Marks a member so that every server prunes it from its member list.
 mod forgotten;
 mod identity;
-// Carries each member's cluster name, and the highest data format version that it supports.
 pub(crate) mod labels;
 mod member;
-// Persists peer addresses across restarts.
 pub(crate) mod peer_file;
 mod swim;
 
@@ -51,7 +45,6 @@ use crate::partition::Partition;
 const REQUESTS_MAX: usize = 64;
 /// Initial delay before join addresses are resolved again; doubles each time.
 const RESOLVE_DELAY: Duration = Duration::from_secs(1);
-/// Upper bound of that delay.
 const RESOLVE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a join waits for a response.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,7 +128,6 @@ pub enum JoinError {
 #[derive(Clone, Debug)]
 pub struct Members {
     requests: mpsc::Sender<Request>,
-    /// The watch channels on which the gossip task publishes its state.
     published: Subscriptions,
     /// The resolved join addresses; `None` until a name resolves.
     joins: watch::Receiver<Option<Vec<SocketAddr>>>,
@@ -180,12 +172,10 @@ impl GossipSocket {
         Ok(Self { socket, advertised, keyring: Keyring::default(), partition: Arc::default() })
     }
 
-    /// Sets the encryption keys.
     pub(crate) fn with_keyring(self, keyring: Keyring) -> Self {
         Self { keyring, ..self }
     }
 
-    /// Sets the servers from which a test has cut this one off.
     pub(crate) fn with_partition(self, partition: Arc<Partition>) -> Self {
         Self { partition, ..self }
     }
@@ -202,9 +192,7 @@ impl GossipSocket {
 pub(crate) struct PersistedState<'a> {
     /// The cluster that its Raft state belongs to.
     pub(crate) cluster: Option<ClusterId>,
-    /// Stores the last generation number.
     pub(crate) generation_file: &'a Path,
-    /// Stores the peers' last known addresses.
     pub(crate) peers_path: Option<&'a Path>,
 }
 
@@ -232,9 +220,6 @@ impl Members {
     }
 
     /// Like [`Members::start`], with the state of previous runs.
-    ///
-    /// # Errors
-    /// See [`GossipError`].
     pub(crate) async fn start_with_state(
         socket: GossipSocket,
         profile: Profile,
@@ -244,10 +229,8 @@ impl Members {
         let generation = next_generation(persisted.generation_file)?;
         let id: Arc<str> = profile.id.as_str().into();
         let datacenter: Arc<str> = profile.datacenter.as_str().into();
-        // `life` is the generation.
         let mut identity =
             Identity { address: socket.advertised, life: generation, version: 0, left: false, profile };
-        // The application's data format version is an optional label, which is omitted if it does not fit.
         labels::drop_format_if_oversized(&mut identity);
         let size = identity.size();
         if size > IDENTITY_BYTES_MAX {

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 
 /// Limit on stored peers. A few suffice to discover the rest.
 pub(super) const PEERS_MAX: usize = 128;
-/// Maximum file size to read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The version of the file's layout.
 const FILE_FORMAT: u32 = 1;
@@ -31,7 +30,7 @@ pub(crate) struct KnownPeer {
     pub(crate) raft: Option<SocketAddr>,
     #[serde(rename = "HTTP")]
     pub(crate) http: Option<SocketAddr>,
-    /// The highest version of the application's commands and rules that it supported when it was last seen.
+    /// The highest format that it supported when it was last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<u32>,
 }

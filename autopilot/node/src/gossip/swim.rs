@@ -1,11 +1,5 @@
 //! The gossip core: the SWIM state machine (the `foca` crate), its timers and the address book. It does no I/O and
 //! reads no clock; the driver supplies datagrams and the time, and sends the output.
-//!
-//! A member's identity holds its advertised attributes (its profile) and its generation (the field `life`), a number
-//! that each start of its process raises. To announce is to send foca's join message to an address.
-//!
-//! An identity's `version` orders its changes within one generation. `Identity::at(address, generation, version)`
-//! builds an identity without a profile, which is enough to address a member.
 
 mod receive;
 mod reconnect;
@@ -45,12 +39,11 @@ const MEMBERS_MAX: usize = 4096;
 /// Limit on concurrent pending joins.
 const JOINING_MAX: usize = 64;
 
-/// A request from the gossip task's handle, through which the rest of the server controls it.
+/// A request from the gossip task's handle.
 #[derive(Debug)]
 pub(super) enum Request {
     /// Announce this server to an address.
     Announce {
-        /// The target.
         to: SocketAddr,
         /// Notified if the target belongs to another cluster.
         refused: oneshot::Sender<ClusterMismatch>,
@@ -127,16 +120,13 @@ pub(super) struct Gossip {
     joining: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
-    /// The servers known to belong to other clusters.
     foreign_peers: ForeignPeers,
     relatives: cluster::Relatives,
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
     /// The ids and Raft addresses of the members of the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
-    /// The last known addresses of peers, and when to retry the silent ones.
     book: AddressBook,
-    /// Schedules announcements to members that may not know this server yet.
     announcer: Announcer,
     /// The sending halves of [`Subscriptions`]; `publish` carries the member list.
     publish: watch::Sender<MemberList>,
@@ -242,7 +232,6 @@ impl Gossip {
     /// Returns whether the timer is for a suspicion that was refuted. foca would keep the member up but still notify
     /// it that it is down; the member would renew its identity and be unreachable until that had propagated.
     fn is_refuted(&self, timer: &Timer<Identity>) -> bool {
-        // The incarnation is SWIM's counter, which a member raises to refute a suspicion.
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspect = Member::new(member_id.clone(), *incarnation, State::Suspect);
         !self.foca.iter_membership_state().any(|member| *member == suspect)
@@ -349,7 +338,6 @@ impl Gossip {
         self.outbox.changed = true;
     }
 
-    /// Announces a graceful leave.
     pub(super) fn announce_leave(&mut self) {
         self.change_identity(self.foca.identity().changed(|identity| identity.left = true));
     }
@@ -398,8 +386,7 @@ impl Gossip {
         });
     }
 
-    /// Rebuilds and publishes the member list, with one entry per server id, and updates the address book. A member is
-    /// marked as forgotten when it is pruned (`Request::ForceLeave`), so that every server drops it from its list.
+    /// Rebuilds and publishes the member list, with one entry per server id, and updates the address book.
     fn publish_list(&mut self, now: Instant) {
         let own = self.foca.identity();
         let mut members: BTreeMap<&str, (&Identity, MemberView)> = BTreeMap::new();
@@ -442,7 +429,6 @@ impl Gossip {
         members.insert(&own.profile.id, (own, own_view(now, own)));
         self.publish_duplicate(duplicate);
         self.clusters.send_replace(Arc::new(clusters_of(members.values().map(|(identity, _)| *identity))));
-        // The address book also remembers which version of the application's data format each member supports.
         let formats: Vec<_> =
             members.iter().map(|(id, (identity, _))| (*id, labels::format(identity))).collect();
         let mut list: Vec<MemberView> = members.into_values().map(|(_, member)| member).collect();

@@ -1,9 +1,4 @@
 //! Gossip over real UDP sockets.
-//!
-//! Several tests check a member's generation, the number that each start of its process raises. It is derived from the
-//! clock and from a file that holds the previous one. `Members` is one server's gossip handle. A member's `Profile`
-//! describes it (`expect` is the expected size of a new cluster), and its identity is the record that gossip spreads,
-//! which includes the profile.
 
 use super::*;
 
@@ -94,7 +89,6 @@ async fn pruned_member_disappears_after_raft_removal() {
     let b = start("b", &[a.address()], dir.path()).await;
     let c = start("c", &[a.address()], dir.path()).await;
     wait_for_members(&a, &[("a", Alive), ("b", Alive), ("c", Alive)]).await;
-    // `follow_raft` tells gossip the Raft membership. `mark_left(id, true)` prunes a member once Raft has removed it.
     let raft = |ids: &[&str]| ids.iter().map(|id| ((*id).to_owned(), a.address())).collect();
     a.follow_raft(None, raft(&["id-a", "id-b", "id-c"])).await;
     c.stop().await;
@@ -234,7 +228,6 @@ async fn join_across_clusters_is_rejected() {
 
     let error = c.join(&a.address().to_string()).await.expect_err("two clusters");
     let [one, two] = [1, 2].map(ClusterId);
-    // `theirs` is the cluster of the join target.
     assert_eq!(error, JoinError::OtherCluster { theirs: one, own: two });
     let text = error.to_string();
     assert!(text.contains(&one.to_string()) && text.contains(&two.to_string()), "{text}");

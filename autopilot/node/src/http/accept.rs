@@ -18,14 +18,11 @@ use crate::security::certificates::Certificates;
 
 /// The first byte of a TLS handshake; HTTP starts with a letter.
 const HANDSHAKE: u8 = 0x16;
-/// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>;
 
-/// The outcome of connection setup.
 pub(super) enum Accepted {
-    /// The connection is accepted.
     Ready(Stream, Remote),
     /// Plaintext where TLS is required. The client gets an error.
     TlsRequired(Stream),
@@ -54,7 +51,6 @@ pub(super) async fn open(
     let accepting = TlsAcceptor::from(Arc::clone(&current.https)).accept(stream);
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await??;
     let peer_chain = stream.get_ref().1.peer_certificates();
-    // Whether the peer presented the certificate of a cluster server, as opposed to a client's.
     let server = peer_chain.and_then(<[_]>::first).is_some_and(|certificate| {
         let parsed = ParsedCertificate::try_from(certificate);
         parsed.is_ok_and(|parsed| verify_server_name(&parsed, &current.config.name).is_ok())

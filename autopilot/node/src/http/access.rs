@@ -2,9 +2,7 @@
 //!
 //! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
 //! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
-//! certificate, or else with a server token. `View` is granted to any valid token, and `Operate` allows changes to the
-//! cluster. `Resources` needs read or write permission for the keys of the request, `Server` needs a server's identity,
-//! and `Everything` needs `Operate` and write permission for all keys.
+//! certificate, or else with a server token.
 
 use std::time::Instant;
 
@@ -16,7 +14,7 @@ use crate::security::Security;
 use crate::security::caller::{Caller, Remote, is_server_token};
 use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
 
-/// Authorizes a request (`call`) and records the principal.
+/// Authorizes a request and records the principal.
 ///
 /// # Errors
 /// A permission is missing. Nothing was read or changed.
@@ -111,7 +109,7 @@ pub(super) fn rate_limit(
     let is_server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
         _ if remote.server => true,
         Some(token) => is_server_token(security, &Secret::new(token)),
-        // Without authentication, trust the headers that only servers send: the forwarding count and the cluster id.
+        // Without authentication, trust the headers that only servers send.
         None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
     };
     if is_server {

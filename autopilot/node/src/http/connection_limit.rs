@@ -22,10 +22,8 @@ const EVICTED_DIVISOR: usize = 32;
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry interval for a slot, and how long a request waits for evicted connections to close.
 const SLOT_WAIT: Duration = Duration::from_millis(100);
-/// Operator path prefixes.
 const OPERATOR_PATHS: [&str; 3] = ["/v1/operator/", "/v1/agent/", "/v1/snapshot"];
 
-/// The connection slots.
 pub(super) struct Limiter {
     pools: Arc<Pools>,
     connections: Vec<Arc<Connection>>,
@@ -34,13 +32,11 @@ pub(super) struct Limiter {
 #[derive(Debug)]
 struct Pools {
     size: usize,
-    /// General slots.
     general: Arc<Semaphore>,
     /// Slots for servers, operators and connections without a request yet.
     reserved: Arc<Semaphore>,
 }
 
-/// The state of one connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     /// When it became idle; `None` during a request.
@@ -54,12 +50,10 @@ impl Connection {
         Arc::new(Self { idle_since: Mutex::new(None), evicted: CancellationToken::new() })
     }
 
-    /// Marks the connection as busy.
     pub(super) fn mark_busy(&self) {
         *self.idle_since.lock() = None;
     }
 
-    /// Marks the connection as idle.
     pub(super) fn mark_idle(&self) {
         *self.idle_since.lock() = Some(Instant::now());
     }
@@ -88,9 +82,7 @@ pub(super) struct Slot {
 }
 
 enum Permit {
-    /// A general slot.
     General { _permit: OwnedSemaphorePermit },
-    /// A reserved slot.
     Reserved { _permit: OwnedSemaphorePermit },
 }
 
@@ -115,7 +107,6 @@ impl Slot {
 
 /// Returns whether a request comes from a server or an operator.
 pub(super) fn is_privileged(request: &Request<impl Sized>) -> bool {
-    // Servers set these headers: the number of times that a request was forwarded, and the sender's cluster id.
     let is_server = [HOPS, CLUSTER].iter().any(|name| request.headers().contains_key(*name));
     is_server || OPERATOR_PATHS.iter().any(|path| request.uri().path().starts_with(path))
 }

@@ -1,5 +1,4 @@
-//! Authorizes each request (`Call`) and serves it on the server that the endpoint's `Place` selects: this one or the
-//! leader.
+//! Authorizes each request, and serves it on this server or on the leader.
 
 use std::sync::Arc;
 
@@ -43,7 +42,6 @@ impl NodeGateway {
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
         let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
         router.fallback(async move |request: Request| {
-            // `admit` authenticates the caller and checks the permission.
             match Call::of_head(&request)
                 .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
             {
@@ -112,7 +110,7 @@ impl Gateway for NodeGateway {
         };
         match reply {
             // A forwarding server retries on the plain "no leader" message, so only the server that the client called
-            // (zero forwarding hops) adds an explanation.
+            // adds an explanation.
             Err(ApiError::NoLeader) if hops(&call) == 0 => Err(self.membership.no_leader()),
             Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
                 Err(ApiError::Unavailable(text))

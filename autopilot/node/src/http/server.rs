@@ -33,9 +33,7 @@ use super::access;
 use super::connection_limit::{self, Connection, Limiter, Slot};
 use crate::security::Security;
 
-/// The connection limit.
 const CONNECTIONS_MAX: usize = 2048;
-/// The header size limit of a request.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The pause after a failed accept, as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -96,7 +94,6 @@ async fn accept(listener: &TcpListener, limiter: &mut Limiter) -> io::Result<(Tc
     Ok((stream, from.ip(), slot))
 }
 
-/// Serves an accepted connection until it closes. `slot` is its share of the connection limit.
 async fn handle_connection(
     stream: TcpStream,
     from: IpAddr,
@@ -153,7 +150,6 @@ async fn serve_connection(
     let (slot, router) = (&slot, &router);
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.connection.mark_busy();
-        // Requests from servers and operators are privileged, and may be served when clients are refused.
         let is_privileged = connection_limit::is_privileged(&request);
         let refusal = refuse(&mut request);
         async move {

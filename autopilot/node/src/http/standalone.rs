@@ -19,7 +19,7 @@ const UNSUPPORTED: ApiError = ApiError::NotImplemented(
 );
 
 /// Serves endpoints and the web UI with a node's TLS, tokens and limits, for a program that runs autopilot for another
-/// Raft implementation (engine), such as etcd.
+/// Raft engine, such as etcd.
 #[derive(Debug)]
 pub struct ApiServer {
     args: ApiArgs,
@@ -80,14 +80,13 @@ impl ApiServer {
     }
 }
 
-/// Authorizes each request (`Call`) and serves it locally.
+/// Authorizes each request and serves it locally.
 struct AuthGateway(Arc<Security>);
 
 #[async_trait]
 impl Gateway for AuthGateway {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         admit(&self.0, &mut call, endpoint.permission)?;
-        // On the built-in paths, reject the Consul parameters that are not supported.
         if unsupported::is_built_in(&call) {
             unsupported::refuse(&call)?;
         }

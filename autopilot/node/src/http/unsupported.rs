@@ -19,8 +19,8 @@ const PARAMETERS: [(&str, &str, &[&str]); 7] = [
 const HEADERS: [(&str, &str); 2] =
     [("X-Consul-Namespace", "namespaces"), ("X-Consul-Partition", "admin partitions")];
 
-/// Returns whether the request (`call`) is for a path that the node defines. On an application's own paths, the
-/// parameters above mean whatever the application chooses.
+/// Returns whether the request is for a path that the node defines. On an application's own paths, the parameters above
+/// mean whatever the application chooses.
 pub(super) fn is_built_in(call: &Call) -> bool {
     BUILT_IN.iter().any(|prefix| call.path.starts_with(prefix))
 }

@@ -1,6 +1,5 @@
-//! Watches the canary, the first server to run a new version during an upgrade. Its failure is recorded in the
-//! replicated configuration, so that the upgrade stays halted after the canary restarts or is removed, and under the
-//! next leader.
+//! Watches the canary of an upgrade. Its failure is recorded in the replicated configuration, so that the upgrade stays
+//! halted after the canary restarts or is removed, and under the next leader.
 
 use autopilot::Autopilot;
 use tokio::sync::watch;
@@ -30,10 +29,9 @@ pub(crate) async fn run(control: Control, mut running_autopilot: watch::Receiver
     }
 }
 
-/// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed. `control` reads and changes autopilot's replicated
-/// configuration.
+/// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed.
 async fn record_failure(control: &Control, autopilot: &Autopilot) {
-    // Read the modify index before the voter selection rules, so that the compare-and-set covers them too.
+    // Read the modify index before the rules, so that the compare-and-set covers them too.
     let Some(stored) = control.state().autopilot else { return };
     let mut rules = control.rules();
     if rules.policy.upgrade.canary.is_none() {
@@ -42,7 +40,6 @@ async fn record_failure(control: &Control, autopilot: &Autopilot) {
     let Some(info) = rules.policies().upgrade(&autopilot.state()) else { return };
     let (Some(canary), Some(version)) = (info.failed_canary, info.target_version) else { return };
     rules.policy.upgrade.halted_version = Some(version.clone());
-    // An operator has barred the canary from voting or leading (a cordon or a drain), or was allowed to stop it.
     let stopped_on_purpose = autopilot.last_overrides().is_blocked(&canary, autopilot.now());
     if stopped_on_purpose || rules.policy.validate().is_err() {
         return;

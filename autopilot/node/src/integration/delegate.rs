@@ -1,5 +1,4 @@
-//! Supplies autopilot with the replicated configuration and the known servers, and stores its ledger: the health
-//! history and operator overrides that a leader passes on to the next.
+//! Supplies autopilot with the replicated configuration and the known servers, and stores its ledger.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,14 +37,13 @@ const META_READ_REPLICA: &str = <ReadReplicas>::META_KEY;
 
 /// The node's interface to autopilot.
 pub(crate) struct Integration {
-    /// Reads and changes autopilot's part of the replicated state.
     pub(crate) control: Control,
     pub(crate) members: Members,
     pub(crate) raft: Raft,
     pub(crate) started: Instant,
     /// Where unreadable ledgers are copied.
     pub(crate) data_dir: PathBuf,
-    /// The application's own policy for choosing voters, which takes the place of the configured ones.
+    /// The application's own promoter, which takes the place of the configured policies.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     /// How many ledgers this process has written, which orders the ledgers of one term.
     pub(crate) ledgers: AtomicU64,
@@ -70,10 +68,7 @@ pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config 
 enum StoreError {
     /// There are too many servers or overrides. A retry fails again.
     #[error("the autopilot ledger has {bytes} bytes, the limit is {LEDGER_BYTES_MAX}")]
-    TooLarge {
-        /// The ledger's size.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// Replication failed; it may be stored nonetheless.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -82,7 +77,6 @@ enum StoreError {
     Superseded,
 }
 
-/// Stores the ledger in the replicated state for the next leader.
 async fn replicate_ledger(
     control: &Control,
     ledger: &Ledger,
@@ -119,10 +113,8 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
-        // The replicated settings that say how voters are chosen.
         let rules = self.control.rules();
         Some(Arc::new(match &self.promoter {
-            // `ByRules` is the promoter type that the operator API expects.
             Some(own) => ByRules::custom(configured(own, &rules.policy.promoter).0),
             None => rules.promoter(),
         }))
@@ -196,7 +188,6 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
             Liveness::Left => NodeStatus::Left,
         },
         meta: meta.into(),
-        // Autopilot's name for the number that each start of the server's process raises.
         incarnation: Some(member.generation()),
     })
 }

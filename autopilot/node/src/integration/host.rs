@@ -1,7 +1,4 @@
-//! Implements `Host`, the trait through which the operator API reads this node's configuration, warnings and metrics.
-//!
-//! `membership` holds the state that the server's tasks share. The configuration is in `membership.control`,
-//! autopilot's part of the replicated state. Its `Policy` is the operator's choice of how voters are selected.
+//! Supplies the operator API with this node's configuration, warnings and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,20 +28,16 @@ use crate::security::certificates::time_until;
 
 pub(crate) struct NodeHost {
     pub(crate) membership: Arc<Membership>,
-    /// Tracks whether the servers are low on disk space.
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) monitor: Arc<SecurityMonitor>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
-    /// The application's own promoter (the policy that selects voters), if it has one.
     pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
     pub(crate) conditions: Arc<Conditions>,
-    /// Compares the state hashes of the members.
     pub(crate) verifier: Arc<Verifier>,
 }
 
 #[async_trait]
 impl Host for NodeHost {
-    /// Watches the running autopilot; `None` while this server does not lead.
     fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
         self.membership.supervisor.changes()
     }
@@ -79,7 +72,6 @@ impl Host for NodeHost {
         Ok(control.configure(settings, policy, index).await?)
     }
 
-    /// Returns the configuration and voter selection rules that these settings would produce.
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
         let Membership { raft, config, .. } = &*self.membership;
         let effective = config_for(&settings, raft.configuration().configuration.voters_count());
@@ -94,7 +86,6 @@ impl Host for NodeHost {
         if self.own_promoter.is_some() { Rules::default() } else { self.membership.control.rules() }
     }
 
-    /// Returns the warnings for the health report, each with a stable code.
     fn notes(&self, state: &State) -> Vec<Reason> {
         let mut warnings = Vec::new();
         let mut warn =
@@ -112,7 +103,6 @@ impl Host for NodeHost {
         warn("fewer-voters", self.membership.diagnostics.missing_voters.lock().clone());
         let mut rules = self.membership.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
-        // `configured` applies the stored settings to the promoter, and also returns the errors of the rejected ones.
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
             let text =
                 format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
@@ -162,7 +152,6 @@ impl Host for NodeHost {
         names
     }
 
-    /// Returns the running servers that were refused membership.
     fn locked_out(&self) -> Vec<LockedOut> {
         self.membership.diagnostics.rejected_servers.lock().clone()
     }
@@ -178,7 +167,6 @@ impl Host for NodeHost {
         progress
     }
 
-    /// Adds the headers that tell a client how stale the response may be.
     fn with_freshness(&self, reply: Reply) -> Reply {
         read::with_freshness(&self.membership.raft, reply)
     }

@@ -11,10 +11,8 @@ use crate::membership::readiness::not_ready;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until this server has caught up, then logs the settings from its file or flags that the cluster does not use.
-/// `membership` is the state that the server's components share.
 pub(crate) async fn warn_if_ignored(membership: Arc<Membership>) {
     let cluster = loop {
-        // The control state holds the cluster's replicated autopilot settings.
         let state = membership.control.state();
         if let Some(stored) = state.autopilot.filter(|_| not_ready(&membership).is_none()) {
             break AutopilotConfiguration::new(

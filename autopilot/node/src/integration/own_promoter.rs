@@ -1,4 +1,4 @@
-//! Applies the cluster's stored settings to the application's own promoter, the policy that decides which servers vote.
+//! Applies the cluster's stored settings to the application's own promoter.
 
 use std::sync::Arc;
 

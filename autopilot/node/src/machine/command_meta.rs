@@ -1,5 +1,5 @@
-//! A trailer with the proposer's build id and the leader's time. It is appended to the extensions (the metadata bytes)
-//! of each log entry for a typed state. Release 0.1.0 ignores it.
+//! A trailer with the proposer's build id and the leader's time. It is appended to the extensions of each log entry for
+//! a typed state. Release 0.1.0 ignores it.
 //!
 //! ```text
 //! build_id:u32le unix_ms:u64le "APt1"
@@ -12,7 +12,7 @@ const BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandMeta {
-    /// The checksum of the executable that encoded the command; 0 if it is unknown.
+    /// The build that encoded the command; 0 if it is unknown.
     pub(crate) build_id: u32,
     /// The leader's clock.
     pub(crate) unix_ms: u64,

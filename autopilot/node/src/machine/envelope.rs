@@ -1,5 +1,4 @@
-//! Wraps an application's state machine, adding client sessions, which deduplicate retried commands, and the control
-//! state, which is autopilot's part of the replicated state.
+//! Wraps an application's state machine, adding client sessions and the control state.
 //!
 //! ```text
 //! log entry    extensions "APc1": a control command; "APb1": packed commands; anything else goes to the sessions
@@ -7,9 +6,6 @@
 //! checkpoint   the record "APc1": control
 //! control      its records, each behind its length:u32le
 //! ```
-//!
-//! The extensions (metadata bytes) of a log entry say what it holds; a packed entry holds several commands. A
-//! checkpoint is what a durable state machine persists in place of a snapshot.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,7 +26,6 @@ use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::control::{CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError};
 use crate::disk::volume::SpaceCheckedWriter;
 
-/// The first bytes of a snapshot.
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
@@ -42,9 +37,8 @@ pub(crate) struct Envelope {
     changed: bool,
     /// If so, readers see a command only once its checkpoint is committed.
     has_checkpoints: bool,
-    /// Publishes the applied index, the active format and any fatal error to the rest of the server.
     progress: Arc<Progress>,
-    /// The highest format (version of the application's commands and rules) that this program supports.
+    /// The highest format that this program supports.
     format: u32,
     data_dir: PathBuf,
 }
@@ -52,7 +46,6 @@ pub(crate) struct Envelope {
 /// Gives the rest of the server access to the control state of an [`Envelope`].
 pub(crate) struct EnvelopeStore {
     control: Arc<RwLock<ControlState>>,
-    /// Fails for a snapshot that the application cannot restore.
     check: SnapshotCheck,
 }
 
@@ -213,8 +206,6 @@ impl ControlStore for EnvelopeStore {
         self.control.read().format.unwrap_or(0)
     }
 
-    /// Prepares a backup for a restore: checks that the application can load it, and copies everything after the
-    /// control state to `out`. The result holds the backup's control state, and a function that encodes a new prefix.
     fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
         let control = read_prefix(snapshot)?;
         let mut tee = Tee { from: snapshot, to: out, failure: None };

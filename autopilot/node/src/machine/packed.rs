@@ -1,5 +1,5 @@
-//! Packs several commands into one log entry. Each keeps its own extensions (metadata bytes), which name its client
-//! session, so retries are still deduplicated.
+//! Packs several commands into one log entry. Each keeps its own extensions, which name its client session, so retries
+//! are still deduplicated.
 //!
 //! ```text
 //! extensions   "APb1"

@@ -21,7 +21,7 @@ pub(crate) struct Progress {
     pub(crate) changed: Notify,
     /// The log index of the last command that was applied since the start.
     pub(crate) index: AtomicU64,
-    /// The active format: the version of the application's commands and rules that the cluster uses.
+    /// The format in force.
     pub(crate) format: AtomicU32,
     /// Whether a log entry has set the format, which shows that no member runs release 0.1.0.
     pub(crate) has_format_entry: AtomicBool,

@@ -1,7 +1,4 @@
 //! The trait of a state machine whose commands, responses and state are serde types instead of bytes.
-//!
-//! For rolling upgrades, the application numbers each version of its commands and rules. That number is its format, and
-//! comes into force once every member supports it.
 
 use std::fmt;
 use std::time::SystemTime;

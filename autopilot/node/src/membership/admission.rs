@@ -1,8 +1,7 @@
 //! Adds the live servers in gossip to the cluster, except those that an operator removed.
 //!
 //! A server that autopilot removed as unreachable is added again once it is reachable, as a non-voter until it is
-//! stable. One that an operator removed stays out until it restarts, which shows in its generation: a number that each
-//! start of its process raises.
+//! stable. One that an operator removed stays out until it restarts, which shows in its generation.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -51,10 +50,8 @@ struct Failure {
     retry_at: Instant,
 }
 
-/// The outcome of an admission.
 enum Outcome {
     Member,
-    /// The server is excluded for this reason.
     Excluded(String),
 }
 
@@ -98,7 +95,6 @@ impl Admission {
                     }
                 }
             };
-            // The health report lists each server that was refused.
             let mut locked_out = LockedOut::default();
             (locked_out.id, locked_out.name, locked_out.reason) = (id.clone(), name.clone(), reason);
             excluded.push(locked_out);
@@ -154,9 +150,8 @@ impl ObservedGeneration {
         self.generation == removed || (self.generation < removed && self.age < GOSSIP_SETTLE_TIME)
     }
 
-    /// Returns whether a tombstone, autopilot's record of a removal, still excludes the server. Its `incarnation` is
-    /// the removed generation. Automatic removals were for unreachability or an address conflict, and neither applies
-    /// any more.
+    /// Returns whether a tombstone still excludes the server. Automatic removals were for unreachability or an address
+    /// conflict, and neither applies any more.
     fn is_excluded_by(self, tombstone: &Tombstone) -> bool {
         is_requested(tombstone.why.code(), tombstone.by.as_str())
             && tombstone.incarnation.is_none_or(|removed| self.may_be(removed))
@@ -176,7 +171,6 @@ async fn admit(
     {
         return Ok(Outcome::Excluded(refusal.to_owned()));
     }
-    // `kept_out` is the replicated map of the servers that an operator removed.
     let removed_generation = membership.control.state().kept_out.get(id.as_str()).copied();
     if removed_generation.is_some_and(|removed| observed.may_be(removed)) {
         let tombstones = autopilot.tombstones().await.unwrap_or_default();
@@ -201,7 +195,6 @@ async fn admit(
         }
         added => added,
     };
-    // The members may have changed, so recompute whether they all run the same executable.
     builds::update_all_same_build(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");

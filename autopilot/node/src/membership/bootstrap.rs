@@ -1,9 +1,8 @@
 //! Bootstraps a cluster once the expected number of servers see each other.
 //!
-//! A candidate is a live prospective voter that was started with an expected cluster size (`expect`). The candidate
-//! with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The configuration
-//! lists the expected number of servers, by smallest id. They receive it through the log, and any others join as new
-//! servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
+//! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The
+//! configuration lists the expected number of servers, by smallest id. They receive it through the log, and any others
+//! join as new servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +24,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// lost its disk while its old cluster still runs, and the members of that cluster, which probe it every two seconds,
 /// need time to reach it. If it has join addresses, one of them must respond first, however long that takes.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(5);
-/// The poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a candidate objects.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -292,8 +290,6 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     };
     let request = BootstrapRequest {
         initiator: membership.id.to_string(),
-        // A server that agrees refuses all other initiators until this one withdraws or restarts. Each restart raises
-        // the generation.
         generation: own.generation(),
         expect,
         candidates: candidate_ids.to_vec(),
@@ -358,7 +354,7 @@ mod tests {
     fn member(id: &str, expect: u32) -> MemberView {
         MemberView {
             gossip: "127.0.0.1:1".parse().expect("address"),
-            life: 1, // The generation of its process.
+            life: 1,
             liveness: Liveness::Alive,
             since: Instant::now(),
             profile: Profile {

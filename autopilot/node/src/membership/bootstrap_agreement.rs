@@ -18,7 +18,6 @@ pub(crate) struct BootstrapRequest {
     /// The initiator's server id.
     #[serde(rename = "Founder")]
     pub(crate) initiator: String,
-    /// Its current generation, a number that each start of its process raises.
     #[serde(rename = "Life")]
     pub(crate) generation: u64,
     /// How many servers it expects.

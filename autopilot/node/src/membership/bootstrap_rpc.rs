@@ -1,7 +1,4 @@
 //! The internal RPC by which servers agree on which of them bootstraps ("founds") the cluster.
-//!
-//! `Membership` is the state that this server's tasks share. Its `bootstrap_promise` records the one server that this
-//! one allows to bootstrap, and `members` lists the servers known through gossip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,23 +18,18 @@ use crate::headers::INTERNAL;
 use crate::peer_client::{Peer, PeerClient};
 
 const PATH: &str = "/v1/agent/founding";
-/// The request timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The response size limit.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
-/// A server's response to a bootstrap request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapResponse {
     Agrees,
-    /// The server objects for this reason.
     Objects(String),
     /// Its version lacks this endpoint.
     Unsupported,
 }
 
-/// Handles the HTTP request (`call`). `PUT` asks whether the initiator may write the first configuration; `DELETE`
-/// withdraws. The request's generation identifies the initiator's current process.
+/// `PUT` asks whether the initiator may write the first configuration; `DELETE` withdraws the request.
 pub(super) async fn handle(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let request: BootstrapRequest = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the bootstrap request: {error}")))?;

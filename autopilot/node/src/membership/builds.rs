@@ -1,4 +1,4 @@
-//! What the leader knows about the programs that the other members run. A build is the checksum of an executable.
+//! What the leader knows about the programs that the other members run.
 
 use std::sync::atomic::Ordering;
 

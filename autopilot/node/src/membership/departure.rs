@@ -4,10 +4,8 @@ use thiserror::Error;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The stage of a departure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The server is not leaving.
     #[default]
     Staying,
     /// The server is asking to leave.
@@ -16,7 +14,6 @@ pub(crate) enum Stage {
     Left,
 }
 
-/// The state of this server's departure.
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
     pub(super) stage: watch::Sender<Stage>,
@@ -39,10 +36,7 @@ pub(crate) enum LeaveError {
     },
     /// It is unknown whether the cluster needs this server.
     #[error("cannot determine whether it is safe to leave: {why}")]
-    Unknown {
-        /// The cause.
-        why: String,
-    },
+    Unknown { why: String },
     /// It is unknown whether the cluster needs this server, because there is no leader to ask.
     #[error("the cluster has no leader{why}")]
     NoLeader {

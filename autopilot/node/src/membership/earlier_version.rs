@@ -1,9 +1,6 @@
-//! Protects servers of earlier versions from a policy, the replicated rules by which autopilot chooses voters. Such a
-//! server cannot decode the log entry that sets a policy, and would stop. So no policy can be set while a member may
-//! run an earlier version, and no such server can join once a policy is set.
-//!
-//! `Membership` holds this server's handles: `members` is the gossip member list, and `control` is autopilot's
-//! replicated state.
+//! Protects servers of earlier versions from a policy. Such a server cannot decode the log entry that sets a policy,
+//! and would stop. So no policy can be set while a member may run an earlier version, and no such server can join once
+//! a policy is set.
 
 use raft::ServerId;
 

@@ -1,9 +1,7 @@
-//! Negotiates the format, the version of the application's commands and rules that the cluster uses.
-//!
+//! Negotiates the format that the cluster uses.
 //! A server stops at a command that it cannot decode. So an application uses a new format only once every member
-//! supports it, and from then on no server without that support can join. For a typed state
-//! machine, the leader puts the format into force with a log entry. A member that reports no build id (the checksum of
-//! its executable) is too old to read that entry.
+//! supports it, and from then on no server without that support can join. For a typed state machine, the leader puts
+//! the format into force with a log entry. A member that reports no build id is too old to read that entry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -95,7 +93,7 @@ pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
 pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
-    // `has_format_entry`: a log entry has set the format, so the server must be able to read that entry.
+    // If a log entry has set the format, the server must be able to read that entry.
     let (format, has_format_entry) =
         (membership.control.store.format_in_use(), membership.control.state().format.is_some());
     if format == 0 && !has_format_entry {
@@ -113,7 +111,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
     let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
-    // Try once per process (generation): a server that cannot be added must not cause a snapshot at each attempt.
+    // Try once per generation: a server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
         let mut compacted_for = statuses.compacted_for.lock();
         compacted_for.retain(|id, _| members.member(id.as_str()).is_some());

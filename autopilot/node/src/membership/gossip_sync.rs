@@ -7,7 +7,7 @@ use raft::Configuration;
 
 use super::Membership;
 
-/// Runs until the server stops. `membership` holds this server's Raft handle and its gossip member list (`members`).
+/// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut metrics = membership.raft.metrics();
     let mut current = Configuration::default();
@@ -23,8 +23,6 @@ pub(crate) async fn run(membership: Arc<Membership>) {
             },
             () = membership.stopping.cancelled() => return,
         }
-        // The resolver maps server ids to their gossiped addresses. Until this server has Raft state,
-        // it accepts only senders that gossip has admitted.
         if !current.servers().is_empty() {
             membership.resolver.set_has_state();
         }

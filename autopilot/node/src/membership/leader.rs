@@ -23,8 +23,6 @@ use super::{Membership, earlier_version, format, missing_voters};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops; active only on the leader.
-///
-/// The supervisor publishes the running autopilot, or `None` while this server does not lead.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
@@ -50,9 +48,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 
 async fn lead(membership: &Membership, autopilot: &Autopilot) {
     let mut member_list = membership.members.watch();
-    // Adds the servers that gossip has found.
     let mut admission = Admission::default();
-    // Warns when so many servers vote that writes slow down.
     let mut too_many_voters = ManyVoters::default();
     let mut lost_voters = missing_voters::Tracker::default();
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
@@ -61,7 +57,6 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
             // This server has left the cluster and stopped gossip, so no more events arrive.
             return std::future::pending().await;
         }
-        // Activate a newer version (format) of the application's commands once all members support it.
         format::advance(membership).await;
         seed_configuration(membership).await;
         member_list.borrow_and_update();
@@ -123,13 +118,11 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
     }
 }
 
-/// The first leader stores its own settings as the shared configuration. That includes its policy, the rules for
-/// choosing voters.
+/// The first leader stores its own settings and policy as the shared configuration.
 async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;
     }
-    // A member that runs an earlier version could not decode the policy.
     let policy = match earlier_version::policy_incompatibility(membership)
         .filter(|_| !membership.policy.is_default())
     {

@@ -12,13 +12,11 @@ const LEAVE_WAIT: Duration = Duration::from_secs(15);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a forced leave waits for the removal.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(10);
-/// The retry interval.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Leaves the cluster. On `Ok` the server is out of the configuration and gossip was notified. With `force` it leaves
 /// even if the cluster needs it.
 pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
-    // `forced` is a cancellation token, with which a forced leave interrupts a graceful one.
     let Departure { stage, attempt_lock, forced } = &membership.departure;
     if force {
         forced.cancel();

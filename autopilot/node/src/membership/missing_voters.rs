@@ -10,18 +10,15 @@ use super::Membership;
 /// An unintended loss of voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MissingVoters {
-    /// The current number of voters.
     voters: usize,
-    /// The number when last healthy.
+    /// The number of voters when the cluster was last healthy.
     before: usize,
     /// The message, with the remedy.
     text: String,
 }
 
 impl MissingVoters {
-    /// `removed` holds autopilot's records of removed servers, and `name` maps a server id to its display name.
     fn detect(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
-        // The stable size is the number of voters when the cluster was last healthy.
         let (voters, before) = (state.voters.len(), state.stable_size?);
         if voters == 0 || voters >= before {
             return None;
@@ -97,7 +94,6 @@ mod tests {
         Tombstone { id, incarnation: None, by, why, at, term: Term(1), index: None }
     }
 
-    /// `cluster` describes the servers that autopilot observes.
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
         let mut state = cluster.state(&StablePromoter);
         state.stable_size = Some(5);

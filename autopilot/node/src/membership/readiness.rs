@@ -14,12 +14,9 @@ use crate::read::staleness;
 /// How far a ready server's state may trail the leader's, unless the election timeout is longer.
 const STALENESS_MAX: Duration = Duration::from_secs(2);
 
-/// The reason for a quarantine, during which a server votes but neither leads nor serves requests.
 pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
 
-/// Returns why this server should get no requests; `None` if it is ready. `membership` is the state that the server's
-/// components share: `progress` is the status of its state machine, and `departure` says whether it is leaving the
-/// cluster.
+/// Returns why this server should get no requests; `None` if it is ready.
 pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     let raft = &membership.raft;
     let metrics = raft.current_metrics();

@@ -1,5 +1,5 @@
 //! Detects this server's removal from its cluster. Raft itself just stops contacting it, so it asks the leader for its
-//! tombstone: the record of who removed it and why.
+//! tombstone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +26,9 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         };
         let own_generation =
             membership.members.member(membership.id.as_str()).map(|member| member.generation());
-        // A server's generation rises at each start of its process. The tombstone's `incarnation` field is the
-        // generation that was removed, and any other generation is admitted again.
+        // Any generation but the removed one is admitted again.
         let removal =
             removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
-        // Whether an operator or the server itself asked for the removal.
         let was_requested =
             removal.as_ref().is_some_and(|removal| is_requested(&removal.reason.code, &removal.by));
         let text = removal.map(|removal| {

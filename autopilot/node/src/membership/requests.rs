@@ -1,7 +1,4 @@
 //! The membership requests that a server sends to the leader on its own behalf.
-//!
-//! `Membership` is the state that the server's components share, and its `leader` is an HTTP client for the current
-//! leader.
 
 use std::time::Duration;
 
@@ -51,13 +48,11 @@ async fn request_leave(membership: &Membership, options: &str) -> Result<(), Lea
     let text = String::from_utf8_lossy(&reply.body).into_owned();
     match reply.status {
         StatusCode::OK => Ok(()),
-        // The cluster still needs this server.
         StatusCode::CONFLICT => Err(LeaveError::Needed { reasons: reasons(&text), response: text }),
         _ => Err(LeaveError::Unknown { why: text }),
     }
 }
 
-/// Asks for approval to stop this server. `Stop` says whether that is safe, and if not, why.
 pub(super) async fn approve_stop(membership: &Membership) -> Result<Stop, ApiError> {
     let query = format!(
         "server={}&by={}",
@@ -77,7 +72,7 @@ fn reasons(response: &str) -> String {
     )
 }
 
-/// Fetches the record of who removed this server and why; `None` if it was not removed.
+/// Returns `None` if this server was not removed.
 pub(super) async fn tombstone(membership: &Membership) -> Result<Option<Removed>, ApiError> {
     let query = format!("server={}", encode(membership.id.as_str(), ""));
     let body = membership.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;

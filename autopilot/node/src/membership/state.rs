@@ -28,7 +28,6 @@ use crate::reports::store::Reports;
 /// One server's components, which its membership tasks and HTTP handlers share.
 pub(crate) struct Membership {
     pub(crate) application: Application,
-    /// The state machine's status.
     pub(crate) progress: Arc<Progress>,
     /// The first log entry of a typed state, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
@@ -36,27 +35,19 @@ pub(crate) struct Membership {
     pub(crate) budget: Arc<Budget>,
     pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
-    /// The rules for choosing voters, in a cluster that this server bootstraps.
+    /// The initial policy of a cluster that this server bootstraps.
     pub(crate) policy: Policy,
     pub(crate) id: ServerId,
     pub(crate) addresses: Addresses,
     pub(crate) raft: Raft,
-    /// Reads and changes autopilot's part of the replicated state.
     pub(crate) control: Control,
-    /// The gossip member list.
     pub(crate) members: Members,
-    /// Resolves the Raft addresses of peers through gossip.
     pub(crate) resolver: GossipAddresses,
-    /// Runs autopilot while this server leads.
     pub(crate) supervisor: Supervisor,
-    /// The HTTP client for requests to other servers.
     pub(crate) peers: PeerClient,
-    /// The HTTP client for requests to the leader.
     pub(crate) leader: LeaderClient,
     pub(crate) diagnostics: Diagnostics,
-    /// The server that this one has promised to let bootstrap the cluster.
     pub(crate) bootstrap_promise: Mutex<Promise>,
-    /// The progress of this server's graceful leave.
     pub(crate) departure: Departure,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
@@ -158,8 +149,7 @@ impl Membership {
         Ok(self.supervisor.current().ok_or(ApiError::NoLeader)?.acting_as(call.actor()?))
     }
 
-    /// Prevents leaders from adding a removed server again before it restarts. The exclusion is tied to the server's
-    /// generation, a number that each start of its process raises. Idempotent.
+    /// Prevents leaders from adding a removed server again before it restarts. Idempotent.
     pub(super) async fn exclude_server(&self, id: &ServerId) -> Result<(), ProposeError> {
         match self.members.member(id.as_str()) {
             Some(member) => self.control.exclude_server(id.as_str(), member.generation()).await,

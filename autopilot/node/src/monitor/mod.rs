@@ -19,12 +19,10 @@ pub(crate) struct SecurityMonitor {
 }
 
 impl SecurityMonitor {
-    /// Returns whether the cluster has other members.
     pub(crate) fn has_peers(&self) -> bool {
         self.raft.configuration().configuration.servers().iter().any(|server| server.id != *self.raft.id())
     }
 
-    /// Returns this server's security posture: the level at which each security feature is enabled.
     pub(crate) fn posture(&self) -> Posture {
         Posture::running(&self.security, &self.members.keyring())
     }

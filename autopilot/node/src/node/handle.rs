@@ -1,10 +1,4 @@
 //! The handle of a running server.
-//!
-//! Its type parameter is the kind of state machine: a [`Replicated`](crate::Replicated) one with serde types ("typed"),
-//! a byte-level [`Raw`] one, or a [`Controlled`] one that also stores autopilot's replicated state.
-//!
-//! `server.membership` holds the parts that make this server a cluster member, such as Raft, gossip and a client for
-//! the leader.
 
 use std::any::Any;
 use std::fmt;
@@ -180,7 +174,7 @@ impl<S> Node<S> {
 
 /// The parts of this server.
 impl<S> Node<S> {
-    /// Returns the server id.
+    /// Returns this server's permanent id in the Raft configuration.
     #[must_use]
     pub fn id(&self) -> &ServerId {
         &self.server.membership.id
@@ -300,9 +294,8 @@ impl<S> Node<S> {
         duplicate_id::detect(&self.server.membership).await
     }
 
-    /// Checks that every member supports the [format](crate::Builder::format) of this program, the version of its
-    /// commands and rules. Call it on the leader of a byte-level state machine, before the first command in that
-    /// format.
+    /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader of
+    /// a byte-level state machine, before the first command in that format.
     ///
     /// # Errors
     /// Names the members that must be upgraded. One that is down counts with the format that it last advertised.
@@ -324,7 +317,7 @@ impl<S> Node<S> {
         format::highest_advertised(&self.server.membership)
     }
 
-    /// Returns the name of the server to which the client sent this request (`call`). A client can forge it.
+    /// Returns the name of the server to which the client sent this request. A client can forge it.
     #[must_use]
     pub fn receiver(&self, call: &Call) -> String {
         self.members()

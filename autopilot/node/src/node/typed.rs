@@ -69,8 +69,7 @@ impl<S: TypedState> Node<S> {
         self.propose_bytes(bytes.into()).await
     }
 
-    /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log. That is the
-    /// version of the application's commands and rules that the cluster uses.
+    /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log.
     #[must_use]
     pub fn format(&self) -> u32 {
         self.server.membership.progress.format()

@@ -1,7 +1,4 @@
 //! Waits for the cluster or for the local state. Every wait ends when the server stops or fails.
-//!
-//! `server.membership` is the state that the server's tasks share. Its `halted` token is cancelled when the server
-//! stops or fails, `control` holds autopilot's replicated state, and `progress` signals changes of the state machine.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -48,8 +45,7 @@ impl<S> Node<S> {
         self.read_index().await.map(drop)
     }
 
-    /// Like [`Node::linearizable_read`]. In a new cluster, it also waits until the first leader has stored which
-    /// version (format) of the application's commands the cluster uses.
+    /// Like [`Node::linearizable_read`]. In a new cluster, it also waits until the first leader has stored the format.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         tokio::time::timeout(DEADLINE, self.ready())
             .await

@@ -24,20 +24,17 @@ use crate::security::Security;
 /// The idle timeout of a pooled connection. It is shorter than the peer's, because the peer could otherwise close a
 /// connection just as the next request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
 /// The timeout and interval of the liveness probes that run during a slow request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A connection pool for the other servers.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerClient {
     client: Client<Connector, Body>,
     security: Arc<Security>,
     /// Drives the pooled connections, whichever runtime opens them.
     runtime: Handle,
-    /// The peers that a test has cut off from this server.
     partition: Arc<Partition>,
 }
 
@@ -190,7 +187,6 @@ impl PeerClient {
     }
 }
 
-/// Adds the sender's cluster id to a request.
 pub(crate) fn with_cluster_header(request: request::Builder, cluster: Option<ClusterId>) -> request::Builder {
     match cluster {
         Some(cluster) => request.header(CLUSTER, cluster.to_string()),

@@ -25,7 +25,6 @@ use crate::security::certificates::Certificates;
 
 /// The idle time before TCP keepalive starts, and how long it probes.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// The timeout for connecting to the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The target of a request.
@@ -133,7 +132,6 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection of the client.
 #[derive(Debug)]
 pub(super) struct Stream(TokioIo<Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>>);
 

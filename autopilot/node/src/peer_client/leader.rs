@@ -1,4 +1,4 @@
-//! Serves an HTTP request (`Call`) on the leader: locally if this server leads, and otherwise by forwarding it.
+//! Serves an HTTP request on the leader: locally if this server leads, and otherwise by forwarding it.
 //!
 //! A server that knows no leader keeps looking for a while. A request is repeated only after an error that says that
 //! nothing was changed. A blocking query waits at the next leader for the rest of its time.
@@ -25,7 +25,6 @@ use crate::security::caller::Caller;
 
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// The retry interval.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a former leader has to respond once its successor is known.
 const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
@@ -283,8 +282,7 @@ impl LeaderClient {
         others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::Remote(peer.clone()))
     }
 
-    /// Forwards a call to another server, whose response must start in time. The `VIA` header names the server that
-    /// received the request from the client.
+    /// Forwards a call to another server, whose response must start in time.
     pub(crate) async fn forward(
         &self,
         peer: &Peer,

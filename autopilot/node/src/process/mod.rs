@@ -1,9 +1,5 @@
 //! A node as a whole process: the flags of `autopilot agent`, signals and logging.
-//!
-//! A `Setup` is the complete configuration, merged from layers: sources such as the file and the flags, of which later
-//! ones override earlier ones. The builder's `spec` holds everything that the program has set on it.
 
-// Accepts flags in Go's syntax, with a single dash.
 mod go_flags;
 mod logging;
 
@@ -123,7 +119,6 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let Application { name, version, .. } = self.spec.application.clone();
         let command = with_environment(Args::augment_args(Command::new(name.clone())));
         let mut command = command.version(version).about(format!("Run a server of {name}"));
-        // Also accept flags in Go's syntax, with a single dash.
         let args = go_flags(std::env::args_os(), &mut command.clone());
         let args =
             command.try_get_matches_from_mut(args).and_then(|matches| Args::from_arg_matches(&matches));

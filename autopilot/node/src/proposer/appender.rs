@@ -1,7 +1,6 @@
 //! The leader's side of a proposal: it appends a command once every running member can decode it.
 //!
-//! Only members with another build id (the checksum of their executable) need to be asked. Small commands are packed:
-//! several share one log entry. A command's client session travels in the entry's extensions, its metadata bytes.
+//! Only members with another build id need to be asked. Small commands are packed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,12 +56,10 @@ pub(super) enum Origin {
 }
 
 pub(super) struct Appender {
-    /// The state that this server's components share, such as its settings and Raft handle.
     membership: Arc<Membership>,
     disk: Arc<DiskGuard>,
     check: CommandCheck,
-    /// Commands that the members with another build must first try to decode. An `Outbox` collects commands into
-    /// batches.
+    /// Commands that the members with another build must first try to decode.
     to_check: Outbox,
     /// Commands that may share a log entry: those proposed here, and forwarded ones.
     local_to_pack: Outbox,
@@ -119,7 +116,6 @@ impl Appender {
 
     /// Appends a command that this server can apply.
     pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
-        // `progress` describes the local state machine, and `statuses` is what the leader knows from polling members.
         let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
         self.disk.check()?;
         if application.is_typed()
@@ -143,7 +139,7 @@ impl Appender {
             true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
-        // Once an entry has set the version (format) of the commands, every member can read packed entries.
+        // Once an entry has set the format, every member can read packed entries.
         let may_pack = application.is_typed()
             && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX

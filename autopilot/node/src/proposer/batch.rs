@@ -4,7 +4,7 @@
 //! request    for each entry: extensions, data
 //! response   for each entry: status:u8, then the response or the error's text
 //! ```
-//! Each byte string follows its length:u32le. The extensions are the metadata bytes of a log entry.
+//! Each byte string follows its length:u32le.
 
 use std::sync::Arc;
 
@@ -136,7 +136,7 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
     })
 }
 
-/// Passes each entry of the batch in an HTTP request (`call`) to `handle(data, extensions)`.
+/// Passes each entry of the batch in a request to `handle(data, extensions)`.
 pub(super) async fn serve<F: Future<Output = Outcome>>(
     call: Arc<Call>,
     handle: impl Fn(Bytes, Bytes) -> F,

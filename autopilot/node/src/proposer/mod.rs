@@ -1,16 +1,9 @@
 //! Proposes a command on any server and applies it exactly once.
 //!
 //! Each command goes through a client [`Session`], so it can be sent again after a failover. The session is named in
-//! the log entry's extensions, its metadata bytes. A session carries one command at a time, and the server keeps a
-//! bounded pool of them.
-//!
-//! `Membership` holds the handles that the server's parts share: Raft, the client for the leader, the application's
-//! description, and `halted`, which is cancelled when the server stops or fails. An `Outcome` is the state machine's
-//! response or an error.
+//! the log entry's extensions. A session carries one command at a time, and the server keeps a bounded pool of them.
 
-// The leader's side: appends a command once every running member can decode it.
 mod appender;
-// Sends commands to another server in batches, and serves such batches.
 mod batch;
 
 use std::sync::Arc;
@@ -71,8 +64,7 @@ struct Attempts {
 }
 
 impl Proposer {
-    /// Returns the proposer, and the endpoints at which other servers forward and check commands. The server that
-    /// receives such a request handles it itself (`Place::Local`).
+    /// Returns the proposer, and the endpoints at which other servers forward and check commands.
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
         let membership = Arc::clone(&server.membership);
         let (leader, metrics) = (membership.leader.clone(), membership.raft.metrics());
@@ -177,8 +169,8 @@ impl Proposer {
                         "its response was lost in a failover; do not propose it again",
                     ));
                 }
-                // The session has expired, or a later request has superseded (overtaken) this one. A restore or newer
-                // sessions have evicted this session from the cluster's table, and probably the idle ones too.
+                // The session has expired, or a later request has overtaken this one. A restore or newer sessions have
+                // evicted this session from the cluster's table, and probably the idle ones too.
                 Err(SessionError::Expired | SessionError::Overtaken) if !attempts.uncertain => {
                     pooled.1 = None;
                 }
@@ -222,8 +214,7 @@ impl Proposer {
     }
 
     /// Appends the entry on the leader, or forwards it there. For an application with serde types, a forwarded entry
-    /// carries this server's build id (a checksum of its executable): servers with the same id need not check that it
-    /// decodes.
+    /// carries this server's build id: servers with the same id need not check that it decodes.
     async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
         let application = &self.membership.application;
         if self.metrics.borrow().role == Role::Leader {

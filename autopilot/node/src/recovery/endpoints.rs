@@ -49,7 +49,7 @@ pub(crate) struct Recoverer {
     stepping: Mutex<()>,
 }
 
-/// Returns the routes. There is no leader, so the receiving server (`Place::Local`) handles each request (`Call`).
+/// There is no leader, so the receiving server handles each request.
 pub(crate) fn all(membership: Arc<Membership>, repairer: Repairer, events: Events) -> Vec<Endpoint> {
     let recoverer =
         Recoverer { membership, repairer, events, running: Mutex::default(), stepping: Mutex::default() };
@@ -80,8 +80,7 @@ fn refused(reason: &str) -> ApiError {
 }
 
 impl Recoverer {
-    /// Plans a recovery from each server's `Report` on its log and leader. The parameter `lost` names the servers that
-    /// the operator declares lost.
+    /// The parameter `lost` names the servers that the operator declares lost.
     async fn plan(&self, call: &Call) -> Result<(Plan, RecoveryPlan), ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
         let responses = report::collect(&self.membership).await;

@@ -24,20 +24,15 @@ const TEXT_CHARS_MAX: usize = 600;
 /// The name to which the audit log attributes automatic repairs.
 const ACTOR: &str = "agent";
 
-/// What happened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Repair {
-    /// The data was found damaged at startup, and was replaced with a copy from the cluster.
+    /// Data that was found damaged at startup has been replaced.
     Rejoined,
     /// A damaged file was rewritten from this server's own data.
     Rewritten,
-    /// The server's state differs from the majority's, so it stopped serving requests.
     Quarantined,
-    /// A diverged state was replaced with the majority's.
     Rebuilt,
-    /// A quarantined server's state matches the others' again, so it resumed serving.
     Released,
-    /// The server took part in a recovery from quorum loss.
     Recovered,
     /// The server lost leadership because of a fault.
     SteppedDown,
@@ -132,7 +127,6 @@ pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Recei
     }
 }
 
-/// Returns the route for these reports. `Place::Leader` forwards each request (`Call`) to the leader.
 pub(crate) fn endpoints(operator: &Arc<Operator>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(operator))
         .route(Method::PUT, PATH, Place::Leader, Permission::Server, record)

@@ -1,8 +1,7 @@
 //! Slowly rereads this server's files, and writes damaged ones again from memory. The damaged files are kept for
 //! diagnosis.
 //!
-//! It covers the log segments, the snapshots, the checkpoint (the log position of a durable state machine), and the
-//! identity files, which say whose data the directory holds.
+//! It covers the log segments, the snapshots, the checkpoint and the identity files.
 
 use std::fs;
 use std::io;
@@ -24,8 +23,7 @@ use crate::membership::Membership;
 use crate::peer_client::cluster_of;
 
 const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
-/// Runs until the server stops. `membership` is the state that the server's components share, and `identity` an
-/// in-memory copy of the identity files.
+/// Runs until the server stops.
 pub(crate) async fn run(
     membership: Arc<Membership>,
     scrubber: Scrubber,

@@ -190,7 +190,6 @@ impl Verifier {
         }
     }
 
-    /// Builds the report for the operator. A digest's `program` is the build id of the server that computed it.
     fn describe(&self, index: LogIndex, digests: &Digests, verdict: &Verdict) -> Verification {
         let mut verification = Verification::default();
         let (mut groups, mut missing, mut diverged) =

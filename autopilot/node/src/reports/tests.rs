@@ -1,3 +1,5 @@
+//! Compares the report that is assembled for an earlier release with the real one.
+
 use std::time::Duration;
 
 use axum::http::Method;

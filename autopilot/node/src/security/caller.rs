@@ -1,4 +1,4 @@
-//! Extracts the caller's credentials from the connection and the HTTP request (`Call`).
+//! Extracts the caller's credentials from the connection and the HTTP request.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,6 @@ pub(crate) struct Remote {
     pub(crate) server: bool,
 }
 
-/// The sender of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller {
     pub(crate) token: Option<Secret>,

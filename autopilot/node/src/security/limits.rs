@@ -98,12 +98,10 @@ impl Limits {
     }
 }
 
-/// A guard for one counted connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard<'a> {
     limits: &'a Limits,
     from: IpAddr,
-    /// Whether it exceeds the limit.
     pub(crate) is_over_limit: bool,
 }
 

@@ -2,13 +2,10 @@
 
 pub mod ca;
 
-// Extracts a client's credentials from its connection and request.
 pub(crate) mod caller;
 pub(crate) mod certificates;
-// Checks a certificate chain, and finds when it expires.
 pub(crate) mod chain;
 pub(crate) mod limits;
-// Which security features are enabled, for comparison across reloads, restarts and servers.
 pub(crate) mod posture;
 pub(crate) mod tokens;
 

@@ -47,7 +47,6 @@ impl Posture {
             tls_level.max(level(raft_tls, false)),
             level(tls.is_some_and(|tls| tls.verify_clients), false),
             level(tokens.is_enabled(), anonymous_has_full_access),
-            // `plain` is `None` without keys. `Send` still sends plaintext; `Accept` encrypts, but accepts plaintext.
             level(
                 gossip.plain().is_some_and(|plain| plain != PlaintextMode::Send),
                 gossip.plain() == Some(PlaintextMode::Accept),

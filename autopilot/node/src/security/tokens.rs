@@ -95,7 +95,6 @@ impl Permissions {
     }
 }
 
-/// A configured token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     /// The name for display and auditing.
@@ -114,14 +113,13 @@ pub(crate) struct Tokens {
     pub(crate) server_token: Option<Secret>,
 }
 
-/// The result of authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Authentication {
-    /// Authentication is disabled.
+    /// No tokens are configured.
     Disabled,
     /// The caller matches this entry and has its permissions.
     Known { name: String, permissions: Permissions },
-    /// The token is not recognized.
+    /// The token matches no entry.
     Unknown,
     /// There is no token and no anonymous entry.
     MissingToken,

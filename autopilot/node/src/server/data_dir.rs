@@ -20,11 +20,9 @@ pub(super) fn open(
     security: SecurityConfig,
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
-    // On a full disk, delete the placeholder file that reserves space for this case.
     volume::release_reserve_if_full(&config.data_dir);
     let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
     let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };
-    // The name of the application that has used this directory, if any.
     let owner = Application::owner(&config.data_dir, directory.server_id().is_some()).map_err(unusable)?;
     if let Some(owner) = owner.clone().filter(|owner| *owner != application.name) {
         return Err(StartError::OtherApplication {

@@ -19,8 +19,7 @@ use crate::peer_client::cluster_of;
 use crate::reports::compat;
 
 impl Server {
-    /// Returns every route, including `/` if `with_index` is set. `Place` selects the server that handles each request
-    /// (`Call`).
+    /// Returns every route, including `/` if `with_index` is set.
     pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {
         let mut own = Routes::new(Arc::clone(self))
             .route(Method::GET, "/v1/agent/self", Place::Local, Permission::View, describe)
@@ -71,7 +70,6 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     let mut body = AgentSelf::default();
     body.debug_config = BTreeMap::from([
         ("Application", application.name.clone()),
-        // The highest version of the application's commands and rules that this program supports.
         ("Format", application.format.to_string()),
         ("DataDir", config.data_dir.display().to_string()),
         ("RaftAddr", addresses.raft.to_string()),
@@ -79,7 +77,6 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         ("GossipAddr", addresses.gossip.to_string()),
         ("BootstrapExpect", config.bootstrap_expect.to_string()),
         ("Join", config.join.join(",")),
-        // The built-in policy for choosing voters.
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
     if !application.is_builtin_kv_store() {
@@ -94,8 +91,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     Ok(Reply::json(&call, &body))
 }
 
-/// Returns statistics in groups, under the names that hashicorp/raft uses. A checkpoint is the stored applied index of
-/// a state machine on disk, and the security `posture` says whether TLS, tokens and gossip encryption are in use.
+/// Returns statistics in groups, under the names that hashicorp/raft uses.
 fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
     let membership = &server.membership;
     let metrics = membership.raft.current_metrics();
@@ -129,7 +125,6 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("removed", membership.diagnostics.removal_reason.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
-    // The reason why disk space is low, or empty.
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
     let unreachable = compat::leader_unreachable_in_term(membership);
     let application = BTreeMap::from([

@@ -25,16 +25,15 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error("data_dir {}: {cause}{}", .path.display(), advice(.cause))]
     DataDir {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// The cause. It is part of the message, so it is not also a source.
         cause: StorageError,
     },
-    /// The operator's `peers.json`, which forces a new configuration after a quorum loss, cannot be applied. The file
-    /// is kept.
+    /// The operator's `peers.json` cannot be applied. The file is kept.
     #[error("data_dir {}: {cause}", .path.display())]
     Recovery {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// The cause, which is part of the message.
         cause: recovery::RecoverError,
@@ -46,9 +45,9 @@ pub enum StartError {
     Port {
         /// The port's purpose.
         what: &'static str,
-        /// The setting.
+        /// The name of the setting that holds the address.
         key: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
         /// The OS error, which is part of the message.
         cause: io::Error,
@@ -68,7 +67,7 @@ pub enum StartError {
     /// The data directory belongs to another application.
     #[error("data_dir {}: it holds the data of the application {owner:?}, and this is {own:?}; nothing was changed, choose another data_dir", .path.display())]
     OtherApplication {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// The application that made it.
         owner: String,
@@ -78,7 +77,7 @@ pub enum StartError {
     /// The application's state machine, or the file that names the application, cannot be opened.
     #[error("data_dir {}: cannot open the application's state: {cause}", .path.display())]
     State {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// The cause, which is part of the message.
         cause: io::Error,
@@ -87,7 +86,7 @@ pub enum StartError {
     /// safe.
     #[error("data_dir {}: {damage}; the server must not vote with this data, and {obstacle}", .path.display())]
     Damaged {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// What is damaged.
         damage: String,
@@ -102,7 +101,7 @@ pub enum StartError {
         .path.join(FORCE_FILE).display()
     )]
     SurvivorAhead {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// This server's last entry.
         own: EntryId,
@@ -119,14 +118,13 @@ pub enum StartError {
     )]
     #[non_exhaustive]
     QuorumExists {
-        /// The directory.
+        /// The configured `data_dir`.
         path: PathBuf,
         /// The leader's name.
         leader: String,
     },
 }
 
-/// The error for a port that cannot be opened.
 pub(super) fn port_error(
     what: &'static str,
     key: &'static str,

@@ -1,7 +1,4 @@
 //! The background tasks and HTTP endpoints that repair a running server and take its backups.
-//!
-//! A repair may rewrite damaged files (`scrub`), copy a snapshot from another server (`transfer`), or recover the
-//! cluster from the loss of its quorum (`recovery`).
 
 use std::sync::Arc;
 
@@ -25,20 +22,16 @@ use crate::repair::{rebuild, scrub, task, transfer};
 
 /// What startup hands to these tasks.
 pub(super) struct StartupParts {
-    /// Checks the files on disk for corruption.
     pub(super) scrubber: Scrubber,
-    /// A copy of the files that say whose data the directory holds.
     pub(super) identity: IdentityCopy,
-    /// Reports repair events. They wait in `queue` until a task delivers them.
+    /// The events wait in `queue` until a task delivers them.
     pub(super) events: Events,
     pub(super) queue: mpsc::Receiver<Event>,
 }
 
 pub(super) struct Maintenance {
-    /// The state that this server's components share, such as its settings and Raft handle.
     membership: Arc<Membership>,
     pub(super) conditions: Arc<Conditions>,
-    /// Compares the replicas' states, so that a diverged one is rebuilt from the majority's snapshot.
     pub(super) verifier: Arc<Verifier>,
     events: Events,
     /// Consumed by [`Maintenance::tasks`].

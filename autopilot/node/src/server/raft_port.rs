@@ -48,7 +48,6 @@ fn with_tls(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
 /// Lets the server keep a handle to the transport that Raft uses, to wait until its port is free.
 pub(super) struct SharedTransport {
     inner: Arc<TcpTransport>,
-    /// The servers from which a test has cut this one off; empty outside tests.
     partition: Arc<Partition>,
     inbox: OnceLock<WeakSender<Incoming>>,
 }

@@ -1,5 +1,5 @@
 //! Reloads settings while the server runs. A reload applies all of them or none, and never weakens the security
-//! posture: the level at which each security feature is enabled.
+//! posture.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -32,9 +32,7 @@ pub(crate) struct Reloader {
     pub(super) layers: Vec<Layer>,
     pub(super) cluster_name: Option<String>,
     pub(crate) shutdown_wait: Mutex<Option<Duration>>,
-    /// Gives access to the running tokens, certificates, gossip keys and Raft handle.
     pub(super) monitor: Arc<SecurityMonitor>,
-    /// The backup schedule.
     pub(super) schedule: Arc<Schedule>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
 }
@@ -51,8 +49,7 @@ impl Reloader {
         self.apply(&config, Some(extra)).await
     }
 
-    /// Checks everything, then applies it. `extra` holds the settings that `AgentConfig` lacks; without it, tokens,
-    /// keys and certificates stay as they are.
+    /// Checks everything, then applies it. Without `extra`, tokens, keys and certificates stay as they are.
     pub(crate) async fn apply(
         &self,
         config: &AgentConfig,
@@ -234,7 +231,6 @@ fn restart_required_for(started: &AgentConfig, new: &AgentConfig) -> Vec<&'stati
         ("read_replica", different(read_replica, &new.read_replica)),
         ("meta", different(meta, &new.meta)),
         ("datacenter", different(datacenter, &new.datacenter)),
-        // The built-in policy for choosing voters.
         ("promoter", different(promoter, &new.promoter)),
         ("autopilot.update_interval", different(update_interval, &new.update_interval)),
         ("autopilot.reconcile_interval", different(reconcile_interval, &new.reconcile_interval)),

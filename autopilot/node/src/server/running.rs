@@ -45,15 +45,11 @@ impl Drop for StopOnDrop {
 }
 
 pub(crate) struct Server {
-    /// The state that this server's components share. Its `members` is the gossip handle, `leader` an HTTP client for
-    /// the leader, and `supervisor` runs autopilot while this server leads.
     pub(crate) membership: Arc<Membership>,
-    /// Serves the operator API.
     pub(crate) operator: Arc<Operator>,
     pub(crate) metrics: Metrics,
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) reloader: Arc<Reloader>,
-    /// The tasks that repair this server and take its backups.
     pub(super) maintenance: Maintenance,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) reporter: Arc<Reporter>,
@@ -85,7 +81,6 @@ impl Server {
             guard.0.membership.stopping.cancelled().await;
         });
         let _entered = runtimes.node.handle.enter();
-        // Save which security features are enabled (the security posture), to warn if a later start has fewer.
         monitor.posture().record(&membership.config.data_dir);
         self.warn_if_exposed();
         membership.leader.set_local(endpoints.clone());
@@ -102,12 +97,9 @@ impl Server {
         tasks.spawn(bootstrap::run(Arc::clone(membership)));
         tasks.spawn(leader::run(Arc::clone(membership)));
         tasks.spawn(gossip_sync::run(Arc::clone(membership)));
-        // Detects this server's removal from the cluster.
         tasks.spawn(removed::watch(Arc::clone(membership)));
         self.spawn(halt_on_failure(Arc::clone(membership)));
-        // Detects that this server cannot serve proposals although Raft is running.
         self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
-        // Halts an upgrade if the first upgraded server (the canary) fails.
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
@@ -223,7 +215,7 @@ impl Server {
     }
 }
 
-/// Cancels `halted`, which ends every waiting call, once storage has failed or Raft has stopped.
+/// Cancels `halted` once storage has failed or Raft has stopped.
 async fn halt_on_failure(membership: Arc<Membership>) {
     // An error means that Raft has stopped.
     let _ = membership.raft.metrics().wait_for(|metrics| metrics.storage_failed).await;

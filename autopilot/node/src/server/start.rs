@@ -1,8 +1,4 @@
 //! Opens the storage and the ports, then starts Raft, gossip and autopilot.
-//!
-//! The configuration (`Setup`) has two parts: the basic settings in `config`, and further ones, such as security and
-//! backups, in `extra`. Its layers are the sources that a reload reads again. Raft, the node's own tasks and the
-//! application each run on a separate tokio runtime (`Runtimes`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -54,29 +50,27 @@ use crate::repair::identity::IdentityCopy;
 use crate::reports::store::Reports;
 use crate::security::Security;
 
-/// The file in the data directory that holds this server's gossip generation, a number that each start raises.
+/// The name of the file in the data directory.
 const GENERATION_FILE: &str = "generation";
 
 /// Everything about a server except its state machine.
 pub(crate) struct ServerSpec {
     pub(crate) application: Application,
     pub(crate) setup: Setup,
-    /// The application's own policy for choosing voters.
+    /// The application's own promoter.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
-    /// The state machine's progress, which the rest of the server can read without locking the state.
     pub(crate) progress: Arc<Progress>,
-    /// The servers from which a test has partitioned this one.
     pub(crate) partition: Arc<Partition>,
     /// The program's default for whether damaged data is repaired at startup. The configuration overrides it.
     pub(crate) repair_at_start: Option<bool>,
 }
 
-/// A state machine that also holds the control state, autopilot's part of the replicated state.
+/// A state machine that also holds the control state.
 pub(crate) struct Machine {
     pub(crate) machine: Box<dyn StateMachine>,
     pub(crate) store: Arc<dyn ControlStore>,
-    /// The metadata bytes that mark a log entry as a command for the control state.
+    /// The extensions that mark a log entry as a control command.
     pub(crate) extensions: Bytes,
     /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
@@ -99,9 +93,7 @@ struct Replica {
     addresses: Addresses,
     members: Members,
     address_provider: GossipAddresses,
-    /// The HTTP client for requests to other servers.
     peers: PeerClient,
-    /// What the background maintenance tasks (backups, checks and repairs) take over from the startup.
     startup_parts: StartupParts,
 }
 
@@ -133,8 +125,7 @@ pub(crate) async fn start<T: Send + 'static>(
     Ok((assemble(spec, replica, metrics, runtimes), http, state))
 }
 
-/// Starts autopilot and builds the server. `maintenance` runs backups, checks and repairs, and its `conditions` are the
-/// members' backup and divergence status. `operator` serves the operator API, and reads the node through `host`.
+/// Starts autopilot and builds the server.
 fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
     let ServerSpec { application, setup, promoter, logger, progress, .. } = spec;
     let Replica {
@@ -207,8 +198,7 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     }
 }
 
-/// Opens the data directory and the ports, and starts Raft and gossip. `IdentityCopy` is a spare copy of the files that
-/// name the directory's server and application, and the `scrubber` checks the files on disk for corruption.
+/// Opens the data directory and the ports, and starts Raft and gossip.
 async fn start_replica<T>(
     ServerSpec { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &ServerSpec,
     metrics: &Metrics,
@@ -216,7 +206,6 @@ async fn start_replica<T>(
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Replica, TcpListener, T), StartError> {
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
-    // The repairs to report, and the receiving end of their queue.
     let (events, queue) = Events::new();
     let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
     let cluster = identity.as_ref().and_then(|copy| copy.cluster);
@@ -342,8 +331,7 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
-    // Advertise the supported version (format) of the application's commands. For a typed state, the
-    // leader polls it instead.
+    // For a typed state, the leader polls the format instead.
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
@@ -360,7 +348,6 @@ async fn start_gossip(
     Ok(started?)
 }
 
-/// Returns the supervisor, which runs autopilot while this server leads.
 fn start_autopilot(
     config: &AgentConfig,
     control: &Control,
@@ -377,7 +364,6 @@ fn start_autopilot(
         started: Instant::now(),
         data_dir: config.data_dir.clone(),
         promoter,
-        // Counts the ledgers, the records of autopilot's state that this leader stores for the next.
         ledgers: AtomicU64::new(0),
         reports: Arc::clone(reports),
         ledger_arrival: Arc::clone(ledger_arrival),

@@ -1,5 +1,5 @@
-//! Starts Raft on the data directory. Before that, it applies an operator's `peers.json`, which forces a new
-//! configuration after a quorum loss. If the local data is damaged, it is replaced with a copy from the cluster.
+//! Starts Raft on the data directory. Before that, it applies an operator's `peers.json`. If the local data is damaged,
+//! it is replaced with a copy from the cluster.
 
 use std::sync::Arc;
 
@@ -25,12 +25,10 @@ pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
     pub(super) id: ServerId,
     pub(super) transport: Arc<TcpTransport>,
-    /// The peers that a test has cut off from this server.
     pub(super) partition: Arc<Partition>,
     pub(super) peers: PeerClient,
     pub(super) budget: Arc<Budget>,
     pub(super) metrics: Metrics,
-    /// Reports repairs to the leader's audit log.
     pub(super) events: Events,
     /// Whether damaged data may be replaced with a copy from the cluster.
     pub(super) may_repair: bool,

@@ -39,7 +39,6 @@ struct Slot {
     running: Option<RunningNode>,
     /// Whether the node was listed in the latest call to `TestCluster::partition`.
     is_isolated: bool,
-    /// The peers that the node cannot reach.
     partition: Arc<Partition>,
 }
 

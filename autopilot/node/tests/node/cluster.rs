@@ -1,5 +1,4 @@
-//! Proposals, health and the identity of an application. `counter` builds a node whose state machine is a counter. The
-//! node uses client sessions to deduplicate retried commands.
+//! Proposals, health and the identity of an application.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

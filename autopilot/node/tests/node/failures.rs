@@ -1,7 +1,4 @@
 //! Faults of the application: values that do not survive their encoding, panics, and blocked threads.
-//!
-//! `wait_for_note` waits for a warning in the health report. A raw state machine works on bytes, whereas a `Replicated`
-//! one has typed commands and a state that the node serializes.
 
 use std::io;
 use std::sync::mpsc;

@@ -1,5 +1,4 @@
-//! The job queue example, and its upgrade to a second version. That version raises the format: the version number of
-//! the application's commands and apply logic. A new format takes effect once every member supports it.
+//! The job queue example, and its upgrade to a second version, which raises the format.
 
 #[path = "../../examples/jobs.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]

@@ -5,15 +5,11 @@
 mod cluster;
 mod failures;
 mod full_disk;
-// The job queue example.
 mod jobs;
 mod notes;
 mod pauses;
-// An application's own policy for selecting voters.
 mod promoter;
-// The repair of diverged state and damaged files.
 mod repair;
-// The building blocks of a service: waiting for a state, leader-only tasks and HTTP routes.
 mod services;
 mod settings;
 mod sqlite;
@@ -89,7 +85,7 @@ fn assert_error<T: std::fmt::Debug>(result: Result<T, impl ToString>, part: &str
     assert!(error.contains(part), "{error}");
 }
 
-/// Waits until the health report has a warning (in `notes`) with this code and text.
+/// Waits until the health report has a note with this code and text.
 async fn wait_for_note<S>(node: &Node<S>, code: &str, part: &str) {
     let has_note = async || {
         let health = node.health().await;

@@ -1,5 +1,4 @@
-//! Tests an application's own promoter, the policy that decides which servers vote. Its run-time settings, its memory
-//! (the values that it stores between runs) and the audit log must survive a failover.
+//! Tests an application's own promoter. Its run-time settings, its memory and the audit log must survive a failover.
 
 use std::time::Duration;
 
@@ -68,8 +67,7 @@ async fn settings_memory_and_audit_survive_a_crash() {
 
     assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
     wait_until("three voters remain", async || voters() == 3).await;
-    // A cordon, which bars a server from promotion, returns only once autopilot's state is replicated. That state
-    // includes the promoter's memory.
+    // A cordon returns only once the ledger, which includes the promoter's memory, is replicated.
     cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
 
     cluster.crash(leader).await;
@@ -86,7 +84,6 @@ async fn settings_memory_and_audit_survive_a_crash() {
         autopilot.compute_state().await.expect("a state").promoter_memory().get("first leader"),
         Some(first)
     );
-    // Each iteration (round) of the control loop records the settings that it used.
     let settings = autopilot.recorded_rounds().await.expect("rounds").pop().and_then(|round| round.settings);
     assert!(settings.expect("settings").contains(r#""Promoter":{"voters":3}"#));
     cluster.shutdown().await;

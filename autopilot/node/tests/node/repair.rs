@@ -1,7 +1,4 @@
 //! Tests the repair of diverged state and of damaged files.
-//!
-//! A verification compares the replicas' digests (state hashes). A server that differs is quarantined, so that it
-//! neither leads nor serves requests, until it is rebuilt from the majority's snapshot.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +80,7 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
     assert_eq!(node.read(|state| state.tags.contains(&100)).await, Ok(true), "no read sees the wrong state");
     assert_eq!(node.try_read_stale(|state| state.sum), Ok(5050));
     let after = node.raft().current_metrics();
-    // The incarnation identifies the server's disk; a new one would cost it its vote.
+    // A new incarnation would cost the server its vote.
     assert!(after.term > before.term && after.incarnation == before.incarnation);
     assert_eq!(after.configuration_index, before.configuration_index);
     cluster.assert_replicas_agree().await;

@@ -164,7 +164,6 @@ async fn route_conflicting_with_node_path_is_rejected() {
         assert_error(start(router).await, &format!("{path}, so the route"));
     }
     let livez = |_| {
-        // `Place::Local`: the receiving server handles the request.
         let handler = async |_, _| Ok(Reply::empty());
         Routes::new(Arc::new(()))
             .route(Method::GET, "/livez", Place::Local, Permission::None, handler)

@@ -1,5 +1,4 @@
-//! Upgrades of an application: changed rules, changed fields and rollbacks. A format is a numbered version of the
-//! application's commands and of the rules that apply them. It comes into force once every member supports it.
+//! Upgrades of an application: changed rules, changed fields and rollbacks.
 
 use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};
@@ -217,7 +216,6 @@ async fn format_rises_once_every_member_supports_it() {
     assert_eq!(cluster.node(2).read(|formats| formats.0.clone()).await, Ok(vec![1, 1, 2]));
 
     let late = cluster.add_with(formats(1)).await;
-    // `locked_out` lists the servers that were refused membership.
     let is_locked_out = async || {
         let health = cluster.node(0).health().await;
         health.is_ok_and(|health| health.locked_out.iter().any(|it| it.reason.contains("upgrade it")))

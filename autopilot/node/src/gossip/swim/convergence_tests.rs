@@ -1,5 +1,4 @@
-//! Measures membership convergence with many servers on a simulated network and clock. The `foca` crate implements the
-//! SWIM gossip protocol.
+//! Measures membership convergence with many servers on a simulated network and clock.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,6 @@ struct Simulation {
     /// Datagrams in flight, in arrival order.
     network: BTreeMap<(Instant, u64), Datagram>,
     sent: u64,
-    /// Datagrams lost per thousand.
     loss_permille: u32,
     /// A server isolated in both directions.
     isolated: Option<SocketAddr>,
@@ -29,7 +27,6 @@ struct Simulation {
 
 struct Server {
     gossip: Gossip,
-    /// When it next announces itself to its join addresses and to the peers that may not know it.
     next_announcement: Instant,
 }
 
@@ -74,7 +71,6 @@ impl Simulation {
             http: Some(http),
             ..Profile::default()
         };
-        // The generation identifies a process, and is normally its start time in milliseconds.
         let generation = 1_700_000_000_000 + u64::from(number);
         let identity = Identity { profile, ..Identity::at(address, generation, 0) };
         let mut gossip = Gossip::new(self.now, identity, None, Vec::new());
@@ -144,7 +140,6 @@ impl Simulation {
     fn add_all_to_raft(&mut self) {
         for address in self.servers.keys().copied().collect::<Vec<_>>() {
             let gossip = &mut self.servers.get_mut(&address).expect("a running server").gossip;
-            // `FollowRaft` tells gossip the current Raft membership.
             gossip.handle(self.now, Request::FollowRaft { cluster: Some(ClusterId(1)), servers: Vec::new() });
             gossip.handle(self.now, Request::Bootstrapped);
             self.flush(address);
@@ -161,7 +156,6 @@ impl Simulation {
         self.now - started
     }
 
-    /// Returns each server's count of live members.
     fn alive_counts(&self) -> Vec<usize> {
         self.servers.values().map(Server::alive_count).collect()
     }
@@ -199,8 +193,7 @@ fn refuted_suspicion_keeps_the_identity() {
         .foca
         .iter_membership_state()
         .find(|member| member.id().address == address_of(2));
-    // A member raises its SWIM incarnation to refute a suspicion. If it was declared down, it takes a new identity,
-    // with a higher `version`.
+    // A refutation raises the SWIM incarnation. A member that was declared down would have a higher `version`.
     let observed = observed.map(|member| (member.state(), member.incarnation(), member.id().version));
     assert_eq!(observed, Some((State::Alive, 1, 0)), "one refuted suspicion and no new identity");
 }

@@ -1,13 +1,5 @@
-//! Filters incoming datagrams before they reach `foca`, the SWIM library. A server of another cluster gets a refusal
-//! and cannot change the membership.
-//!
-//! Of two identities at one address, the one with the higher generation wins; each start of a server raises that
-//! number. Within a generation, the higher version wins; each change of the identity raises it.
-//!
-//! `Gossip` is the gossip state of one server. Its `outbox` collects the output, such as datagrams to send. `joining`
-//! holds the pending joins, each with its target address and a channel for a refusal. `foreign_peers` are the servers
-//! known to belong to other clusters, and the `announcer` introduces this server to members that it knows only
-//! indirectly.
+//! Filters incoming datagrams before they reach `foca`. A server of another cluster gets a refusal and cannot change
+//! the membership.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -179,7 +171,6 @@ impl Gossip {
     fn advance_generation(&mut self, remembered: &Identity) {
         let own = self.foca.identity();
         if remembered.address == own.address && remembered.generation() > own.generation() {
-            // `life` is the log field for this server's generation.
             tracing::warn!(
                 remembered = remembered.generation(),
                 life = own.generation(),

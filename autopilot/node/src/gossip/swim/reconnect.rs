@@ -2,9 +2,6 @@
 //!
 //! Members keep probing the address of a dead one. A server that receives such a probe from an unknown sender does not
 //! act on it, and replies with only its identity. The sender contacts it again only if it is the expected server.
-//!
-//! `Gossip` is this server's state in the SWIM protocol, which the library foca implements. Its `cluster` is the
-//! cluster id, and its `book` is the address book that remembers which server was at each address.
 
 use std::net::SocketAddr;
 
@@ -15,8 +12,7 @@ use super::super::{cluster, labels};
 use super::Gossip;
 
 /// Marks an announcement as a reconnection attempt: it is sent as the `version` of the recipient's identity, where a
-/// join has 0. Both use generation 0, because the sender does not know the recipient's real generation, the number that
-/// identifies its current process.
+/// join has 0. Both use generation 0, because the sender does not know the recipient's real generation.
 const RECONNECT: u32 = 1;
 /// The reply that carries only an identity. The message has no other use, and older versions take it as
 /// proof that its sender is alive.
@@ -53,8 +49,6 @@ impl Gossip {
             return false;
         }
         let is_known = self.known(src.address).is_some_and(|known| known.profile.id == src.profile.id);
-        // `join` holds the configured join addresses, and `joining` the joins in progress, each with its waiting
-        // caller.
         let is_join_target = self.join.contains(&src.address)
             || self.joining.iter().any(|(target, waiting)| *target == src.address && !waiting.is_closed());
         if is_known || is_join_target || dst.generation() == own.generation() {

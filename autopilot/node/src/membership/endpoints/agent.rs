@@ -1,8 +1,4 @@
-//! `/v1/agent`: this server and its gossip members. Each handler takes the HTTP request as a `Call`.
-//!
-//! `Membership` holds this server's handles: `members` is the gossip member list, `departure` is the progress of this
-//! server's graceful leave, and `control` is autopilot's replicated state. A member's profile is the set of attributes
-//! that it advertises in gossip.
+//! `/v1/agent`: this server and its gossip members.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,7 +15,6 @@ use crate::gossip::{Liveness, MemberView};
 use crate::membership::departure::{LeaveError, Stage};
 use crate::membership::{Membership, earlier_version, format, leave};
 
-/// Lists all gossip members.
 pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     // There is no WAN gossip pool.
     let list = if call.params.flag("wan") { [].into() } else { membership.members.list() };
@@ -99,7 +94,6 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     });
     match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
         Ok(()) => Ok(Reply::empty()),
-        // The cluster still needs this server, so leaving is unsafe.
         Err(LeaveError::Needed { response, .. }) => {
             Ok(Reply::new(StatusCode::CONFLICT, "application/json", response))
         }
@@ -145,14 +139,13 @@ pub(super) async fn readmit(
     call: Arc<Call>,
 ) -> Result<Reply, ApiError> {
     let (membership, operator) = &*context;
-    // A handle that attributes its changes to the caller in the audit log.
     let autopilot = membership.acting_for(&call)?;
     let requested = call.params.get("server").filter(|server| !server.is_empty());
     let requested = requested.ok_or_else(|| {
         ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned())
     })?;
     let id = match operator.find_server(requested) {
-        // Gossip may have forgotten a server that autopilot still has a removal record (tombstone) for.
+        // Gossip may have forgotten a server that autopilot still has a tombstone for.
         Err(ApiError::NotFound(text)) => {
             let mut removed = autopilot.tombstones().await?.into_iter().map(|tombstone| tombstone.id);
             removed.find(|id| id.as_str() == requested).ok_or(ApiError::NotFound(text))?
@@ -171,10 +164,8 @@ pub(super) async fn readmit(
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
-    // A replicated record keeps a removed server out until its generation, a number that each restart raises, changes.
-    // Passing generation 0 deletes that record.
+    // Generation 0 clears the exclusion.
     membership.control.exclude_server(id.as_str(), 0).await?;
-    // A server with another executable must start from a snapshot, and not replay old commands with different code.
     format::compact_log_for(membership, &id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
         AddServerError::Request(error) => error.into(),

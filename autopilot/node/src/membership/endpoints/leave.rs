@@ -24,19 +24,17 @@ const EXPLAINED_SERVERS_MAX: usize = 8;
 /// How long a leaving voter waits for a new server to join and catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes a server once that is safe, waiting up to the `wait` parameter of the request (`call`).
+/// Removes a server once that is safe, waiting up to the `wait` parameter of the request.
 pub(super) async fn remove_when_safe(
     membership: &Membership,
     call: &Call,
     id: ServerId,
 ) -> Result<Reply, ApiError> {
-    // A handle that attributes its changes to the sender of the request.
     let autopilot = membership.acting_for(call)?;
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
         wait_for_quorum_contact(membership, &id).await;
-        // `soon` says whether the obstacle may clear shortly, so that waiting is worthwhile.
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
                 // Keep the server from being added again before it restarts. If this fails, autopilot's own record of
@@ -82,9 +80,9 @@ pub(super) async fn remove_when_safe(
     }
 }
 
-/// Removes the dead voters that are kept only because of `min_quorum` (the minimum number of voters), provided that
-/// three healthy voters remain. The next stop would otherwise cost the quorum, which that setting exists to protect.
-/// The removed servers rejoin when they return.
+/// Removes the dead voters that are kept only because of `min_quorum`, provided that three healthy voters remain. The
+/// next stop would otherwise cost the quorum, which that setting exists to protect. The removed servers rejoin when
+/// they return.
 async fn remove_dead_voters_despite_min_quorum(autopilot: &Autopilot) {
     let (state, plan) = (autopilot.state(), autopilot.last_plan());
     let kept = plan.decisions.iter().filter(|decision| {
@@ -152,8 +150,7 @@ async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
 }
 
 /// Builds a refusal in the format of the `safe-to-stop` endpoint, which says why each other server cannot take over and
-/// when that may change. Undoubted voters (those that are healthy and passed their latest health check) need no
-/// explanation.
+/// when that may change. Undoubted voters need no explanation.
 fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());

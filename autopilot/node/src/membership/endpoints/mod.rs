@@ -1,8 +1,4 @@
-//! The HTTP endpoints for members and the Raft configuration. Each route names the server that handles it (its `Place`)
-//! and the permission that it requires.
-//!
-//! `LeaderUnlessStale` is the leader, or the local server if the client accepts a stale read. `View` needs any valid
-//! token, `Operate` a token that may change the cluster, and `Server` the identity of another server.
+//! The HTTP endpoints for members and the Raft configuration.
 
 pub(crate) mod agent;
 mod leave;
@@ -30,13 +26,11 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
-        // The RPC by which servers agree on which of them bootstraps ("founds") the cluster.
         .route(Method::PUT, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle)
         .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
     // These handlers also need the `Operator`, to look up a server by name.
     let lookup_routes = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
-        // Deleting a server's removal record (tombstone) readmits it.
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
     [membership_routes.finish(), lookup_routes.finish()].concat()
 }

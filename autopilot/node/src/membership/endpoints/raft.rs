@@ -1,6 +1,4 @@
-//! `/v1/operator/raft`: the Raft configuration and manual changes to it. Each handler takes the HTTP request as a
-//! `Call`. `Membership` is the state that the server's tasks share, and its `acting_for` returns a handle to autopilot
-//! that attributes changes to the sender of the request.
+//! `/v1/operator/raft`: the Raft configuration and manual changes to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +18,6 @@ use crate::read::with_freshness;
 const PROTOCOL: &str = "3";
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns the current configuration.
 pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     if call.params.consistency()? != Consistency::Stale {
         membership.raft.linearizable_read().await?;
@@ -75,7 +72,6 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
 /// successor. Without `force`, the other voters must be a working quorum.
 pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let param = |name| call.params.get(name).filter(|value| !value.is_empty());
-    // With `leave`, the server is leaving gracefully.
     if let Some(id) = param("id").filter(|_| call.params.flag("leave")) {
         return remove_when_safe(&membership, &call, id.into()).await;
     }
@@ -164,7 +160,6 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
                 "server {id:?} is already the leader; choose another voter"
             )));
         }
-        // An operator override, such as a cordon or a drain, can bar a server from leading.
         if let Some(reason) = autopilot.overrides().await?.blocked_by(&server.id, autopilot.now()) {
             return Err(ApiError::Conflict(format!(
                 "server {id:?} must not lead: {reason}; retry after that override is lifted or expires"
