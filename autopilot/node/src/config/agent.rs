@@ -16,7 +16,7 @@ use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 use crate::gossip::Keyring;
 use crate::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
-use autopilot_operator::typed::plain as trim_and_unquote;
+use autopilot_operator::typed;
 
 /// Maximum total bytes of metadata, which every gossip datagram carries.
 const META_BYTES_MAX: usize = 256;
@@ -419,7 +419,7 @@ fn invalid(key: &'static str, message: String) -> Result<(), ConfigError> {
 fn check_new_data_dir(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
     let looks_unexpanded =
-        text.starts_with('~') || trim_and_unquote(text) != text || text.chars().any(char::is_control);
+        text.starts_with('~') || typed::plain(text) != text || text.chars().any(char::is_control);
     if looks_unexpanded && !path.exists() {
         let text =
             format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");

@@ -32,9 +32,6 @@ use crate::reports::store::Reports;
 /// and not as gone: gossip may not have converged yet.
 const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// The key with which read replicas declare themselves.
-const META_READ_REPLICA: &str = <ReadReplicas>::META_KEY;
-
 /// The node's interface to autopilot.
 pub(crate) struct Integration {
     pub(crate) control: Control,
@@ -175,7 +172,7 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
         meta.insert(META_ZONE.to_owned(), profile.zone.clone());
     }
     if profile.read_replica {
-        meta.insert(META_READ_REPLICA.to_owned(), "true".to_owned());
+        meta.insert(<ReadReplicas>::META_KEY.to_owned(), "true".to_owned());
     }
     Some(KnownServer {
         id: profile.id.as_str().into(),

@@ -19,9 +19,8 @@ use tokio::task::JoinSet;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::machine::packed::COMMANDS_MAX;
 
-/// A batch takes no further entry once it has this many bytes or entries.
+/// A batch takes no further entry once it has this many bytes, or [`COMMANDS_MAX`] entries.
 const BATCH_BYTES: usize = 1 << 20;
-const BATCH_ENTRIES: usize = COMMANDS_MAX;
 /// The limit for received batches. It is higher, because release 0.1.0 sends longer ones.
 const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
@@ -55,7 +54,7 @@ impl Outbox {
         in_flight_max: usize,
         send: impl Fn(Bytes, usize) -> F,
     ) -> (Self, impl Future<Output = ()>) {
-        let (sender, queue) = mpsc::channel(BATCH_ENTRIES);
+        let (sender, queue) = mpsc::channel(COMMANDS_MAX);
         (Self(sender), run(queue, in_flight_max, send))
     }
 
@@ -97,7 +96,7 @@ async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
                 put_bytes(&mut body, &entry.data);
                 replies.push(entry.reply);
             }
-            if body.len() < BATCH_BYTES && replies.len() < BATCH_ENTRIES {
+            if body.len() < BATCH_BYTES && replies.len() < COMMANDS_MAX {
                 next = queue.try_recv().ok();
             }
         }
