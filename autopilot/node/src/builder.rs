@@ -77,8 +77,8 @@ impl<S: Replicated> Node<S> {
     /// Creates a builder for an in-memory state. `initial` is the state before the first command of a new cluster. The
     /// first leader stores its own value in the log.
     ///
-    /// The name identifies the application and must never change: a node refuses the data directory, backups and servers of
-    /// an application with another name.
+    /// The name identifies the application and must never change: a node refuses the data directory, backups and
+    /// servers of an application with another name.
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
         Builder::typed(name, move |_, progress| Ok((MemoryStore::new(Arc::clone(&state), progress), state)))
@@ -88,7 +88,8 @@ impl<S: Replicated> Node<S> {
 impl<D: Durable> Node<OnDisk<D>> {
     /// Creates a builder for a state in a database. See [`Node::builder`] for the name.
     ///
-    /// `open` gets the data directory once it is locked, and may block. It opens the database there, or creates an empty one.
+    /// `open` gets the data directory once it is locked, and may block. It opens the database there, or creates an
+    /// empty one.
     pub fn durable_builder(
         name: &str,
         open: impl Fn(&Path) -> DatabaseResult<D> + Send + Sync + 'static,
@@ -130,8 +131,8 @@ impl<S: TypedState> Builder<S> {
 impl<R: Send + Sync + 'static> Node<Raw<R>> {
     /// Creates a builder for a byte-level state machine, which may be durable. See [`Node::builder`] for the name.
     ///
-    /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle that
-    /// [`Node::reader`] returns.
+    /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle
+    /// that [`Node::reader`] returns.
     pub fn raw_builder<M: StateMachine>(
         name: &str,
         open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,
@@ -293,8 +294,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Adds routes to the HTTP port, behind the same TLS and tokens. They get the paths that the node does not serve,
     /// and run on the runtime that calls [`Builder::start`].
     ///
-    /// `GET` and `HEAD` need a token with a `read` or `write` prefix of the path without its leading slash. Other methods need
-    /// a `write` prefix.
+    /// `GET` and `HEAD` need a token with a `read` or `write` prefix of the path without its leading slash. Other
+    /// methods need a `write` prefix.
     pub fn routes(mut self, routes: impl FnOnce(Node<S>) -> Router + Send + 'static) -> Self {
         self.routes.push(Box::new(routes));
         self
@@ -308,9 +309,10 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
     /// Adds a task that runs only while this server leads.
     ///
-    /// It starts once the local state includes all committed commands, and is cancelled when the server loses leadership or
-    /// stops. Its `Node` and all clones of it propose only in that term, and fail with [`Conflict`](ApiError::Conflict)
-    /// afterwards. After an error or a panic the task starts again in a second, and after `Ok` in the server's next term.
+    /// It starts once the local state includes all committed commands, and is cancelled when the server loses
+    /// leadership or stops. Its `Node` and all clones of it propose only in that term, and fail with
+    /// [`Conflict`](ApiError::Conflict) afterwards. After an error or a panic the task starts again in a second, and
+    /// after `Ok` in the server's next term.
     pub fn leader_task<F>(mut self, task: impl Fn(Node<S>) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), ApiError>> + Send + 'static,

@@ -38,7 +38,8 @@ impl fmt::Display for ReadBy {
     }
 }
 
-/// Runs `query`, which reads the local state, unless that is known not to be the cluster's. Every read goes through here.
+/// Runs `query`, which reads the local state, unless that is known not to be the cluster's. Every read goes through
+/// here.
 pub(crate) fn local<T>(raft: &Raft, query: impl FnOnce() -> T) -> Result<T, ApiError> {
     check_sound(raft).map(|()| query())
 }

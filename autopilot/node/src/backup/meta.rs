@@ -69,7 +69,8 @@ impl Meta {
         }
     }
 
-    /// Returns whether the application that made the archive has decoded its state. The agent leaves that to the client.
+    /// Returns whether the application that made the archive has decoded its state. The agent leaves that to the
+    /// client.
     #[must_use]
     pub const fn is_decoded(&self) -> bool {
         self.decoded

@@ -62,8 +62,8 @@ impl Schedule {
         schedule
     }
 
-    /// Returns whether the settings changed. If they did not, only a slow or failed attempt starts again: the operator may
-    /// have fixed a script, but renewing a certificate must not interrupt an upload.
+    /// Returns whether the settings changed. If they did not, only a slow or failed attempt starts again: the operator
+    /// may have fixed a script, but renewing a certificate must not interrupt an upload.
     pub(crate) fn configure(&self, config: Option<BackupConfig>) -> bool {
         let mut status = self.status.lock();
         if *self.config.borrow() == config {
@@ -95,8 +95,8 @@ impl Schedule {
         }
     }
 
-    /// Sends a new backup's record to the other members, so that the schedule outlives this server. A member that misses
-    /// it learns of the backup when it next queries the others.
+    /// Sends a new backup's record to the other members, so that the schedule outlives this server. A member that
+    /// misses it learns of the backup when it next queries the others.
     async fn announce(&self, backup: &Backup) {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
         let configuration = raft.configuration().configuration;
@@ -120,8 +120,8 @@ impl Schedule {
             .finish()
     }
 
-    /// How much longer than the leader this server waits after the last backup, and after a quorum has formed; `None` if
-    /// it is not a member.
+    /// How much longer than the leader this server waits after the last backup, and after a quorum has formed; `None`
+    /// if it is not a member.
     fn delays(&self, interval: Duration) -> Option<(Duration, Duration)> {
         let metrics = self.membership.raft.current_metrics();
         let servers = metrics.configuration.servers();

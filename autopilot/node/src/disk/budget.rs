@@ -182,7 +182,8 @@ impl Budget {
         self.make_room(files::unblock(move || budget.own_snapshot()).await?).await
     }
 
-    /// Estimates the size of the next snapshot. A state machine on disk may have taken none, so its files count instead.
+    /// Estimates the size of the next snapshot. A state machine on disk may have taken none, so its files count
+    /// instead.
     pub(crate) fn own_snapshot(&self) -> io::Result<u64> {
         let usage = self.measure()?;
         if !usage.demand.has_checkpoint {

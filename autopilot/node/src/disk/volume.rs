@@ -70,8 +70,8 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
     Ok(usage)
 }
 
-/// Writes the snapshot of a durable state, and fails before the disk is full. Its size is not known in advance, and unlike
-/// the log, a database cannot wait for space: a failed commit stops the server.
+/// Writes the snapshot of a durable state, and fails before the disk is full. Its size is not known in advance, and
+/// unlike the log, a database cannot wait for space: a failed commit stops the server.
 pub(crate) struct SpaceCheckedWriter<'a> {
     out: &'a mut dyn Write,
     data_dir: &'a Path,

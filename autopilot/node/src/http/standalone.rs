@@ -47,7 +47,8 @@ impl ApiServer {
     /// Reads the files again, and applies changed certificates, tokens and limits. Blocks.
     ///
     /// # Errors
-    /// A file is invalid, or the change needs a restart because it weakens security or enables TLS. Nothing was changed.
+    /// A file is invalid, or the change needs a restart because it weakens security or enables TLS. Nothing was
+    /// changed.
     pub fn reload(&self) -> Result<(), ConfigError> {
         let (config, security) = (self.args.load()?, &self.security);
         let needs_restart =

@@ -37,8 +37,8 @@ pub trait Durable: Send + Sync + 'static {
         context: &Context,
     ) -> DatabaseResult<Self::Response>;
 
-    /// Updates the checkpoint, and commits durably. The checkpoint is the node's own table of opaque keys and values, in
-    /// which `None` deletes a key.
+    /// Updates the checkpoint, and commits durably. The checkpoint is the node's own table of opaque keys and values,
+    /// in which `None` deletes a key.
     fn commit(
         &self,
         transaction: Self::Transaction,

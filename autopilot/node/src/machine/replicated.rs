@@ -62,8 +62,8 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
         None
     }
 
-    /// Rebuilds the `#[serde(skip)]` fields, such as an index. The node calls it on the initial state, and whenever it has
-    /// loaded a state, before any read or command. It must not change a serialized field.
+    /// Rebuilds the `#[serde(skip)]` fields, such as an index. The node calls it on the initial state, and whenever it
+    /// has loaded a state, before any read or command. It must not change a serialized field.
     fn after_load(&mut self) {}
 }
 
@@ -94,8 +94,8 @@ impl Default for Context {
     }
 }
 
-/// The position of a command in the log. Commands that are proposed at the same time may share a log entry, so this is the
-/// log index times 1,000, plus the position in the entry.
+/// The position of a command in the log. Commands that are proposed at the same time may share a log entry, so this is
+/// the log index times 1,000, plus the position in the entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CommandIndex(u64);

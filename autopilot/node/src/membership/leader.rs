@@ -88,8 +88,9 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
                 let result = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
                 result.map(drop).map_err(|error| error.to_string())
             }
-            // Members that have taken each other's addresses must all change in one step, which autopilot does not offer.
-            // No vote moves, each old address is known to be another member's, and Raft needs a quorum to commit it.
+            // Members that have taken each other's addresses must all change in one step, which autopilot does not
+            // offer. No vote moves, each old address is known to be another member's, and Raft needs a quorum to commit
+            // it.
             cycle => {
                 let changes = cycle.iter().map(Move::change).collect();
                 let result = membership.raft.change_membership(changes, Some(state.index)).await;

@@ -67,7 +67,8 @@ impl<R> Node<Raw<R>> {
         self.propose_bytes(command.into()).await
     }
 
-    /// Returns the handle that reads the state machine. Call [`Node::linearizable_read`] before a read that must be current.
+    /// Returns the handle that reads the state machine. Call [`Node::linearizable_read`] before a read that must be
+    /// current.
     #[must_use]
     pub fn reader(&self) -> R
     where
@@ -112,8 +113,8 @@ impl<S> Node<S> {
         self.request_json(Method::GET, "/v1/operator/autopilot/health", "").await
     }
 
-    /// Has the leader remove the dead servers that it may remove, and returns the reason for each that stays. It works on any
-    /// server.
+    /// Has the leader remove the dead servers that it may remove, and returns the reason for each that stays. It works
+    /// on any server.
     ///
     /// # Errors
     /// No leader responded, or a removal failed. A retry is safe.
@@ -151,7 +152,8 @@ impl<S> Node<S> {
         body.flatten().ok_or_else(|| ApiError::Failed(String::from_utf8_lossy(&reply.body).into_owned()))
     }
 
-    /// Follows whether this server leads. [`Builder::leader_task`](crate::Builder::leader_task) runs work only while it does.
+    /// Follows whether this server leads. [`Builder::leader_task`](crate::Builder::leader_task) runs work only while it
+    /// does.
     #[must_use]
     pub fn leadership(&self) -> LeadershipWatch {
         self.raft().leadership()
@@ -247,8 +249,8 @@ impl<S> Node<S> {
         self.server.reloader.apply(config, None).await
     }
 
-    /// Stops the server; a leader transfers leadership first, and a state in memory is stored in a snapshot. The server stays a
-    /// member of its cluster.
+    /// Stops the server; a leader transfers leadership first, and a state in memory is stored in a snapshot. The server
+    /// stays a member of its cluster.
     pub async fn stop(&self) {
         self.server.stop().await;
     }

@@ -10,8 +10,8 @@ use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
 use crate::machine::{CommandIndex, Replicated, TypedState};
 
 impl<S: TypedState> Node<S> {
-    /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s, and
-    /// applies the command at most once. Dropping the future leaves the outcome unknown.
+    /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s,
+    /// and applies the command at most once. Dropping the future leaves the outcome unknown.
     ///
     /// On a follower the command may not be applied locally yet; [`Node::read`] waits for it.
     ///
@@ -75,8 +75,8 @@ impl<S: TypedState> Node<S> {
         self.server.membership.progress.format()
     }
 
-    /// Reads the state once it includes every command that was acknowledged before this call, on any server. `query` runs
-    /// on the caller's thread, and no command is applied to a state in memory meanwhile.
+    /// Reads the state once it includes every command that was acknowledged before this call, on any server. `query`
+    /// runs on the caller's thread, and no command is applied to a state in memory meanwhile.
     ///
     /// # Errors
     /// As [`Node::linearizable_read`].
@@ -98,8 +98,8 @@ impl<S: TypedState> Node<S> {
         result.map_err(|error| ApiError::Unavailable(format!("cannot read the database: {error}")))
     }
 
-    /// Waits until this server has applied a command. It needs no leader if that has happened already. For a time limit, use
-    /// `tokio::time::timeout`.
+    /// Waits until this server has applied a command. It needs no leader if that has happened already. For a time
+    /// limit, use `tokio::time::timeout`.
     ///
     /// # Errors
     /// As [`Node::wait_for`].

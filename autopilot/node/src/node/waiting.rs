@@ -19,7 +19,8 @@ impl<S> Node<S> {
         membership.halted.run_until_cancelled(wait).await.unwrap_or_else(|| Err(membership.halted_error()))
     }
 
-    /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with it.
+    /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with
+    /// it.
     ///
     /// # Errors
     /// The server has stopped or failed.
@@ -36,8 +37,8 @@ impl<S> Node<S> {
         .await
     }
 
-    /// Waits until the local state includes every command that was acknowledged before this call. It works on any server,
-    /// and retries across a failover for up to 15 s.
+    /// Waits until the local state includes every command that was acknowledged before this call. It works on any
+    /// server, and retries across a failover for up to 15 s.
     ///
     /// # Errors
     /// No leader confirmed the read in time, or the server has stopped or failed. A retry is safe.

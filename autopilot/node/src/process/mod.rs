@@ -113,7 +113,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage error.
+    /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage
+    /// error.
     #[must_use]
     pub fn main(self) -> ExitCode {
         let Application { name, version, .. } = self.spec.application.clone();

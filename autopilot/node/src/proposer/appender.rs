@@ -189,8 +189,8 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 
 /// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals.
 ///
-/// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes. If it
-/// cannot decode a command later, it stops with its data intact.
+/// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes.
+/// If it cannot decode a command later, it stops with its data intact.
 async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usize) -> Vec<Outcome> {
     let checks = builds::other_builds(&membership).into_iter().map(async |(id, member)| {
         let peer = membership.leader.http_of(&member)?;

@@ -6,8 +6,8 @@ use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
 use raft::ServerId;
 use raft::repair::plan::{self, Plan, Response};
 
-/// The id of the result stays the same for as long as the plan does. So it leaves out the logs of a cluster with a leader,
-/// and which of them is the longest.
+/// The id of the result stays the same for as long as the plan does. So it leaves out the logs of a cluster with a
+/// leader, and which of them is the longest.
 pub(super) fn of(plan: &Plan, responses: &BTreeMap<ServerId, Response>) -> RecoveryPlan {
     let mut summary = RecoveryPlan::default();
     let source = plan.survivors.iter().find(|it| plan.has_joined(it)).unwrap_or(&plan.source);

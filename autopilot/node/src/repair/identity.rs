@@ -48,8 +48,9 @@ impl IdentityCopy {
         }
     }
 
-    /// Rewrites the files that are missing or differ from this copy, and describes each repair. A file with a higher format version is
-    /// left alone, since a later release may have written it, unless this server `is_running`, which rules that out.
+    /// Rewrites the files that are missing or differ from this copy, and describes each repair. A file with a higher
+    /// format version is left alone, since a later release may have written it, unless this server `is_running`, which
+    /// rules that out.
     pub(crate) fn restore(&self, data_dir: &Path, is_running: bool) -> io::Result<Vec<String>> {
         let format =
             |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).ok()?["format"].as_u64();

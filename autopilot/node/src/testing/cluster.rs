@@ -100,8 +100,8 @@ fn typed_version<S: Comparable>(builder: impl Fn() -> Builder<S> + Send + Sync +
 }
 
 impl<S: Send + Sync + 'static> TestCluster<S> {
-    /// Starts a cluster and waits until every node is ready. It overrides the builder's identity, directory and addresses,
-    /// and shortens autopilot's intervals.
+    /// Starts a cluster and waits until every node is ready. It overrides the builder's identity, directory and
+    /// addresses, and shortens autopilot's intervals.
     pub async fn start(nodes: u32, builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Self {
         let mut cluster = Self {
             first_version: version(builder, |_| None),
