@@ -1,5 +1,4 @@
-//! The cost of a round (one iteration of autopilot's control loop) with all ready-made policies enabled.
-//! Run with `cargo bench -p promoter-plugins`.
+//! The cost of a round with all ready-made policies enabled. Run with `cargo bench -p promoter-plugins`.
 //!
 //! `plain` is the same round with a policy that proposes nothing. In `upgrade`, two versions run and the newer one
 //! waits for more servers.
@@ -21,7 +20,6 @@ const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
 /// Builds `servers` servers in three zones. Five vote, every fourth is a read replica, and `newer` run a new version.
 fn cluster(servers: usize, newer: usize) -> Inputs {
-    // Start from a test fixture with a single server.
     let mut inputs = Situation::new("n00000").inputs;
     // Every server has long been healthy, so all are promotable.
     let leader_stats = inputs.view.stats[&inputs.view.id];
@@ -43,7 +41,6 @@ fn cluster(servers: usize, newer: usize) -> Inputs {
         known.meta = Arc::new(meta.into_iter().collect());
         inputs.known.servers.insert(known.id.clone(), known);
         inputs.view.stats.insert(id.as_str().into(), leader_stats);
-        // `memory` is the health history that one round passes to the next.
         inputs.memory.servers.insert(id.as_str().into(), history.clone());
     }
     inputs.view.configuration = Configuration::new(members);

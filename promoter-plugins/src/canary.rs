@@ -1,8 +1,5 @@
 //! The canary of a blue/green upgrade: the first server of the new version. It votes during a soak period, before the
 //! other new servers are promoted.
-//!
-//! `Versions` holds the upgrade's settings and classifies each server as old or new, `Candidates` are the servers that
-//! could vote, and `View` is the cluster state. A server's `node_status` is its liveness according to the application.
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
@@ -10,7 +7,6 @@ use crate::selection::{Candidates, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::{View, is_barred_by_policy};
 
-/// The state of the canary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Canary<'a> {
     /// No canary is needed.
@@ -95,14 +91,12 @@ fn has_failed(server: &ServerState, view: &View<'_>) -> bool {
     let is_recovering = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);
     let is_persistent = view.now.since(server.health.stable_since) > view.state.server_stabilization_time;
     match server.node_status {
-        // An operator override applies to it.
         _ if view.is_blocked(server) => false,
         NodeStatus::Failed => true,
         // A server that the application does not know at all also has the status `Left`.
         NodeStatus::Left => !server.known,
         NodeStatus::Unknown => false,
         NodeStatus::Alive if is_recovering || server.joining_for(view.now).is_some() => false,
-        // `flaps` is a decaying count of the times that it became unhealthy.
         NodeStatus::Alive => is_persistent || (!server.is_voter() && server.flaps > 0),
     }
 }

@@ -1,7 +1,4 @@
 //! Turns the difference between the current and the desired voters into proposed changes, each with a reason.
-//!
-//! A migration is a blue/green upgrade, in which additional servers of the new version take over from the old voters.
-//! In a rolling upgrade, the existing servers restart instead.
 
 use std::time::Duration;
 
@@ -35,7 +32,6 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let replaceable = matches!(desired.candidates.size, Size::Odd(_)) || desired.migration.is_some();
     let has_override = |voter: &ServerState| view.is_drained(voter) || view.is_in_maintenance(voter);
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
-    // The voters that are not among the desired ones.
     let surplus =
         voters.filter(|voter| !voter.is_leader() && !desired.contains(&voter.id) && !has_override(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = surplus.partition(|voter| voter.health.healthy);
@@ -71,10 +67,8 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     let default_preference = LeaderPreference::default();
     let preference = policies.leader.as_ref().unwrap_or(&default_preference);
     let is_eligible = |server: &&ServerState| {
-        // An undoubted voter is healthy and passed its latest health check.
         server.is_undoubted_voter() && !server.is_leader() && !view.is_blocked(server)
     };
-    // 0 for a preferred leader, 2 for one to avoid, and otherwise 1.
     let rank = |server: &ServerState| preference.rank(server);
     // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
     let is_new = |candidate: &&Candidate<'_>| candidate.version_class == VersionClass::New;
@@ -82,7 +76,6 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
         desired.migration.is_some() && desired.chosen().filter(is_new).any(|new| new.server.id == leader.id);
     let successors = desired.chosen().filter(|candidate| !upgraded || is_new(candidate));
     let successors = successors.map(|candidate| candidate.server).filter(is_eligible);
-    // Outliers (servers that are much slower, or worse connected, than the others) come last.
     let best = successors.min_by(|a, b| {
         (a.is_outlier(), rank(a)).cmp(&(b.is_outlier(), rank(b))).then_with(|| server_order(a, b))
     });
@@ -101,7 +94,6 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
             let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
-        // `settle` is the minimum time between two transfers to a preferred leader.
         None if rank(best) < rank(leader) && !best.is_outlier() && led_for(view) >= preference.settle => {
             let why = if rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
             changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));

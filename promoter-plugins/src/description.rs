@@ -1,5 +1,4 @@
-//! Describes a server for operators: its node type, its zone, and why it is a non-voter. A standby is a non-voter that
-//! is ready to replace a voter.
+//! Describes a server for operators: its node type, its zone, and why it is a non-voter.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,9 +1,4 @@
-//! Computes the desired set of voters from the current voters and the standbys, the healthy non-voters that may be
-//! promoted.
-//!
-//! The `Size` is the number of voters: all eligible servers, the same as now, or a given odd number. A `Rule` says how
-//! they are distributed over one level of failure domains: evenly, or so that no domain holds a majority. In a
-//! blue/green upgrade (a `Migration`), servers of the new version replace the voters of the old one.
+//! Computes the desired set of voters under all policies together.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -22,7 +17,6 @@ use crate::{Policies, ReadReplicas};
 /// slow every write.
 pub(crate) const SPREAD_VOTERS: usize = 5;
 
-/// The desired set of voters.
 #[derive(Debug)]
 pub(crate) struct DesiredVoters<'a> {
     pub(crate) candidates: Candidates<'a>,
@@ -60,7 +54,6 @@ impl<'a> DesiredVoters<'a> {
         Self { candidates, chosen, votes, target_count, migration }
     }
 
-    /// The chosen voters.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.chosen.iter().map(|at| &self.candidates.eligible[*at])
     }
@@ -81,8 +74,7 @@ pub(crate) fn is_read_replica(policies: &Policies, server: &ServerState) -> bool
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 
-/// Collects the servers that could vote. The `VersionClass` of each is `New` for the target version of an upgrade, and
-/// `Old` for any other known version. Without an upgrade, all are `Old`.
+/// Collects the servers that could vote. Without an upgrade, all are `Old`.
 fn collect_candidates<'a>(
     policies: &'a Policies,
     view: &View<'a>,
@@ -96,7 +88,6 @@ fn collect_candidates<'a>(
     let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str);
     let mut levels: Vec<&str> = levels.filter(is_tag_used).collect();
     let size = size(policies, view, || zone.map_or(0, |zone| domains(&servers, zone)), !levels.is_empty());
-    // `Same` keeps the current number of voters.
     if size == Size::Same {
         // If the settings do not fit the cluster, keep the current voters.
         zone = None;
@@ -105,14 +96,13 @@ fn collect_candidates<'a>(
     let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
-    // Whether there are more voters than `stable_size`, the number of voters that autopilot maintains.
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut voters = view.state.voters.iter().filter_map(|id| view.state.server(id));
     let has_barred_voter = voters.any(|it| is_barred_by_policy(it) && !is_read_replica(policies, it));
     let mut candidates =
         Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus, has_barred_voter };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
-    // While a voter is down and another standby is ready, skip standbys with `doubts` (a failed latest health check).
+    // While a voter is down and another standby is ready, skip standbys that are in doubt.
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()
         && servers
             .iter()
@@ -131,7 +121,6 @@ fn collect_candidates<'a>(
             current_voter.and_then(|current_voter| versions.compare(server, current_voter))
                 != Some(Ordering::Equal)
         };
-        // A retired server is a non-voter of a version that has already been replaced.
         let retired =
             !server.is_voter() && version_class != VersionClass::New && versions.is_some_and(replaced);
         Candidate { server, version_class, retired, domains }
@@ -178,8 +167,7 @@ fn domains(servers: &[&ServerState], key: &str) -> usize {
     named.len() + unnamed
 }
 
-/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate. An
-/// operator may have drained it (asked for its demotion) or blocked its promotion.
+/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
 fn eligibility(view: &View<'_>, server: &ServerState) -> Option<bool> {
     if view.is_drained(server) {
         return None;

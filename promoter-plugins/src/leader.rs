@@ -63,7 +63,7 @@ impl Selector {
 }
 
 impl LeaderPreference {
-    /// A lower rank is preferred as leader.
+    /// A lower rank is preferred as leader: 0 if preferred, 2 if avoided, and otherwise 1.
     pub(crate) fn rank(&self, server: &ServerState) -> u8 {
         let matches_any = |selectors: &[Selector]| selectors.iter().any(|selector| selector.matches(server));
         match (matches_any(&self.preferred), matches_any(&self.avoided)) {

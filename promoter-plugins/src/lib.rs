@@ -3,11 +3,11 @@
 //! * [`ReadReplicas`]: servers that declare themselves read replicas never vote.
 //! * [`Upgrade`]: blue/green and rolling upgrades.
 //! * [`Policies::target`]: a fixed number of voters.
-//! * [`Zones`]: one voter per redundancy zone; the other servers are standbys (non-voters ready to replace it).
+//! * [`Zones`]: one voter per redundancy zone; the other servers are standbys.
 //! * [`Spread`]: no region, zone, rack or host holds a majority of the voters.
 //! * [`LeaderPreference`]: which servers should or should not lead.
 //!
-//! [`Policies`] combines any of them into one promoter, which tells autopilot which servers should vote.
+//! [`Policies`] combines any of them into one promoter.
 //!
 //! ```
 //! use autopilot::testing::Situation;
@@ -34,30 +34,19 @@ mod upgrade;
 mod warnings;
 mod zones;
 
-// The first server of a new version, which votes for a trial period before the others are promoted.
 mod canary;
-// Turns the desired voters into proposed promotions, demotions and leadership transfers.
 mod changes;
-// Describes each server's role and zone for operators.
 mod description;
-// Computes which servers should vote under all policies together.
 mod desired_voters;
 mod duration_text;
-// Blue/green upgrades.
 mod migration;
-// Reports the phase of an upgrade, and what it waits for.
 mod progress;
 mod promoter;
-// Rolling upgrades.
 mod rolling;
-// Picks a given number of voters, evenly over the failure domains.
 mod selection;
-// The number of voters during a blue/green upgrade.
 mod size;
-// Narrows many standbys to the few that could be picked.
 mod standbys;
 mod version;
-// The cluster state and operator overrides, as a policy sees them.
 mod view;
 
 pub use deprecated::*;

@@ -1,6 +1,6 @@
 //! Blue/green upgrades: in a cutover, the servers of the new version are promoted and the old ones demoted, all
-//! together. A canary, the first new server, may have to vote for a soak period before that. The predecessors are the
-//! chosen voters of the old version, and the successors are the new servers that replace them.
+//! together. A canary may have to vote for a soak period before that. The predecessors are the chosen voters of the old
+//! version, and the successors are the new servers that replace them.
 //!
 //! The cutover starts once the new servers could supply as many voters as the old ones, in as many zones and other
 //! failure domains. Until then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever
@@ -23,7 +23,7 @@ pub(crate) struct Migration<'a> {
     /// `Ok` if the cutover can proceed; otherwise a description of what it is waiting for.
     pub(crate) ready: Result<(), String>,
     pub(crate) canary: Canary<'a>,
-    /// The desired number of voters, which the next iteration of the control loop starts from.
+    /// The desired number of voters, which the next round starts from.
     pub(crate) size: usize,
 }
 
@@ -40,7 +40,6 @@ pub(crate) fn migrate<'a>(
     let voters_max = match candidates.size {
         // The settings give no number of voters, so any number is allowed.
         Size::Same => candidates.eligible.len() + candidates.failed.len(),
-        // Every eligible server should vote, or a configured odd number of them.
         Size::All | Size::Odd(_) => candidates.target_count(|_| true),
     };
     let needed = size.max(view.min_quorum).min(voters_max);
@@ -64,10 +63,6 @@ pub(crate) fn migrate<'a>(
 }
 
 /// Returns the voters and their number for the time before the new servers take over.
-///
-/// The canary is `Off` if none is needed, and has `Passed` once it has been healthy for the soak period. It is
-/// `Suspect` while it is unhealthy without evidence of a failure, as just after an election. A `Failed` one halts the
-/// upgrade.
 fn interim_voters(
     candidates: &Candidates<'_>,
     canary: Canary<'_>,
@@ -79,7 +74,6 @@ fn interim_voters(
     let needed = needed.max((voters - new).min(voters_max));
     if !matches!(canary, Canary::Off) && new <= 1 {
         let halted = matches!(canary, Canary::Failed(_));
-        // A retired server is a non-voter of a version that has already been replaced.
         let mut chosen = candidates.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
         if chosen.len() == needed {
             if !halted && !matches!(canary, Canary::Suspect(_)) {

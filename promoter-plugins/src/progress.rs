@@ -1,9 +1,4 @@
 //! Reports the progress of an upgrade: its phase, the servers of each version, and what it needs in order to continue.
-//!
-//! An upgrade halts if its canary fails. The canary is the server of the new version that is tried first.
-//!
-//! In `UpgradeInfo`, `target` holds the servers of the target version and `other` the rest. `needs` describes what the
-//! upgrade is waiting for, and `next` is the server that a rolling upgrade may restart now.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +49,6 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
     };
     match versions.upgrade.mode {
         UpgradeMode::Disabled => info.status = UpgradeStatus::Disabled,
-        // Every server whose version is known runs the target version.
         _ if !versions.differ() => {}
         UpgradeMode::Rolling => rolling(policies, state, versions, &mut info),
         UpgradeMode::BlueGreen => blue_green(policies, state, versions, &mut info),
@@ -66,7 +60,6 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
     info
 }
 
-/// Fills in the progress of a rolling upgrade, which restarts the servers one at a time.
 fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
     info.status = UpgradeStatus::AwaitNewServers;
     match rolling_step(policies, versions, state) {
@@ -80,14 +73,12 @@ fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &m
     }
 }
 
-/// Fills in the progress of a blue/green upgrade (a migration), in which new servers replace the old voters.
 fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
     let desired = DesiredVoters::new(policies, &state.into(), Some(versions));
     let Some(migration) = &desired.migration else { return };
     let UpgradeInfo { target, other, .. } = &*info;
     let promoting = desired.chosen().any(|candidate| !candidate.server.is_voter());
     let leads = |id| state.leader.as_ref() == Some(id);
-    // `migration.ready` is `Ok` once the new servers can take over, and otherwise says what is missing.
     let (status, needs) = match &migration.ready {
         Err(needs) if matches!(migration.canary, Canary::Failed(_)) => {
             (UpgradeStatus::Halted, Some(needs.clone()))

@@ -1,8 +1,4 @@
-//! Implements [`Promoter`], the trait through which autopilot asks which servers should vote, for [`Policies`].
-//!
-//! `Policies` combines the built-in policies, each of which is optional: `zones` (one voter per zone), `spread` (voters
-//! spread over a hierarchy of failure domains), `target` (a fixed number of voters) and `upgrade` (moving the votes to
-//! a new version).
+//! Implements [`Promoter`] for [`Policies`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +33,6 @@ impl Promoter for Policies {
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
-        // Only read replicas are barred from voting.
         !is_read_replica(self, server)
     }
 
@@ -46,8 +41,7 @@ impl Promoter for Policies {
     }
 
     /// Vetoes the removal of two kinds of dead server: one server of a zone that is down, so that the zone is still
-    /// counted until it returns, and a failed canary (the first server of a new version), so that the upgrade stays
-    /// halted.
+    /// counted until it returns, and a failed canary, so that the upgrade stays halted.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let mut keep = BTreeMap::new();
         if !dead.is_empty()
@@ -138,7 +132,6 @@ impl Promoter for Policies {
     }
 }
 
-/// Describes a single server.
 fn description(policies: &Policies, server: &ServerState, state: &State) -> Description {
     let mut description = Description::default();
     Describer::new(policies, state).describe(server, &mut description);

@@ -1,7 +1,6 @@
 //! Servers that serve reads and never vote.
 //!
-//! A server declares itself with the metadata `read_replica` = `true`. All other servers are left to an inner promoter
-//! (a policy that selects the voters).
+//! A server declares itself with the metadata `read_replica` = `true`. All other servers are left to an inner promoter.
 
 use std::sync::Arc;
 
@@ -44,12 +43,10 @@ impl<P: Promoter> ReadReplicas<P> {
         Self { inner }
     }
 
-    /// Returns the best voter to take over from a leader that is a read replica. `is_blocked` means that an operator
-    /// has barred a server from leading, or was allowed to stop it.
+    /// Returns the best voter to take over from a leader that is a read replica.
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
-        // A transfer to a server that must not lead would be refused in every iteration of the control loop.
+        // A transfer to a server that must not lead would be refused in every round.
         let is_eligible = |server: &&ServerState| {
-            // An undoubted voter is healthy and passed its latest health check.
             let is_follower = server.is_undoubted_voter() && !server.is_leader();
             is_follower && !is_read_replica(server) && !View::from(input).is_blocked(server)
         };

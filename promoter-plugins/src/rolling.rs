@@ -19,8 +19,7 @@ pub(crate) enum RollingStep {
 }
 
 /// Returns the next step while a rolling upgrade is under way, that is, while some server runs a version other than the
-/// target. `policies` are the rules that select the voters, and `versions` classifies each server's version as old or
-/// new.
+/// target.
 pub(crate) fn rolling_step(
     policies: &Policies,
     versions: &Versions<'_>,

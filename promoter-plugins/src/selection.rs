@@ -77,8 +77,7 @@ pub(crate) struct Candidates<'a> {
     /// The distribution rule of each level.
     pub(crate) rules: Vec<Rule>,
     pub(crate) size: Size,
-    /// Whether there are more voters than the stable size: the most that the cluster has had while all were healthy,
-    /// less any intentional reductions.
+    /// Whether there are more voters than [`autopilot::State::stable_size`].
     pub(crate) surplus: bool,
     /// Whether a wrapping promoter bars a voter. That voter stays until it is replaced, so every candidate is needed.
     pub(crate) has_barred_voter: bool,
@@ -205,8 +204,7 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Sorts like [`server_order`], but puts outliers (much slower or badly connected servers) last among the followers
-/// that vote, and among those that do not.
+/// Sorts like [`server_order`], but puts outliers last among the followers that vote, and among those that do not.
 pub(crate) fn preference(a: &ServerState, b: &ServerState) -> Ordering {
     let group = |it: &ServerState| (!it.is_leader(), !it.is_voter(), it.health.healthy && it.is_outlier());
     group(a).cmp(&group(b)).then_with(|| server_order(a, b))

@@ -2,11 +2,8 @@
 //!
 //! The membership alone does not show that. Three old and two new voters may be a cluster of three halfway through the
 //! cutover to the new version, or a cluster of five whose servers are replaced one by one. So the policy publishes the
-//! number under [`State::VOTERS_WANTED`], and autopilot passes it back as `stable_size` in the next round (iteration)
-//! of its control loop, even under a new leader.
-//!
-//! Servers are *new* if they run the target version, and *old* otherwise. Of the `Candidates` for a vote, `eligible`
-//! are those that can vote now, `failed` are the failed voters, and `size` is the configured rule for the voter count.
+//! number under [`State::VOTERS_WANTED`], and autopilot passes it back as `stable_size` in the next round, even under a
+//! new leader.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +13,7 @@ use crate::selection::{Candidate, Candidates, Size, VOTERS_MIN, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::View;
 
-/// The number of voters to keep, not counting a canary (a first new server that votes on trial) or the extra voters of
-/// a cutover.
+/// The number of voters to keep, not counting a canary or the extra voters of a cutover.
 pub(crate) fn desired_voter_count(
     candidates: &Candidates<'_>,
     view: &View<'_>,
@@ -35,7 +31,6 @@ pub(crate) fn desired_voter_count(
     let old_voters = voters - new_voters;
     let count_eligible =
         |filter: fn(&Candidate<'_>) -> bool| candidates.eligible.iter().filter(|it| filter(it)).count();
-    // Non-voters of a version that has already been replaced (`retired`) do not count.
     let (new, old) = (count_eligible(|it| it.is_new()), count_eligible(|it| !it.is_new() && !it.retired));
     let old_nonvoters = count_eligible(|it| !it.is_new() && !it.retired && !it.server.is_voter());
     let all_old = old_voters + old_nonvoters;
@@ -60,7 +55,6 @@ pub(crate) fn desired_voter_count(
     if both_versions_vote {
         size = size.min(new_voters);
     }
-    // `Odd` is a configured number of voters, `All` lets every server vote, and `Same` keeps the current number.
     let has_target = matches!(candidates.size, Size::Odd(_));
     if !is_rollback && candidates.size != Size::Same && (has_target || new_voters == 0) {
         size = size.max(odd_at_most(old));

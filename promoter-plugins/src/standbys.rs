@@ -1,4 +1,4 @@
-//! Narrows a large set of standbys (healthy non-voters that may be promoted) to the few that could be chosen.
+//! Narrows a large set of standbys to the few that could be chosen.
 
 use std::collections::BTreeMap;
 

@@ -175,8 +175,8 @@ impl Upgrade {
             let text = self.text(server);
             by_text.entry(text).or_insert_with(|| Version::parse(text));
         }
-        // A prefix is the text before the first number, such as `build`. Versions with different prefixes have no
-        // order, so if the prefixes differ, treat every version that has one as unparsable.
+        // Versions with different prefixes have no order, so if the prefixes differ, treat every version that has one
+        // as unparsable.
         let prefixes = || by_text.values().flatten().map(|version| &version.prefix);
         if prefixes().min() != prefixes().max() {
             for version in by_text.values_mut() {
@@ -191,7 +191,6 @@ impl Upgrade {
 }
 
 impl<'a> Versions<'a> {
-    /// The version to move to.
     pub(crate) const fn target(&self) -> Option<&'a str> {
         self.target
     }
@@ -269,7 +268,6 @@ impl<'a> Versions<'a> {
         self.by_text.contains_key("")
     }
 
-    /// The server's version string.
     pub(crate) fn text<'s>(&self, server: &'s ServerState) -> &'s str {
         self.upgrade.text(server)
     }

@@ -1,5 +1,5 @@
-//! A policy's view of the cluster. It is built from the full input during a round (an iteration of autopilot's control
-//! loop), or from a published state alone when reporting status.
+//! A policy's view of the cluster. It is built from the full input during a round, or from a published state alone when
+//! reporting status.
 
 use autopilot::{Overrides, PromoterInput, Reason, ServerState, State, Time};
 
@@ -50,8 +50,7 @@ impl View<'_> {
         }
     }
 
-    /// Whether an operator has drained the server, that is, asked autopilot to take its vote away. Autopilot then
-    /// demotes it without consulting the policy.
+    /// Whether an operator has drained the server. Autopilot then demotes it without consulting the policy.
     pub(crate) fn is_drained(&self, server: &ServerState) -> bool {
         match self.overrides {
             Some(overrides) => overrides.drained.contains_key(&server.id),

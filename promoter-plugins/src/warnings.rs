@@ -1,8 +1,4 @@
 //! Warnings about policy settings that do not fit the cluster. They never cause a membership change.
-//!
-//! The policies are `target` (the number of voters), `zones` (one voter per zone), `spread` (voters spread over failure
-//! domains, whose `levels` are metadata keys such as region and rack), `upgrade` (voters move to a new version),
-//! `leader` (which servers should lead) and `read_replicas` (servers that never vote).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +65,6 @@ impl<'a> Summary<'a> {
     }
 }
 
-/// Runs every check, and returns the resulting warnings.
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
@@ -108,7 +103,6 @@ impl<'a> Warnings<'a> {
         self.summary.servers.iter().any(|server| tag(server, key).is_some())
     }
 
-    /// Checks the voter target, the configured number of voters.
     fn target(&mut self, target: usize) {
         let servers = self.summary.servers.len();
         if target == 0 {
@@ -169,7 +163,6 @@ impl<'a> Warnings<'a> {
     fn upgrade(&mut self, upgrade: &Upgrade) {
         let versions = self.summary.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
         let Some(versions) = versions else { return };
-        // An upgrade halts if its canary, the first server of the new version, fails. `needs` says how to continue.
         let halted = self.summary.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
         if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
             self.add("upgrade-halted", needs);
@@ -294,7 +287,6 @@ impl<'a> Warnings<'a> {
             _ if policies.sets_voter_count() => (VOTERS_MIN, "no server has failure domain metadata"),
             _ => (usize::MAX, ""),
         };
-        // `| 1` rounds the limit up to an odd number.
         if voters >= (limit | 1) {
             return Some(format!("{cause}; set the voter target to {possible} for more"));
         }
@@ -307,8 +299,7 @@ impl<'a> Warnings<'a> {
         Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
     }
 
-    /// Explains why a server leads although another one is preferred to it, that is, has a lower rank number. An
-    /// operator can drain a voter to take its vote away, or cordon a server to bar it from promotion and leadership.
+    /// Explains why a server leads although another one is preferred to it.
     fn leader_ignored(&mut self, preference: &LeaderPreference) {
         let state = self.state;
         let Some(leader) = state.leader.as_ref().and_then(|id| state.server(id)) else { return };
@@ -324,7 +315,6 @@ impl<'a> Warnings<'a> {
             )
         } else if !better.iter().any(|server| server.is_healthy_voter()) {
             String::from("no preferred voter is healthy")
-        // The settle time is the minimum time for which a server leads before the preference replaces it.
         } else if state.at.since(state.first_state_at) < preference.settle {
             format!(
                 "leadership moves only after the settle time of {}",

@@ -1,4 +1,4 @@
-//! Redundancy zones: one voter per zone. The other servers are standbys, non-voters that are ready to replace it.
+//! Redundancy zones: one voter per zone. The other servers are standbys.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,6 @@ pub(crate) struct Count {
     pub(crate) healthy: usize,
 }
 
-/// Counts the servers of each zone.
 pub(crate) fn counts<'a>(zones: &Zones, servers: &[&'a ServerState]) -> BTreeMap<&'a str, Count> {
     let mut counts: BTreeMap<&str, Count> = BTreeMap::new();
     for server in servers.iter().copied() {

@@ -1,5 +1,4 @@
-//! Runs the conformance suite for promoters (the policies that select voters) on each policy, on combinations of them,
-//! and on the default promoter.
+//! Runs the conformance suite for promoters on each policy, on combinations of them, and on the default promoter.
 
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use promoter_plugins::{
     LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Zones,
 };
 
-/// Policies that aim for this number of voters.
 fn target(voters: usize) -> Policies {
     let mut policies = Policies::default();
     policies.target = Some(voters);
@@ -54,7 +52,6 @@ fn voter_target_conforms() {
 
 #[test]
 #[ignore = "slow"]
-// `Spread` distributes the voters over failure domains, which these metadata keys define.
 fn spread_conforms() {
     promoter_conformance(&Policies::from(Spread::over(["zone", "read_replica"])));
 }
@@ -62,7 +59,6 @@ fn spread_conforms() {
 #[test]
 #[ignore = "slow"]
 fn upgrades_conform() {
-    // With a canary, one server of the new version is tried for this long before the others follow.
     let mut canary = upgrade(UpgradeMode::BlueGreen);
     canary.canary = Some(Duration::from_secs(60));
     for upgrade in [upgrade(UpgradeMode::BlueGreen), upgrade(UpgradeMode::Rolling), canary] {

@@ -1,5 +1,4 @@
-//! Checks that the promoters (policies that select the voters) in the guides compile and run in a crate outside this
-//! workspace.
+//! Checks that the promoters in the guides compile and run in a crate outside this workspace.
 
 use std::fs;
 use std::path::{Path, PathBuf};

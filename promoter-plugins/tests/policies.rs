@@ -1,11 +1,4 @@
-//! Tests what the promotion policies propose and report, and how they respect operator overrides such as cordons (a
-//! server may not gain a vote or leadership) and drains (it must give them up).
-//!
-//! `Policies` combines the policies. `Zones` selects one voter per zone, `target` is the number of voters, and
-//! `Upgrade` moves the votes to a new version.
-//!
-//! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
-//! control loop, or calls the policy directly through `Situation::ask`.
+//! Tests what the promotion policies propose and report, and how they respect operator overrides.
 
 use std::time::Duration;
 
@@ -23,7 +16,7 @@ fn zones() -> Policies {
     Policies::from(Zones::by("zone"))
 }
 
-/// Six servers in three zones. n1, n2 and n3 vote, and each has a standby (a non-voter that can replace it).
+/// Six servers in three zones. n1, n2 and n3 vote, and each has a standby.
 fn six_servers() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").nonvoter("n5").nonvoter("n6");
     let zones = [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
@@ -107,12 +100,10 @@ fn zones_are_reported_as_data_and_text() {
     assert_eq!(state.details["zone.c"], "1 of 2 servers vote, failure tolerance 0");
     assert_eq!(state.servers[&ServerId::from("n4")].details["zone"], "a");
     // The optimistic tolerance assumes time to replace each failed voter, so the two healthy standbys add to it.
-    // `domain_tolerance` is the number of zones that can fail.
     assert_eq!(state.optimistic_failure_tolerance, 1 + 2);
     assert_eq!(state.domain_tolerance.unwrap().worst, 1);
 }
 
-/// `capabilities.atomic` lets autopilot swap a voter and a standby in one membership change.
 #[test]
 fn overrides_are_respected() {
     let next = |situation: Situation| {
@@ -195,7 +186,6 @@ fn upgrade_reports_servers_by_version() {
     let info = policies.upgrade(&state).unwrap();
     assert_eq!(info.status, UpgradeStatus::AwaitNewVoters);
     assert_eq!(info.target.read_replicas, ["n6".into()]);
-    // `needs` says what the upgrade is waiting for.
     assert_eq!(info.needs.as_deref(), Some("1 more healthy server on version 1.4.0"));
 
     let joined = ["n4", "n5", "n6"].into_iter();
@@ -235,7 +225,6 @@ fn rolling_upgrade_keeps_configured_tolerance() {
         next_and_needs(&upgrade, three.clone().failed("n2")),
         (None, "n2 must be healthy first".to_owned())
     );
-    // The failure tolerance that must remain while a voter restarts.
     upgrade.tolerance = 1;
     let needs = "the failure tolerance is 1, and must be above 1 for n3 to restart";
     assert_eq!(next_and_needs(&upgrade, three), (None, needs.to_owned()));
@@ -263,7 +252,7 @@ fn leader_preference_waits_between_transfers() {
     let policies = Policies::from(leader);
     let led_for = |minutes: u64, situation: &Situation| {
         let situation = situation.clone().with(|inputs| {
-            // `memory` is the history from earlier rounds; its first state dates from the election.
+            // The first state dates from the election.
             inputs.memory.first_state_at = Some(inputs.now - Duration::from_secs(60 * minutes));
         });
         situation.round(&policies).plan.step.map(|planned| planned.step.to_string())
@@ -384,7 +373,6 @@ fn upgrade_waits_for_min_quorum_new_servers() {
 #[test]
 fn refused_demotion_does_not_block_leader_preference() {
     let mut leader = LeaderPreference::default();
-    // No minimum time between transfers.
     (leader.preferred, leader.settle) = (vec![Selector::Server("n2".into())], Duration::ZERO);
     let mut policies = Policies::from(leader);
     policies.read_replicas = true;
@@ -413,7 +401,6 @@ fn drained_voter_does_not_stall_upgrade_in_promoting() {
     policies.upgrade = Some(Upgrade::default());
     let situation = six_servers().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
     let situation = situation.config(|config| config.min_quorum = 4).with(|inputs| {
-        // The number of voters that autopilot maintains.
         inputs.memory.stable_size = Some(3);
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() == "n7" { "1.3.0" } else { "1.4.0" }.into();
@@ -432,7 +419,6 @@ fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     let zones = [("n1", "a"), ("n2", "b"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
     let upgrading =
         zones.into_iter().fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
-            // The number of voters that autopilot maintains.
             inputs.memory.stable_size = Some(3);
             for (id, server) in &mut inputs.known.servers {
                 server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();

@@ -1,8 +1,4 @@
-//! Tests the policy for read replicas, servers that never vote.
-//!
-//! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
-//! control loop, or calls the policy directly through `Situation::ask`. A policy is a `Promoter`, and the default one,
-//! `StablePromoter`, promotes every server that has been healthy for long enough.
+//! Tests the policy for read replicas.
 
 use std::time::Duration;
 
@@ -73,8 +69,8 @@ fn read_replica_leader_transfers_leadership_first() {
     assert!(changes(&alone).is_empty(), "the only voter stays");
 }
 
-/// A server is not eligible if an operator has cordoned it (barred it from promotion and leadership), if it is in a
-/// maintenance window, or if it missed the latest health check.
+/// A server is not eligible if an operator has cordoned it, if it is in a maintenance window, or if it missed the
+/// latest health check.
 #[test]
 fn read_replica_leader_picks_eligible_successor() {
     let leader = |situation: Situation| {
@@ -114,7 +110,7 @@ fn read_replica_keeps_type_when_application_forgets_it() {
     let round = situation.stale("n4").round(&policy());
     let decision =
         round.plan.decisions.iter().find(|d| d.server.as_str() == "n4" && d.action == Action::Remove);
-    // `Grace`: the removal waits for a grace period, which must be that of a read replica.
+    // The grace period must be that of a read replica.
     let Reason::Grace { required, .. } = decision.unwrap().reason else { panic!("{decision:?}") };
     assert_eq!(required, Duration::from_secs(600));
     assert_eq!(round.state.servers[&ServerId::from("n4")].node_type, NodeType::READ_REPLICA);

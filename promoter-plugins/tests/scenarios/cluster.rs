@@ -1,5 +1,4 @@
-//! A simulated cluster with a clock. It runs rounds (iterations) of autopilot's control loop, and applies the steps
-//! that they plan.
+//! A simulated cluster with a clock. It runs rounds of autopilot's control loop, and applies the steps that they plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,10 +18,9 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const CONVERGENCE_ROUNDS: usize = 150;
 const QUIET_ROUNDS: usize = 30;
 
-/// A simulated cluster driven by real rounds.
 pub(crate) struct SimCluster {
     pub(crate) policies: Policies,
-    /// Autopilot's state between rounds. Its `memory` is the history of health and removals.
+    /// Autopilot's state between rounds.
     pub(crate) run: Run,
     pub(crate) now: Time,
     /// Raft's state as the leader sees it.
@@ -31,7 +29,6 @@ pub(crate) struct SimCluster {
     pub(crate) known: BTreeMap<ServerId, KnownServer>,
     /// Every server that was ever known, including removed ones.
     pub(crate) all_servers: BTreeMap<ServerId, KnownServer>,
-    /// What the Raft implementation supports.
     pub(crate) capabilities: Capabilities,
     /// The servers that were healthy in the last round.
     pub(crate) healthy: BTreeSet<ServerId>,
@@ -47,12 +44,10 @@ impl SimCluster {
         let role = |line: &&&str, role: &str| line.split_whitespace().nth(1) == Some(role);
         let leader = servers.iter().find(|line| role(line, "leader")).expect("the scenario has a leader");
         let id = |line: &str| line.split_whitespace().next().expect("a name").to_owned();
-        // Build the initial cluster with autopilot's test fixture.
         let mut situation = Situation::new(&id(leader));
         for line in servers {
             situation = match line.split_whitespace().nth(1) {
                 Some("voter") => situation.voter(&id(line)),
-                // Scripts call a non-voter a standby.
                 Some("standby") => situation.nonvoter(&id(line)),
                 _ => situation,
             };
@@ -94,15 +89,12 @@ impl SimCluster {
     pub(crate) fn round(&mut self) -> bool {
         self.now = self.now + ROUND_INTERVAL;
         let known = self.known.values().cloned().collect();
-        // The application's responses: its autopilot configuration and the servers that it knows.
         self.run.record_responses(self.now, Some(Some(Config::default())), Ok(known));
         let gathered = Gathered {
             view: self.view.clone(),
             capabilities: self.capabilities,
-            // The application measures no servers itself, and no other servers report on unreachable ones.
             fetched: None,
             witnesses: BTreeMap::new(),
-            // No operator overrides.
             hand: Overrides::default(),
             reconciliation_enabled: true,
         };

@@ -1,5 +1,5 @@
-//! Fails and restarts servers at random for many rounds (iterations of autopilot's control loop). Once all servers are
-//! back, the cluster must converge to what the policies require.
+//! Fails and restarts servers at random for many rounds. Once all servers are back, the cluster must converge to what
+//! the policies require.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ const HISTORIES: usize = 8;
 const EVENTS: usize = 20;
 /// Long enough for the rate limits on removals to expire.
 const RECOVERY_ROUNDS: usize = 600;
-/// Each server's id, initial role and metadata. A standby is a non-voter.
+/// Each server's id, initial role and metadata.
 const SERVERS: [&str; 9] = [
     "n1 leader zone=a version=1.3.0",
     "n2 voter zone=b version=1.3.0",
@@ -39,8 +39,7 @@ impl Rng {
 
 impl SimCluster {
     /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`, which is
-    /// a tag such as `version=1.4.0`, or empty for no change. A voter fails only if the quorum survives that
-    /// (`tolerance`). `self.messages` collects autopilot's explanations, for the output of a failed test.
+    /// a tag such as `version=1.4.0`, or empty for no change. A voter fails only if the quorum survives that.
     fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {
         for event in 0..EVENTS {
             self.messages.clear();
@@ -78,12 +77,10 @@ fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&SimCluste
     for seed in 0..HISTORIES {
         let mut cluster = SimCluster::new(policies.clone(), &SERVERS);
         let upgrade_at = seed % EVENTS;
-        // Whether the Raft implementation can swap two voters in one configuration change.
         cluster.capabilities.atomic = seed % 2 == 0;
         cluster.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
         cluster.recover();
         cluster.messages.clear();
-        // `round` returns whether autopilot took a step.
         assert!(!cluster.round(), "seed {seed}: did not converge: {:#?}", cluster.messages);
         assert!(
             is_expected(&cluster),

@@ -1,8 +1,7 @@
-//! Runs the scripted scenarios in `testdata/*/*.txt` on a simulated cluster, with real rounds (iterations) of
-//! autopilot's control loop. Each line of a script is a command:
+//! Runs the scripted scenarios in `testdata/*/*.txt` on a simulated cluster, with real rounds of autopilot's control
+//! loop. Each line of a script is a command:
 //!
-//! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`
-//!   (non-voter).
+//! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`.
 //! * A server `fails`, `returns` (optionally with another version), `joins` or `leaves`.
 //! * `round` runs one round, two seconds after the previous one. `wait 1` delays the next round by a second.
 //! * `step` runs until the membership or the leader changes. `settle` runs for five minutes and expects convergence.
@@ -20,9 +19,6 @@ use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, Up
 use super::cluster::{CONVERGENCE_ROUNDS, SimCluster};
 
 impl SimCluster {
-    /// Executes one line of a scenario. `self.view` is Raft's view of the cluster, `self.known` has the servers that
-    /// the application knows, and `self.messages` has what autopilot reported since the last change to a server.
-    /// `self.round()` returns whether the round changed the membership or the leader.
     fn execute(&mut self, line: &str, location: &str) {
         let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
         let words: Vec<&str> = rest.split_whitespace().collect();
