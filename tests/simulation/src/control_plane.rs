@@ -1,14 +1,8 @@
 //! The simulated control plane: [`autopilot::core`] on the current leader, the application that embeds it and whose
 //! gossip can be late, incomplete or wrong, and machines that join, leave and are lost.
 //!
-//! Each round (iteration) of autopilot's control loop yields a cluster state and at most one step: a membership change
-//! or a leadership transfer. An update is the work of one timer tick: rounds, and the steps that they decide. The
-//! application stores the ledger (the autopilot state that survives a failover), and identifies each process by a
-//! generation, a number that each restart increments.
-//!
 //! Events take the place of the production driver's tokio tasks and timers. This module defines the state and the
-//! events; [`crate::world`] handles them. *Local time* is a server's own clock, and *true time* is the simulation's
-//! global time.
+//! events; [`crate::world`] handles them.
 
 pub mod builtin_policies;
 pub mod operators;
@@ -56,7 +50,7 @@ pub struct AutopilotSettings {
     pub suspicion_timeout: Duration,
     /// Whether the application supplies server stats itself.
     pub supplies_stats: bool,
-    /// The promotion policy, which selects the voters.
+    /// The promotion policy.
     pub policy: Policy,
     /// Mean time between machine faults, application faults and manual membership changes; zero for none.
     pub fleet_fault_interval: Duration,
@@ -70,8 +64,8 @@ pub struct AutopilotSettings {
 }
 
 impl AutopilotSettings {
-    /// The setup for scripted scenarios: no random events, and queries return at once. `reference()` selects the
-    /// defaults of hashicorp/raft-autopilot.
+    /// The setup for scripted scenarios: no random events, and queries return at once. It starts from the defaults of
+    /// hashicorp/raft-autopilot.
     #[must_use]
     pub fn fault_free() -> Self {
         let ms = Duration::from_millis;
@@ -128,8 +122,6 @@ impl AutopilotSettings {
     pub fn change_delay_max(&self) -> Duration {
         let Config { health, removal, changes, server_stabilization_time, .. } = &self.config;
         let grace = removal.voter_after.max(removal.nonvoter_after).unwrap_or_default();
-        // Removals also wait while the leader itself may be faulty (`suspension`), and while a new server catches up
-        // (`joining`).
         let delays = health.suspension + health.joining + removal.cool_down + grace;
         let windows = [(removal.budget, removal.window), (changes.max, changes.window)];
         let limits = windows.iter().filter(|(max, _)| *max > 0).map(|(_, window)| *window);
@@ -151,7 +143,6 @@ impl AutopilotSettings {
     /// Draws a setup from the seed. `heartbeat` and `delay` are the run's heartbeat interval and maximum network delay.
     #[must_use]
     pub fn from_seed(seed: u64, heartbeat: Duration, delay: Duration) -> Self {
-        // The names of random streams are arbitrary labels. Changing one would change what every seed does.
         let r = &mut stream(seed, "flight");
         let ms = Duration::from_millis;
         let update = ms([150, 200, 300, 500][r.random_range(0..4)]);
@@ -183,8 +174,7 @@ impl AutopilotSettings {
     }
 }
 
-/// Draws a policy. `simple` selects the one to use if it is not the built-in ones: `Stable` lets every stable server
-/// vote, `ReadReplicas` exempts read replicas, and `Unsafe` proposes changes that autopilot must refuse.
+/// Draws a policy. `simple` selects the one to use if it is not the built-in ones.
 fn random_policy(seed: u64, simple: usize) -> Policy {
     let builtin = BuiltinPolicies::from_seed(seed);
     // Upgrades are slow, so only `--policies` runs them.
@@ -202,7 +192,6 @@ fn operator_interval(seed: u64) -> Duration {
 
 fn random_health_policy(seed: u64) -> HealthPolicy {
     let r = &mut stream(seed, "health");
-    // The number of other servers that must confirm a failure.
     let witnesses = [0, 0, 0, 1, 2][stream(seed, "witnesses").random_range(0..5)];
     if chance_per_mille(r, 500) {
         return HealthPolicy { witnesses, ..HealthPolicy::reference() };
@@ -226,7 +215,6 @@ fn random_removal_policy(seed: u64) -> RemovalPolicy {
     let ms = Duration::from_millis;
     let after = |r: &mut Random| chance_per_mille(r, 500).then(|| between(r, ms(600), ms(4000)));
     RemovalPolicy {
-        // Whether removals preserve the number of voters that the cluster had when it was last stable.
         floor_from_size: chance_per_mille(r, 500),
         only_when_replaced: chance_per_mille(r, 200),
         swap: chance_per_mille(r, 700),
@@ -254,18 +242,18 @@ pub enum Stage {
     Querying,
     /// The next operation of the update in progress.
     Updating,
-    /// A probe (a no-op entry that shows which servers can write to disk) that a step or a response depends on.
+    /// A probe that a step or a response depends on.
     Probing,
     /// The outcome of a change.
     Changing {
-        /// The request.
+        /// Identifies the change in Raft's response.
         request: RequestId,
         /// The step being performed; `None` if the application is adding a server.
         step: Option<Step>,
     },
 }
 
-/// The autopilot task of one leader in one term.
+/// An autopilot task: the control loop of one leader in one term.
 #[derive(Debug)]
 pub struct AutopilotTask {
     /// Unique within the simulation.
@@ -300,7 +288,7 @@ pub struct AutopilotTask {
     pub refusals: BTreeSet<(ServerId, Action, &'static str)>,
     /// The server that the task last asked Raft to add.
     pub admitting: Option<ServerId>,
-    /// The active operator overrides: cordons, drains, pauses and maintenance windows.
+    /// The active operator overrides.
     pub overrides: Overrides,
     /// Whether the task has asked the application for the previous leader's ledger.
     pub ledger_loaded: bool,
@@ -384,7 +372,7 @@ pub struct Fleet {
     pub upgrade_on_restart: BTreeSet<usize>,
     /// The random stream for upgrades.
     pub upgrade_random: Random,
-    /// The operators.
+    /// The operators' requests, and the guarantees that they were given.
     pub operators: Operators,
     /// The servers that currently lie when they are asked to confirm another's failure.
     pub lying_witnesses: BTreeMap<usize, WitnessLie>,
@@ -454,21 +442,21 @@ impl Fleet {
 pub enum ControlEvent {
     /// A server checks whether it is the leader, and starts or stops its autopilot task.
     LeadershipChanged {
-        /// The server.
+        /// The server whose role may have changed.
         node: usize,
         /// Its process generation.
         generation: u64,
     },
     /// The first round begins, or is repeated.
     FirstRound {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
     },
-    /// An update is due.
+    /// An update is due: the rounds of one timer tick, and the steps that they decide.
     Update {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
@@ -479,16 +467,16 @@ pub enum ControlEvent {
     },
     /// The queries of a round have returned.
     Decide {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
-        /// The query results.
+        /// What Raft and the application returned.
         results: Box<QueryResults>,
     },
     /// An operation of the update has ended.
     Continue {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
@@ -497,7 +485,7 @@ pub enum ControlEvent {
     },
     /// A probe polls the followers' progress.
     PollProbe {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
@@ -506,7 +494,7 @@ pub enum ControlEvent {
     },
     /// A membership change times out.
     ChangeTimeout {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,
@@ -515,7 +503,7 @@ pub enum ControlEvent {
     },
     /// A server exchanges gossip.
     Gossip {
-        /// The server.
+        /// The server whose gossip interval has ended.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -524,14 +512,14 @@ pub enum ControlEvent {
     FleetFault,
     /// A server crashes and restarts later.
     Crash {
-        /// The server.
+        /// The server to crash.
         node: usize,
         /// The downtime.
         duration: Duration,
     },
     /// A leaving server checks whether it can shut down.
     Depart {
-        /// The server.
+        /// The server that announced its departure.
         node: usize,
         /// When it stops waiting for its removal.
         deadline: Time,
@@ -540,7 +528,7 @@ pub enum ControlEvent {
     Spawn,
     /// A task stores its ledger.
     StoreLedger {
-        /// The server.
+        /// The server that runs the task.
         node: usize,
         /// Its autopilot task.
         task_id: u64,

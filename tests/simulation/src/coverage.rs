@@ -75,7 +75,7 @@ pub struct ObservedStep<'a> {
     pub effects: &'a [Effect],
     /// All servers.
     pub servers: &'a [SimServer],
-    /// The network.
+    /// The links, with the cuts in force during the step.
     pub network: &'a Network,
     /// The options of the run.
     pub options: &'a Options,
@@ -114,8 +114,7 @@ pub struct Regions {
     start_terms: BTreeMap<usize, Term>,
     /// Servers that lost leadership while they had unsynced entries.
     unsynced: BTreeSet<usize>,
-    /// The granted votes received so far, by candidate, its process generation (restart count) and the request's
-    /// sequence number.
+    /// The granted votes received so far, by candidate, its process generation and the request's sequence number.
     grants: BTreeSet<(usize, u64, Sequence)>,
     /// The leader and the receiver of each snapshot sent.
     snapshots: BTreeSet<(usize, ServerId)>,

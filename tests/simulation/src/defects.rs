@@ -1,5 +1,4 @@
-//! The planted defects (deliberate bugs for mutation testing) of the Raft core, autopilot and its policies, defined in
-//! `tests/simulation/defects/*.toml`.
+//! The planted defects of the Raft core, autopilot and its policies, defined in `tests/simulation/defects/*.toml`.
 //!
 //! Each defect names a piece of product source and its replacement. [`plant`] emits both, and a switch selects one at
 //! run time:

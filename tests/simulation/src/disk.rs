@@ -5,8 +5,8 @@
 //! back at every start and must match the model; a batch of writes that a crash interrupted must be either complete or
 //! absent.
 //!
-//! Without the real stores the model itself acts as the disk, which is faster and lets mutants (deliberately planted
-//! bugs) alter what a restart recovers.
+//! Without the real stores the model itself acts as the disk, which is faster and lets planted defects alter what a
+//! restart recovers.
 
 pub mod files;
 
@@ -131,8 +131,7 @@ pub struct Disk {
     pub log: LogImage,
     /// Durable snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The last entry of the snapshot that stands in for a checkpoint, if any. A checkpoint is the log position up to
-    /// which an on-disk state machine is durable.
+    /// The last entry of the snapshot that stands in for a checkpoint, if any.
     pub checkpoint: Option<EntryId>,
     /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,

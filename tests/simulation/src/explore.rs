@@ -35,8 +35,6 @@ pub(crate) fn run_explore(arguments: &Arguments) -> Result<bool, String> {
             }
         })
     };
-    // `changes` limits the membership changes, and `log` the log length. `--single` allows only single-server changes,
-    // and `--without` disables one rule of the specification.
     let bounds = Bounds {
         servers: usize::try_from(bounded("--servers", 3, 6)?).unwrap_or(6),
         changes: u8::try_from(count("--changes", 2)?.min(100)).unwrap_or(100),

@@ -31,7 +31,6 @@ impl LatencyProfile {
     /// Draws disk and link latencies independently. Each kind is fast in two seeds out of five.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
-        // The name of the random stream is an arbitrary label.
         let r = &mut stream(seed, "conditions");
         let ms = Duration::from_millis;
         let (slow, distant) = (r.random_range(0..4), r.random_range(0..4));

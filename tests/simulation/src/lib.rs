@@ -37,7 +37,6 @@ pub mod shrink;
 pub mod spec;
 pub mod state_machine;
 pub mod swarm;
-// Selects which deliberate bug is active on the current thread.
 pub mod switch;
 pub mod workload;
 pub mod world;

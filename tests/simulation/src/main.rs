@@ -1,5 +1,5 @@
 //! The simulator's command line: `swarm` runs many seeds, `replay` traces one, `mutants` runs mutation tests with
-//! planted defects (deliberate bugs), and `explore` model-checks the specification.
+//! planted defects, and `explore` model-checks the specification.
 #![allow(clippy::disallowed_methods, reason = "the wall clock only measures the simulator's speed")]
 
 mod explore;
@@ -206,7 +206,7 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
     Ok(totals.failed.is_empty())
 }
 
-/// How many of a swarm's failures are shrunk (reduced to a smaller run that still fails).
+/// How many of a swarm's failures are shrunk.
 const SHRINK_MAX: usize = 3;
 
 fn print_shrunk(shrunk: &Shrunk, mutant: Option<Mutant>, mode: Mode) {
@@ -227,7 +227,6 @@ fn print_totals(totals: &Totals, seconds: f64) {
     for (name, count) in &totals.coverage {
         println!("{count:>12}  {name}");
     }
-    // A region is the situation in which one of the failure modes in `tests/simulation/catalogue.md` can occur.
     println!("\nseeds that enter each region of the fault catalogue:");
     let seeds = |region| totals.regions.get(region).copied().unwrap_or(0);
     for (region, description) in REGIONS {

@@ -3,8 +3,7 @@
 //!
 //! Most variants break a guarantee that the core gets from its environment, as a faulty driver, disk or network would.
 //! [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] refer to [`crate::defects`], which are source edits.
-//! They exist only in the copy of the repository that `cargo sim planted` builds. In that copy, the constant `PLANTED`
-//! is true, and `switch` selects the active defect of the current thread by its number, or none for 0.
+//! They exist only in the copy of the repository that `cargo sim planted` builds.
 
 use std::sync::OnceLock;
 

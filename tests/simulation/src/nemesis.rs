@@ -2,8 +2,7 @@
 //! loss, and disks that slow down, stall, fail to sync, fill up or corrupt data. Ids in parentheses refer to
 //! `tests/simulation/catalogue.md`.
 //!
-//! `World` is the whole simulation, and a `node` is a server's index. Methods that end in `_for` inject a fault that
-//! lasts for about the given duration.
+//! Methods that end in `_for` inject a fault that lasts for about the given duration.
 
 mod compound_faults;
 
@@ -127,7 +126,6 @@ impl World {
 
     /// Schedules a restart late enough that all messages to the old process have expired.
     fn schedule_late_restart(&mut self, node: usize, duration: Duration) {
-        // The generation counts the server's starts and crashes. The event is ignored if it has changed by then.
         let generation = self.servers[node].generation;
         self.schedule(duration.max(Duration::from_millis(1200)), Event::Restart { node, generation });
     }

@@ -1,5 +1,4 @@
-//! The parameters of a run, derived from its seed. Each group of parameters is drawn from its own random stream, whose
-//! name is an arbitrary label; changing a name would change what every seed does.
+//! The parameters of a run, derived from its seed. Each group of parameters is drawn from its own random stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +84,7 @@ pub struct Options {
     pub skip: Option<std::collections::BTreeSet<u64>>,
     /// If set, the failures of all other checkers are ignored.
     pub only_checker: Option<&'static str>,
-    /// The planted defect: a deliberate bug that the checkers should detect.
+    /// The planted defect that the checkers should detect.
     pub mutant: Option<Mutant>,
     /// Whether to print every event.
     pub trace: bool,
@@ -100,8 +99,7 @@ pub enum Compaction {
     Snapshots,
     /// Servers also evict applied entries from memory, and a restart does not load all entries from disk.
     Eviction,
-    /// Like `Eviction`, but unless a follower needs a snapshot, a server records a checkpoint instead: the log position
-    /// up to which its on-disk state machine is durable.
+    /// Like `Eviction`, but unless a follower needs a snapshot, a server records a checkpoint instead.
     Checkpoints,
 }
 

@@ -1,5 +1,4 @@
-//! Runs cargo on a copy of the repository that contains the planted defects ([`crate::defects`]): deliberate bugs for
-//! mutation testing.
+//! Runs cargo on a copy of the repository that contains the planted defects ([`crate::defects`]).
 //!
 //! The copy is in `target/planted` and is built once for all defects. Unchanged files are not rewritten, which keeps
 //! rebuilds short.

@@ -8,7 +8,8 @@ use rand::{RngExt, SeedableRng};
 /// A random stream.
 pub type Random = Xoshiro256PlusPlus;
 
-/// Creates the stream with this name for a seed.
+/// Creates the stream with this name for a seed. The name is an arbitrary label, but changing it would change what
+/// every seed does.
 #[must_use]
 pub fn stream(seed: u64, name: &str) -> Random {
     Random::seed_from_u64(hash_bytes(hash_bytes(0, &seed.to_le_bytes()), name.as_bytes()))

@@ -25,7 +25,7 @@ struct Operator {
     observer: observer::Observer,
     /// The server that currently has a disk or network fault.
     fault: Option<(usize, faults::Fault)>,
-    /// The version of new servers.
+    /// The minor version of new servers.
     version: u32,
 }
 
@@ -34,7 +34,6 @@ struct Operator {
 pub fn run(mut world: World, length: Duration) -> Report {
     // The check against the Raft specification keeps every entry and supports only a few servers.
     world.spec_checker.disable();
-    // The fleet is the set of simulated machines. All start at software version 1.
     world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
     let mut operator = Operator {
         random: stream(world.options.seed, "routines"),
@@ -89,8 +88,7 @@ impl Operator {
         (0..self.world.servers.len()).filter(|node| !self.world.fleet.terminated.contains(node)).collect()
     }
 
-    /// The running machines that the policy allows to vote, which excludes read replicas. A machine's placement is a
-    /// number that determines its zone and role.
+    /// The running machines that the policy allows to vote, which excludes read replicas.
     fn eligible(&self) -> Vec<usize> {
         let settings = self.world.options.autopilot.as_ref();
         let replica = |node: usize| {

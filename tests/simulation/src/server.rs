@@ -54,7 +54,7 @@ pub struct ReceivedRequest {
     pub generation: u64,
     /// The sender's sequence number.
     pub sequence: Sequence,
-    /// The request.
+    /// Kept so that the checkers can compare the response with it.
     pub request: Request,
     /// The identity that the sender expects the receiver to have.
     pub expected_peer: Option<ExpectedPeer>,
@@ -98,7 +98,7 @@ pub struct PendingRestore {
 /// The contents of a disk that was lost or rolled back. Its acknowledgements may still count towards a quorum.
 #[derive(Clone, Debug)]
 pub struct LostDisk {
-    /// The disk's incarnation: the random number that identifies it.
+    /// The incarnation under which it acknowledged entries.
     pub incarnation: Incarnation,
     /// The durable term.
     pub term: Term,
@@ -127,14 +127,15 @@ impl LostDisk {
     }
 }
 
-/// A server.
+/// One simulated machine, across all of its processes and disks.
 #[derive(Debug)]
 pub struct SimServer {
     /// Its id and address.
     pub peer: Peer,
     /// The core; `None` while the server is down.
     pub core: Option<RaftCore>,
-    /// The process generation, incremented by every start and crash.
+    /// The process generation, incremented by every start and crash. An event carries the generation that it is meant
+    /// for, so that events for an earlier process are dropped.
     pub generation: u64,
     /// The durable state and the pending writes.
     pub disk: Disk,
@@ -142,7 +143,7 @@ pub struct SimServer {
     pub log: LogImage,
     /// The writes whose completion the core has not seen yet, with the local time at which it issued them.
     pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
-    /// The state machine.
+    /// The applied state, which a crash loses.
     pub state_machine: StateMachine,
     /// The state machine's hash after each recently applied entry, paired with the value that a fault injected to
     /// corrupt the state (zero if none).

@@ -293,7 +293,6 @@ mod tests {
 
     #[test]
     fn shrunk_run_fails_the_same_checker() {
-        // A deliberately planted bug: a rejected append arrives as successful.
         let mutant = Mutant::AckForged;
         let planted = |seed| Options { mutant: Some(mutant), ..Options::for_mutant(mutant, seed, 2500) };
         let (options, first) = (0..20)

@@ -33,9 +33,9 @@ pub struct StateMachine {
 /// A stored snapshot.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// The metadata.
+    /// The log position and configuration that it claims to hold.
     pub meta: SnapshotMeta,
-    /// The state.
+    /// The state machine at that position.
     pub state: Arc<StateMachine>,
 }
 

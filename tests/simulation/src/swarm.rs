@@ -1,5 +1,4 @@
-//! Runs many seeds in parallel (swarm testing), and searches for seeds that detect a mutant: a deliberately planted
-//! bug, also called a defect.
+//! Runs many seeds in parallel (a *swarm*), and searches for seeds that detect a planted defect.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +14,6 @@ use crate::world::{Failure, Report, World};
 #[must_use]
 pub fn run(options: Options) -> Report {
     let seed = options.seed;
-    // With `routines`, a simulated operator performs tasks such as upgrades for that long, instead of random faults.
     let attempt = catch_unwind(AssertUnwindSafe(|| match options.routines {
         Some(length) => crate::routines::run(World::new(options), length),
         None => World::new(options).run(),
@@ -54,7 +52,7 @@ pub struct Totals {
     pub time: Duration,
     /// The sum of each coverage counter, or the maximum if its name ends in "at most".
     pub coverage: BTreeMap<&'static str, u64>,
-    /// How many runs entered each coverage region: a situation in which a known failure mode can occur.
+    /// How many runs entered each coverage region.
     pub regions: BTreeMap<&'static str, u64>,
 }
 

@@ -1,5 +1,5 @@
-//! Enables one planted defect (a deliberate bug for mutation testing) for the current thread. This is a stub:
-//! [`crate::plant`] replaces the file in the copy of the repository that contains the defects.
+//! Enables one planted defect for the current thread. This is a stub: [`crate::plant`] replaces the file in the copy of
+//! the repository that contains the defects.
 
 /// Whether this build contains the planted defects.
 pub const PLANTED: bool = false;

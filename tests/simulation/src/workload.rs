@@ -1,9 +1,4 @@
-//! Simulated clients: commands with unique values, reads, membership changes and leadership transfers. A `Mutant` is a
-//! deliberately planted bug that the checkers should detect.
-//!
-//! The replicated state is a few registers, which clients read, write and compare-and-set. `World` is the whole
-//! simulation, and `node` a server's number in it. `World::check` records the verdict of one of the invariant checkers
-//! in `checks`, and `record_coverage` counts a situation that the run has reached.
+//! Simulated clients: commands with unique values, reads, membership changes and leadership transfers.
 
 mod batch_changes;
 mod lease;
@@ -105,7 +100,6 @@ impl Workload {
         request
     }
 
-    /// Picks a random register.
     fn random_key(&mut self) -> Key {
         self.register_random.random_range(0..KEYS)
     }

@@ -1,49 +1,27 @@
 //! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
 //! order, and schedule their consequences as new events.
-//!
-//! Each start and crash of a server increments its generation. An event carries the generation that it is meant for, so
-//! that events for an earlier process are dropped. A mutant is a deliberately planted bug that the checkers should
-//! detect.
 
-// Runs autopilot's control loop on the leader.
 mod autopilot_driver;
-// Rejects requests that lack the receiver's cluster id.
 mod cluster_id;
-// Builds autopilot's view of the cluster from a simulated server.
 mod cluster_view;
 mod compaction;
-// The end of a run: faults stop, and the cluster must converge.
 mod convergence;
-// Delivers messages and client inputs to the servers.
 mod delivery;
-// Requests to leave the cluster, or to remove a member.
 mod departures;
-// Performs the outputs of a Raft core: disk writes, messages, applies and snapshots.
 mod effects;
 mod event;
-// The machines that autopilot manages, and their faults.
 mod fleet;
-// Wiped or rolled-back disks, and address changes.
 mod identity;
 mod other_cluster;
-// Operator overrides, such as barring a server from promotion.
 mod overrides;
-// Autopilot's no-op entries that test which servers can write to disk.
 mod probing;
-// Starts and crashes servers, and completes their disk writes.
 mod processes;
-// Servers that repair their own damaged files or diverged state.
 mod repairs;
-// An operator who replaces a server that has a corrupt disk.
 mod replacement;
 mod report;
-// An operator who takes and restores backups.
 mod restores;
-// Helpers for tests that drive the cluster step by step.
 mod scripted;
-// Checks that a converged cluster stays stable.
 mod stability;
-// Passes one input to a Raft core, and checks the result.
 mod step;
 mod upgrades;
 
@@ -80,24 +58,23 @@ pub use report::{Failure, Report};
 /// A scripted scenario's predicate on a request, called with the sender and the receiver.
 pub type Filter = Box<dyn FnMut(usize, usize, &Request) -> bool>;
 
-/// The state of one simulation run.
+/// The state of one simulation run. Its methods identify a server by its `node`, an index into `servers`.
 pub struct World {
     /// The parameters of the run.
     pub options: Options,
-    /// The global simulated time ("true time"). Each server's own clock may deviate from it.
+    /// The true time. Each server's own clock may deviate from it.
     pub now: Time,
     /// All servers, including those that never joined.
     pub servers: Vec<SimServer>,
-    /// The network.
+    /// Decides when each message arrives, if at all.
     pub network: Network,
-    /// The checkers.
+    /// What the checkers remember of the run so far.
     pub checks: Checks,
-    /// Tracks which regions this run has entered: the situations in which the failure modes in
-    /// `tests/simulation/catalogue.md` can occur.
+    /// The coverage regions that this run has entered.
     pub fault_coverage: Regions,
     /// Checks the run against the executable Raft specification.
     pub spec_checker: RefinementChecker,
-    /// The clients.
+    /// The clients, with their pending requests and outcomes.
     pub workload: Workload,
     /// The first failure, if any.
     pub failure: Option<Failure>,
@@ -123,7 +100,6 @@ pub struct World {
     other_cluster_random: Random,
     /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
-    /// The fault injector.
     pub(crate) nemesis: Nemesis,
     pub(crate) disk_random: Random,
     /// The random stream that reorders write completions.
@@ -140,7 +116,7 @@ pub struct World {
     events: u64,
     /// A hash of everything that has happened, for determinism checks.
     hash: u64,
-    /// The counter from which reply tokens are allocated. A token identifies a request that awaits a response.
+    /// The counter from which reply tokens are allocated.
     next_token: u64,
     /// The number of completed syncs.
     sync_count: u64,
@@ -270,7 +246,6 @@ impl World {
     }
 
     /// Runs the whole simulation: fault injection, healing, and the checks of liveness and of the clients' history.
-    /// `choose_ending` picks the servers that stay broken (`left_broken`).
     pub fn run(&mut self) -> Report {
         while self.events < self.options.events && self.failure.is_none() {
             self.advance();
@@ -392,7 +367,6 @@ impl World {
         self.queue.peek().map_or(Time::NEVER, |Reverse(scheduled)| scheduled.at)
     }
 
-    /// Dispatches an event. `Event::Control` covers everything outside Raft: autopilot, gossip, machines and operators.
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Wake { node, generation } => self.wake(node, generation),
@@ -477,9 +451,9 @@ impl World {
         if !self.is_same_process(node, generation) {
             return;
         }
-        // A superseded wake-up would schedule yet another one. A run with operator routines (upgrades, resizes) covers
-        // hours, in which these would fill the queue, so it drops them. Other runs keep them: their length is counted
-        // in events, so dropping any would change what each seed does.
+        // A superseded wake-up would schedule yet another one. A run with operator routines covers hours, in which
+        // these would fill the queue, so it drops them. Other runs keep them: their length is counted in events, so
+        // dropping any would change what each seed does.
         if self.options.routines.is_some() && self.servers[node].next_wake.is_none_or(|at| at > self.now) {
             return;
         }

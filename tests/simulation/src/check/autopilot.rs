@@ -1,6 +1,7 @@
-//! Checks autopilot's invariants. The checkers record the inputs of each round (one iteration of the control loop), and
-//! compute health, stabilization times, grace periods and failure tolerance independently of the library. They keep
-//! separate state for each autopilot task: the control loop of one leader in one term.
+//! Checks autopilot's invariants. The checkers record the inputs of each round, and compute health, stabilization
+//! times, grace periods and failure tolerance independently of the library. Violations are reported under the checker
+//! names in `tests/simulation/README.md`, where `a_` stands for autopilot. The checkers keep separate state for each
+//! autopilot task.
 //!
 //! * [`observations`] tracks the health of each member.
 //! * [`decision`] and [`limits`] check every round.
@@ -34,7 +35,7 @@ pub struct TaskChecks {
     pub observations: Observations,
     /// Whether the application returned its known servers in the last round.
     pub application_responded: bool,
-    /// The last step (membership change or leadership transfer) that failed, and the earliest time for a retry.
+    /// The last step that failed, and the earliest time for a retry.
     pub last_failure: Option<(Step, Time)>,
     /// The highest configuration index on which the task has decided a step.
     pub decided_index: LogIndex,
@@ -42,20 +43,20 @@ pub struct TaskChecks {
     pub removal_pass: RemovalPass,
     /// When the task imported an earlier leader's state, and how long each member had been healthy by then.
     pub inherited_health: Option<(Time, BTreeMap<ServerId, Duration>)>,
-    /// The voter count at the last time that every voter was stable (healthy for the stabilization time), or the lowest
-    /// voter count since then if that is less.
+    /// The voter count at the last time that every voter was stable, or the lowest voter count since then if that is
+    /// less.
     pub stable_size: Option<usize>,
     /// How often each member has recently become unhealthy.
     pub flaps: BTreeMap<ServerId, Flaps>,
-    /// Until when removals and demotions are suspended, because the leader itself may be faulty.
+    /// Until when removals and demotions are suspended.
     pub suspended_until: Time,
-    /// What other servers (witnesses) report in this round about servers that the application does not report as alive.
+    /// What witnesses report in this round about servers that the application does not report as alive.
     pub witness_reports: BTreeMap<ServerId, Vec<WitnessReport>>,
 }
 
 impl TaskChecks {
-    /// Imports the ledger (the autopilot state that survives a failover) of an earlier leader. With `trust_history`,
-    /// the members that it recorded as healthy count as healthy until a round shows otherwise.
+    /// Imports the ledger of an earlier leader. With `trust_history`, the members that it recorded as healthy count as
+    /// healthy until a round shows otherwise.
     pub fn inherit(&mut self, stored: &StoredLedger, trust_history: bool, now: Time) {
         self.stable_size = stored.stable_size;
         if trust_history {

@@ -26,8 +26,7 @@ pub enum CommandStatus {
 #[derive(Debug, Default)]
 pub struct Clients {
     statuses: BTreeMap<u64, CommandStatus>,
-    /// Where each command was applied: the history and the log index. A history is a sequence of states; restoring a
-    /// backup starts a new one, identified by the entry id of its snapshot.
+    /// Where each command was applied: the history and the log index.
     applied: BTreeMap<u64, (EntryId, LogIndex)>,
 }
 

@@ -34,7 +34,7 @@ pub struct CommittedLog {
 /// A committed entry and its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The entry.
+    /// Its term and index.
     pub id: EntryId,
     /// The history in which it was committed.
     pub history: EntryId,
@@ -127,7 +127,7 @@ impl CommittedLog {
         false
     }
 
-    /// Checks one step, in which one server's Raft core has handled one input.
+    /// Checks one step.
     ///
     /// # Errors
     /// A server commits a conflicting entry, or commits too early.
@@ -152,7 +152,6 @@ impl CommittedLog {
                 }
             }
         }
-        // Each new commit index, with the index of the configuration that was in force when it was reached.
         for (through, in_force) in &step.commits {
             let count = self.positions.get(&(history, *through)).map_or(0, |position| position + 1);
             if count as u64 > committed_before {
@@ -224,7 +223,7 @@ impl CommittedLog {
                 core.me().id
             ));
         }
-        // Only the disk whose incarnation (its random identifier) is in the configuration counts.
+        // Only the disk whose incarnation is in the configuration counts.
         let durable = |id: &raft::ServerId| {
             let incarnation = configuration.voter_or_member(id).map(|server| server.incarnation);
             step.servers.iter().any(|server| {

@@ -14,8 +14,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
     if core.last() == step.before.last && core.commit_index() == step.before.commit {
         return Ok(());
     }
-    // Use the core's own snapshot, or the position of its on-disk state machine (`checkpoint`) if that is later. A
-    // newer snapshot may be stored that the core has not accepted yet.
+    // Use the core's own snapshot, or its checkpoint if that is later. A newer snapshot may be stored that the core has
+    // not accepted yet.
     let (index, configuration) = server.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(

@@ -1,5 +1,4 @@
-//! Checks votes against incarnations (invariant M11 in `tests/simulation/README.md`). An incarnation is a random number
-//! that identifies a server's disk; the initial members share a fixed bootstrap value.
+//! Checks votes against incarnations (invariant M11 in `tests/simulation/README.md`).
 //!
 //! A server may vote for a candidate only if its incarnation is the one in the candidate's configuration, and not after
 //! losing its data. An initial member that lost its data may vote only in the election that bootstraps the cluster.

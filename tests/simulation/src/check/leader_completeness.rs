@@ -1,7 +1,5 @@
 //! Checks that a leader holds every entry that was committed in an earlier term (invariant S6 in
 //! `tests/simulation/README.md`).
-//!
-//! A `Step` describes one server's Raft core just after it has handled one input; `step.before` is its earlier state.
 
 use raft::core::Role;
 
@@ -22,7 +20,7 @@ pub fn check_step(step: &Step<'_>, commit: &CommittedLog) -> Verdict {
         }
         // A deposed candidate may still win an old term; it need not hold entries committed in newer terms.
         let Some(last) = commit.before(core.term()) else { continue };
-        // Restoring a backup starts a new history, which supersedes the entries of the previous one.
+        // A restore supersedes the entries of the previous history.
         let history = server.state_machine.last_restore;
         let is_complete = if history == last.history {
             server.log.covers(last.id)

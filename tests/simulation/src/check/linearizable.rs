@@ -3,8 +3,8 @@
 //!
 //! The history is recorded during the run and checked at the end by [`crate::linearizable`]. Restoring a backup splits
 //! the history: the operations before and after the restore are checked separately, the latter starting from the
-//! restored values. A restore is identified by the entry id of its snapshot. The `reads` and `commit` checkers verify
-//! that no operation on the old state starts after the restore.
+//! restored values. The `reads` and `commit` checkers verify that no operation on the old state starts after the
+//! restore.
 
 use std::collections::BTreeMap;
 

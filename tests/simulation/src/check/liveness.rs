@@ -29,7 +29,6 @@ pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
     // Entries have about 100 bytes.
     let batch = options.config.append_entries_max.min(options.config.append_bytes_max / 100).max(1);
     let requests = (newest - oldest) / batch as u64;
-    // `delay` and `write_time` are (minimum, maximum) pairs.
     let round_trip = 2 * options.delay.1 + options.write_time.1;
     let backlog = round_trip * 4 * u32::try_from(requests).unwrap_or(u32::MAX);
     let slow = options.delay.1 + options.write_time.1 > SLOW_THRESHOLD;
@@ -60,7 +59,7 @@ pub fn check_stable(term_growth: u64, leaders: u64, snapshots: u64) -> Verdict {
     Ok(())
 }
 
-/// The leader with the highest term among those that have committed an entry of their term (`is_ready`), if any.
+/// The leader with the highest term among those that have committed an entry of their term, if any.
 #[must_use]
 pub fn established_leader(servers: &[SimServer]) -> Option<usize> {
     let cores = servers.iter().enumerate().filter_map(|(node, server)| Some((node, server.core.as_ref()?)));

@@ -1,7 +1,6 @@
 //! Checks that the match index that a leader keeps for a follower never decreases within a term (invariant S16 in
 //! `tests/simulation/README.md`), for example on a late rejection (known failure mode R09 in
-//! `tests/simulation/catalogue.md`). It may decrease if the follower has a new incarnation (the random number that
-//! identifies its disk).
+//! `tests/simulation/catalogue.md`). It may decrease if the follower has a new incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +20,7 @@ pub struct MatchIndexes {
 }
 
 impl MatchIndexes {
-    /// Checks one step, in which one server's Raft core has handled one input.
+    /// Checks one step.
     ///
     /// # Errors
     /// A match index decreased, or the leader went back to a replaced incarnation.

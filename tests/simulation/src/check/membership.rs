@@ -42,7 +42,6 @@ pub fn check_step(step: &Step<'_>, commit: &CommittedLog) -> Verdict {
 
 /// The number of membership changes above an index. An entry that only adds a cluster id is not a change.
 fn changes_above(step: &Step<'_>, index: LogIndex) -> usize {
-    // A checkpoint is the log position of an on-disk state machine, and takes the place of a snapshot.
     let mut previous = step.core().checkpoint().or(step.core().snapshot()).map(|meta| &meta.configuration);
     let mut changes = 0;
     for entry in &step.server().log.entries {

@@ -7,7 +7,6 @@
 
 pub mod acks_durable;
 pub mod autopilot;
-// Write outages are short, and autopilot does not overstate the failure tolerance for long.
 pub mod availability;
 pub mod changes;
 pub mod clients;
@@ -24,18 +23,14 @@ pub mod linearizable;
 pub mod liveness;
 pub mod log_matching;
 pub mod match_index;
-// Membership changes are safe. `changes` checks the responses to requests for them.
 pub mod membership;
 pub mod memory;
 pub mod monotonic;
 pub mod one_vote;
-// A leader never overestimates how much of the log a follower has persisted.
 pub mod progress;
-// A leader accepts no command during a leadership transfer, or while too much is uncommitted.
 pub mod proposals;
 pub mod quorum_contact;
 pub mod reads;
-// Stale or illegitimate requests do not disrupt a server.
 pub mod stability;
 pub mod stalled_disk;
 pub mod state_machine_safety;

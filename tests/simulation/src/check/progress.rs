@@ -26,7 +26,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
         }
         let snapshot_index =
             disk.newest_snapshot().map_or(raft::LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
-        // The leader may still remember what a lost disk held. Each disk has a random id, its incarnation.
+        // The leader may still remember what a lost disk held.
         let on_lost_disks =
             server.lost_disks.iter().filter(|lost| Some(lost.incarnation) == view.incarnation);
         let on_lost_disks = on_lost_disks.map(|lost| lost.log.last().index.max(lost.snapshot.index)).max();

@@ -7,8 +7,6 @@
 //! * A response proves contact at the time its request was sent, not when it arrives (known failure mode L05). So a
 //!   read is confirmed only by requests sent after the read arrived, and a lease starts when the requests that earned
 //!   it were sent.
-//!
-//! A *step* is the handling of one input by a server's Raft core, and `before` is the core's state before that step.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +21,7 @@ use crate::server::{CoreState, SimServer};
 /// Tracks when requests were sent, and which received a response.
 #[derive(Debug, Default)]
 pub struct QuorumContact {
-    /// The receiver and send time of each pending request, by sender, process generation (raised by each restart) and
-    /// sequence number.
+    /// The receiver and send time of each pending request, by sender, process generation and sequence number.
     pending: BTreeMap<(usize, u64, Sequence), (usize, SendTime)>,
     /// For each leader and follower, the send time of the newest request that received a response.
     last_contact: BTreeMap<(usize, usize), SendTime>,

@@ -24,8 +24,7 @@ impl Reads {
         self.newest = self.newest.max(index);
     }
 
-    /// Checks the history of the state that serves a read. Restoring a backup starts a new history, which counts as
-    /// committed once an entry after it commits.
+    /// Checks the history of the state that serves a read.
     ///
     /// # Errors
     /// No quorum has that state, or a restore replaced it before the read began.

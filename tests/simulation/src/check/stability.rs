@@ -103,8 +103,8 @@ impl IncomingRequest {
             return Err(format!("{me} changes state on a stale request from {from}: {:?}", self.request));
         }
         match (&self.request, response) {
-            // The event `StartedOver` means that a server has learned that it lost data. It then takes a new disk
-            // identity and abandons its campaign, so this change of role is legitimate.
+            // A server that learns that it lost data takes a new incarnation and abandons its campaign, so this change
+            // of role is legitimate.
             (Request::PreVote { .. }, _)
                 if (after.term, after.role)
                     != (term_before, if has_new_disk_id { Role::Follower } else { self.before.role }) =>

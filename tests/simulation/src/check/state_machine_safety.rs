@@ -1,6 +1,5 @@
 //! Checks that all state machines go through the same states, without gaps (invariant S7 in
-//! `tests/simulation/README.md`), and that snapshots do too (S13). Restoring a backup starts a new history: a separate
-//! sequence of states.
+//! `tests/simulation/README.md`), and that snapshots do too (S13).
 
 use std::collections::BTreeMap;
 
@@ -12,8 +11,7 @@ use crate::state_machine::{Snapshot, StateMachine};
 /// The state after every index of every history, as first reached by any server.
 #[derive(Debug, Default)]
 pub struct StateMachineSafety {
-    /// By history, which is identified by the entry id of its restore: the term, the state hash and the configuration
-    /// index after each entry.
+    /// By history: the term, the state hash and the configuration index after each entry.
     states: BTreeMap<EntryId, Vec<(Term, u64, LogIndex)>>,
 }
 

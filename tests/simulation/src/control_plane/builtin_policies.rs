@@ -16,7 +16,7 @@ const VERSION_TAG: &str = "release";
 /// The active policies, and the number of zones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BuiltinPolicies {
-    /// The policies.
+    /// The settings that autopilot runs with.
     pub policies: Policies,
     /// The number of zones. Servers are assigned to them round-robin.
     pub zones: usize,
@@ -36,7 +36,6 @@ impl BuiltinPolicies {
         policies.upgrade = upgraded.then(|| random_upgrade(r));
         policies.target = has_target.then(|| [1, 3, 3, 4, 5][r.random_range(0..5)]);
         policies.zones = zoned.then(Zones::default);
-        // Keeps any region or rack from holding a majority of the voters.
         policies.spread = spread.then(|| Spread::over(["region", "rack"]));
         policies.leader = prefers_leader.then(|| random_leader_preference(r));
         Self { policies, zones: [1, 2, 3, 3, 3, 4][r.random_range(0..6)] }
@@ -74,12 +73,9 @@ fn random_upgrade(r: &mut Random) -> Upgrade {
     let mut upgrade = Upgrade::default();
     upgrade.mode =
         [UpgradeMode::BlueGreen, UpgradeMode::BlueGreen, UpgradeMode::Rolling][r.random_range(0..3)];
-    // With a tag, the policy reads the version from that metadata key.
     upgrade.tag = chance_per_mille(r, 300).then(|| VERSION_TAG.to_owned());
-    // How long the first upgraded server must be healthy before others are promoted.
     upgrade.canary =
         chance_per_mille(r, 300).then(|| between(r, Duration::from_secs(3), Duration::from_secs(9)));
-    // The failure tolerance that must remain while a voter restarts.
     upgrade.tolerance = r.random_range(0..2);
     upgrade
 }
@@ -94,7 +90,6 @@ fn random_leader_preference(r: &mut Random) -> LeaderPreference {
     if chance_per_mille(r, 700) {
         leader.avoided.push(region((first + 1) % 3));
     }
-    // The minimum tenure of a leader before a preferred server replaces it.
     leader.settle = between(r, Duration::from_secs(1), Duration::from_secs(8));
     leader
 }

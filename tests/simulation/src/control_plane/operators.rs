@@ -1,8 +1,5 @@
-//! Simulated operators, and the guarantees that autopilot gives them. A guarantee *binds* an autopilot task (the
-//! control loop of one leader in one term) if the task must honour it. Once a leader's ledger (autopilot's state that
-//! survives a failover) is replicated, its guarantees bind all later leaders too.
-//!
-//! *Local time* is a server's own clock, and *true time* is the simulation's global time.
+//! Simulated operators, and the guarantees that autopilot gives them. A guarantee *binds* an autopilot task if the task
+//! must honour it. Once a leader's ledger is replicated, its guarantees bind all later leaders too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +15,7 @@ use crate::random::{Random, stream};
 /// A ledger in the replicated state, with context for the checkers.
 #[derive(Clone, Debug)]
 pub struct StoredLedger {
-    /// The ledger.
+    /// What the next leader imports.
     pub ledger: Arc<Ledger>,
     /// When it was exported, in true time.
     pub at: Time,
@@ -32,7 +29,7 @@ pub struct StoredLedger {
     pub guarantees: usize,
     /// How long each healthy member had been healthy, according to the checkers.
     pub healthy_for: BTreeMap<ServerId, Duration>,
-    /// The voter count at the last time that every voter was stable (healthy for the stabilization time).
+    /// The stable size at that time, according to the checkers.
     pub stable_size: Option<usize>,
 }
 
@@ -48,11 +45,11 @@ pub enum GuaranteeKind {
     /// A maintenance window for one server, or for all.
     Maintenance(Option<ServerId>),
     /// The server was removed, and must not rejoin until it restarts. The number is its process generation at the
-    /// removal, if known, which each restart increments.
+    /// removal, if known.
     Tombstoned(ServerId, Option<u64>),
     /// The server was approved as safe to stop.
     StopApproved(ServerId),
-    /// A dead server was removed, which counts against the removal budget, autopilot's limit on such removals.
+    /// A dead server was removed, which counts against the removal budget.
     RemovalBudgetUsed,
     /// A dead voter was removed, so the next removal has to wait.
     RemovalCoolDown,
@@ -121,7 +118,7 @@ pub struct Operators {
     pub guarantees: Vec<Guarantee>,
     /// Removed servers that an operator wants readmitted.
     pub to_readmit: BTreeSet<usize>,
-    /// Overrides (cordons, drains, pauses and maintenance windows) that wait until the leader's task is idle.
+    /// Overrides that wait until the leader's task is idle.
     pub queued_overrides: Vec<OverrideRequest>,
     /// The latest safe-to-stop response.
     pub stop_response: Option<bool>,
@@ -134,7 +131,6 @@ impl Operators {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
-            // The name of the stream is an arbitrary label. Changing it would change what every seed does.
             random: stream(seed, "people"),
             ledgers: BTreeMap::new(),
             uncommitted_ledgers: BTreeSet::new(),
@@ -167,7 +163,7 @@ impl Operators {
     }
 }
 
-/// A fault that makes a witness (a server asked to confirm another's failure) give the same report about every server.
+/// A fault that makes a witness give the same report about every server.
 #[derive(Clone, Copy, Debug)]
 pub struct WitnessLie {
     /// When the fault ends.
@@ -179,7 +175,7 @@ pub struct WitnessLie {
 /// A witness's report about a server that the leader suspects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WitnessReport {
-    /// The witness.
+    /// The server that the leader asked.
     pub witness: ServerId,
     /// Whether it reports the server as dead.
     pub dead: bool,

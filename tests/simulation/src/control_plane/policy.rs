@@ -1,5 +1,4 @@
-//! The promotion policies that the simulator runs autopilot with. A policy implements `Promoter` and selects the
-//! voters.
+//! The promotion policies that the simulator runs autopilot with.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// The promoter.
+    /// Creates the promoter that implements this policy.
     #[must_use]
     pub fn promoter(&self) -> Box<dyn Promoter> {
         match self {

@@ -1,17 +1,5 @@
-//! The coverage regions. A region is the situation in which a known failure mode can occur, and has that failure mode's
-//! id in `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below.
-//!
-//! A leader is *ready* once it has committed an entry in its term. A server's process generation is a number that each
-//! restart increments. A round is one iteration of autopilot's control loop, and its step is the resulting change.
-//!
-//! An `ObservedStep` is a different kind of step: one input handled by one server's Raft core. Its `before` is the
-//! core's earlier state, in which `configuration` is the index of the active configuration and `durable` is the last
-//! synced index.
-//!
-//! `Regions` counts how often each region is entered, and remembers what later steps need to know: the term in which
-//! each server started (`start_terms`), the votes received (`grants`), the servers that lost leadership with unsynced
-//! entries (`unsynced`), the snapshots sent (`snapshots`), the leadership transfers in progress (`transfers`), each
-//! server's lease expiry (`leases`) and the former members (`removed`).
+//! The conditions under which a run enters each coverage region. A region has the id of its failure mode in
+//! `tests/simulation/catalogue.md`, and [`REGIONS`] describes each id used below.
 
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A crash interrupts the stores at a random operation, then keeps a random part of the unsynced data. The next start
-//! recovers through the stores' own code. Scrubbing verifies the checksums of stored files while the server runs.
+//! recovers through the stores' own code.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -68,8 +68,7 @@ pub struct Damage {
     pub in_length_field: bool,
 }
 
-/// Keeps a random part of the unsynced data in a crash: `file` chooses how much of a file's unsynced data survives, and
-/// `name` whether an unsynced directory entry does.
+/// Keeps a random part of the unsynced data in a crash.
 struct RandomCrash<'a>(&'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
@@ -79,9 +78,7 @@ impl CrashChoice for RandomCrash<'_> {
             3..=4 => u64::MAX,
             _ => self.0.random_range(0..=unsynced_bytes),
         };
-        // The torn sector ends the file, or is filled with zeros or garbage.
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
-        // `units` is the number of surviving bytes. With `hole`, the first of their sectors is lost nevertheless.
         Kept { units: kept, torn, hole: chance_per_mille(self.0, 200) }
     }
 
@@ -252,7 +249,6 @@ impl Files {
     /// As [`Files::start`].
     pub fn after_power_failure(&mut self, id: &ServerId) -> Result<RecoveredState, StorageError> {
         self.open = None;
-        // The same choice for every file: no unsynced data and no unsynced directory entry survives.
         self.fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
         self.recover(id)
     }
@@ -263,8 +259,7 @@ impl Files {
         directory.bind_id(id)?;
         let mut options = LogOptions::default();
         options.segment_bytes = self.segment_bytes;
-        // The number of writes after which the next segment is preallocated. It is low enough for every run to reach
-        // it.
+        // Low enough that every run preallocates a segment.
         options.spare_after_writes = u32::try_from(self.segment_bytes / 10_000).unwrap_or(u32::MAX);
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);

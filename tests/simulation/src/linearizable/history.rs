@@ -49,9 +49,9 @@ pub enum End {
 pub struct Operation {
     /// The client, for display only.
     pub client: u32,
-    /// The key.
+    /// The register that it operates on.
     pub key: Key,
-    /// The request.
+    /// What the client asked for.
     pub action: Action,
     /// When it was sent.
     pub invoked: u64,

@@ -1,9 +1,8 @@
 //! Tests the linearizability checker on histories whose verdict is known: named anomalies, generated histories and
-//! brute force. `STEPS_MAX` limits the checker's search.
+//! brute force.
 
 mod anomalies;
 mod generated;
-// A brute-force checker, as the reference for short histories.
 mod naive;
 
 use super::*;
@@ -11,7 +10,7 @@ use super::*;
 use Action::{CompareAndSet, Delete, Get, Put};
 use Output::{Done, Found, Swapped};
 
-/// One operation on key 0. `end` says whether it returned, was refused, or has an unknown outcome.
+/// One operation on key 0.
 fn op(client: u32, action: Action, invoked: u64, end: End) -> Operation {
     Operation { client, key: 0, action, invoked, end }
 }

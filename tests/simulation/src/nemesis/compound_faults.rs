@@ -1,7 +1,5 @@
 //! Multi-step faults that target the moments at which leases, reads and joint configurations are vulnerable. Ids in
 //! parentheses refer to `tests/simulation/catalogue.md`.
-//!
-//! `World` is the whole simulation, and its `nemesis` is the fault injector. A `node` is a server's index.
 
 use std::time::Duration;
 
@@ -19,42 +17,42 @@ use crate::world::{Event, World};
 pub enum FaultStep {
     /// Drops the messages to a server, and usually those from it.
     Isolate {
-        /// The server.
+        /// The server that stops receiving.
         node: usize,
         /// Whether its outgoing messages still arrive.
         inbound_only: bool,
     },
     /// Cuts the link between a follower and its leader.
     CutFollower {
-        /// The follower.
+        /// The server that will campaign.
         follower: usize,
         /// Its leader.
         leader: usize,
     },
     /// Restarts a server at once, and cuts its link to the leader.
     Reboot {
-        /// The server.
+        /// The follower to restart.
         node: usize,
-        /// The leader.
+        /// The leader that it loses contact with.
         leader: usize,
     },
     /// Partitions a server from the rest, alone or with one other.
     Partition {
-        /// The server.
+        /// The server on the small side.
         node: usize,
         /// The server on the same side. An index out of range means none.
         companion: usize,
     },
     /// Crashes a server and restarts it later.
     Crash {
-        /// The server.
+        /// The server to crash.
         node: usize,
         /// The downtime.
         duration: Duration,
     },
     /// Deposes a leader without it noticing.
     Depose {
-        /// The leader.
+        /// The server that led when the fault was scheduled.
         leader: usize,
     },
 }
@@ -75,7 +73,6 @@ impl World {
             FaultStep::Partition { node, companion } => self.partition_pair(node, companion),
             FaultStep::Crash { node, duration } => {
                 self.crash(node);
-                // The generation counts a server's starts and crashes. The event is ignored if it has changed.
                 let generation = self.servers[node].generation;
                 self.schedule(duration, Event::Restart { node, generation });
             }

@@ -1,9 +1,5 @@
 //! Injects disk and network faults that leave the process running. Meanwhile, the simulated operator may try to restart
 //! another server.
-//!
-//! `Operator` drives the simulation (`world`) through routine procedures. A `node` is a server's index, `machines`
-//! returns the servers that have not been terminated, and `self.fault` is the current fault with its server. Autopilot
-//! must notice a failure within `DETECTION_TIME`, and restore the failure tolerance within `RECOVERY_TIME`.
 
 use std::time::Duration;
 
@@ -61,11 +57,10 @@ impl Operator {
         self.wait_for_recovery();
     }
 
-    /// Injects a fault into a new server while it waits to be promoted (its stabilization time). Once it works again,
-    /// it replaces the oldest server.
+    /// Injects a fault into a new server during its stabilization time. Once it works again, it replaces the oldest
+    /// server.
     pub(super) fn break_new_server(&mut self) {
         let old = self.machines()[0];
-        // The placement determines a server's zone and role.
         let new = self.launch(self.world.fleet.placement(old));
         let delay = between(&mut self.random, Duration::from_secs(2), Duration::from_secs(20));
         self.wait(delay);
@@ -78,7 +73,6 @@ impl Operator {
     /// Restarts a server until it counts as flapping. Then terminates another voter, and starts its replacement only
     /// after the cluster has recovered.
     pub(super) fn crash_loop(&mut self) {
-        // `eligible` returns the running servers that are allowed to vote.
         let nonvoter = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
         let Some(node) = nonvoter.or_else(|| self.followers().pop()) else { return };
         for _ in 0..4 {

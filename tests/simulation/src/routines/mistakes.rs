@@ -1,8 +1,4 @@
 //! Simulates mistakes by the operator, or by the application that tells autopilot which servers are alive.
-//!
-//! `Operator` drives the simulation (`world`) through routine procedures. Servers are identified by their index, and
-//! `machines` returns those that have not been terminated. `DETECTION_TIME` is how long autopilot may take to notice a
-//! failure.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! Advances time, writes as a client, and checks availability against the actual state of the servers.
-//!
-//! The `Operator` is a simulated administrator who performs routine maintenance on the cluster (`world`). Its `fault`
-//! is the server that is currently broken, and how. A terminated server is a machine that is gone for good.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -148,7 +145,6 @@ impl Operator {
     /// The best failure tolerance that the promotion policy allows with the running servers.
     fn best_tolerance(&self) -> usize {
         let eligible = self.eligible();
-        // The servers that are `eligible` may vote under the policy. A placement determines a machine's zone and role.
         let placements = eligible.iter().map(|node| self.world.fleet.placement(*node));
         let target = self
             .world

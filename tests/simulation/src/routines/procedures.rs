@@ -1,9 +1,5 @@
-//! The operator's planned procedures: replacing, upgrading, adding and removing servers. A server's placement is a
-//! number that determines its zone and role. A replacement server gets the placement of the old one.
-//!
-//! `self.version` is the minor version of the software that the operator deploys. `machines` returns the servers that
-//! have not been terminated, and `eligible` the running ones that may vote. `world.fleet` is the part of the simulation
-//! outside Raft, and `RECOVERY_TIME` is how long the cluster may take to recover.
+//! The operator's planned procedures: replacing, upgrading, adding and removing servers. A replacement server gets the
+//! placement of the old one.
 
 use std::sync::Arc;
 use std::time::Duration;

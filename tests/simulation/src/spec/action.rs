@@ -1,13 +1,4 @@
 //! The actions of the executable Raft specification: the precondition and the effect of each.
-//!
-//! A *restore* loads a backup into the running cluster, as a snapshot above the leader's log. A server *abandons* it if
-//! a later leader continues without it. Logs are never compacted, so a snapshot is modelled as a prefix of the
-//! committed log or of a log that ends in a restore.
-//!
-//! `State` is the state of the whole cluster. Its `messages` record everything that was ever sent, and `committed`
-//! every entry that any server has committed; `commit_conflict` is set if two different entries were committed at one
-//! index. A server's `restoring` is the index of the restore that it is storing, and `abandoned_restore` the term and
-//! index of one that it has abandoned (zero if none). `KnownLogs` are all logs of which a snapshot can be a prefix.
 
 use raft::Term;
 
@@ -26,14 +17,14 @@ pub use super::preconditions::Refusal;
 pub enum Action {
     /// An empty server receives the initial configuration.
     Bootstrap {
-        /// The server.
+        /// The server whose log is still empty.
         node: Node,
-        /// The configuration.
+        /// The initial members, which must be the same on all servers.
         members: Members,
     },
     /// A server starts a campaign: it increments its term and votes for itself.
     Timeout {
-        /// The server.
+        /// The server that becomes a candidate.
         node: Node,
     },
     /// A candidate requests votes, and its own vote counts. Its requests may also be sent after it has found a leader.
@@ -43,16 +34,16 @@ pub enum Action {
     },
     /// A server learns of a newer term.
     UpdateTerm {
-        /// The server.
+        /// The server that becomes a follower.
         node: Node,
-        /// The term.
+        /// The newer term, which some message must have carried.
         term: Term,
     },
     /// A server sends any message that carries its term.
     SendTerm {
-        /// The server.
+        /// The sender.
         node: Node,
-        /// The term.
+        /// The term in the message, which must be durable.
         term: Term,
     },
     /// A server receives a vote request and grants it.
@@ -74,7 +65,7 @@ pub enum Action {
     },
     /// A leader or candidate becomes a follower.
     StepDown {
-        /// The server.
+        /// The server that becomes a follower.
         node: Node,
     },
     /// A leader appends an entry that is not a configuration.
@@ -88,7 +79,7 @@ pub enum Action {
     ChangeConfiguration {
         /// The leader.
         node: Node,
-        /// The configuration.
+        /// The members after the change.
         members: Members,
     },
     /// A leader leaves a joint configuration.
@@ -103,7 +94,7 @@ pub enum Action {
     },
     /// A server handles an append request.
     HandleAppend {
-        /// The server.
+        /// The receiver.
         node: Node,
         /// The leader's term.
         term: Term,
@@ -117,12 +108,12 @@ pub enum Action {
     /// An initial member replaces its first entry with another initial member's copy, which may carry a different
     /// cluster id, and discards the rest of its log.
     AdoptBootstrapEntry {
-        /// The server.
+        /// The initial member, which must have committed nothing.
         node: Node,
     },
     /// A server acknowledges that a prefix of the leader's log is durable.
     Acknowledge {
-        /// The server.
+        /// The follower that responds.
         node: Node,
         /// The length of the prefix.
         through: usize,
@@ -136,14 +127,14 @@ pub enum Action {
     },
     /// Changes become durable.
     Sync {
-        /// The server.
+        /// The owner of the disk.
         node: Node,
         /// The number of changes.
         changes: usize,
     },
     /// A snapshot of committed entries or of a restore becomes durable.
     StoreSnapshot {
-        /// The server.
+        /// The owner of the disk.
         node: Node,
         /// The term and the index of its last entry.
         end: (Term, usize),
@@ -162,19 +153,19 @@ pub enum Action {
     },
     /// The restore's snapshot is not on the disk, and never will be.
     AbortRestore {
-        /// The server.
+        /// The server that began the restore.
         node: Node,
     },
     /// A received snapshot that was not installed is deleted from the disk.
     DropSnapshot {
-        /// The server.
+        /// The owner of the disk.
         node: Node,
         /// The term and the index of its last entry.
         end: (Term, usize),
     },
     /// A server replaces a prefix of its log with a leader's snapshot, which is already durable.
     InstallSnapshot {
-        /// The server.
+        /// The receiver.
         node: Node,
         /// The leader's term.
         term: Term,
@@ -183,7 +174,7 @@ pub enum Action {
     },
     /// A server crashes and restarts.
     Restart {
-        /// The server.
+        /// The server that loses its volatile state.
         node: Node,
         /// How many unsynced changes survived the crash.
         kept: usize,
@@ -416,7 +407,6 @@ impl Action {
             }
             Self::Timeout { node } => {
                 server.role = Role::Candidate;
-                // The end of its log at the start of the campaign, which its vote requests carry.
                 server.campaign_last = last(&server.log);
                 server.vote(Term(server.term.0 + 1), Some(node));
             }

@@ -60,7 +60,7 @@ pub struct Bounds {
 /// A state, with the number of membership changes that led to it.
 #[derive(Clone, Debug)]
 pub struct SearchState {
-    /// The state.
+    /// The servers and messages at this point of the search.
     pub state: State,
     /// The membership changes so far.
     pub changes: u8,

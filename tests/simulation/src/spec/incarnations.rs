@@ -1,6 +1,4 @@
-//! Maps the simulator's servers to the nodes of the executable Raft specification. An incarnation is a random number
-//! that identifies a server's disk (the initial members share a fixed bootstrap value), and each incarnation is a
-//! separate node.
+//! Maps the simulator's servers to the nodes of the executable Raft specification. Each incarnation is a separate node.
 //!
 //! A wiped server becomes a new node with an empty log, which is in no configuration. The old node never acts again,
 //! but the messages that it sent still count. Adding the server back removes one node and adds another. So the

@@ -154,7 +154,7 @@ pub enum Content {
 pub struct Entry {
     /// The term of the leader that created it.
     pub term: Term,
-    /// The content.
+    /// What distinguishes it from other entries.
     pub content: Content,
 }
 

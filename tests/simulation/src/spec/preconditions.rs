@@ -1,7 +1,4 @@
 //! The longer preconditions of the actions in the executable Raft specification.
-//!
-//! A `Node` is a server's number, and `Members` is a configuration. `Rules` lists the safety rules that a test can
-//! disable, to show that the search then finds a violation. `state.messages` records what has been sent.
 
 use raft::Term;
 
@@ -29,7 +26,6 @@ pub(super) fn may_vote(state: &State, server: &Server, candidate: Node, rules: R
     };
     require(server.voted_for.is_none_or(|voted_for| voted_for == candidate), "a server votes once per term")?;
     require(server.role != Role::Leader, "a leader has voted for itself")?;
-    // `min_candidate_log` is the oldest last entry, as term and index, that a candidate may have to get this vote.
     let is_up_to_date = *candidate_last >= server.min_candidate_log();
     require(is_up_to_date || !rules.newer_log_wins, "the candidate's log is older than the voter's")
 }

@@ -8,11 +8,6 @@
 //!
 //! **The cores are not trusted.** Votes and acknowledgements are counted from the messages sent, not from what a core
 //! claims to have received, and durability from the completed writes.
-//!
-//! **Servers and nodes.** A server gets a new incarnation (the random number that identifies its disk) when it loses
-//! its data. Each incarnation is a separate [`Node`] of the specification.
-//!
-//! A *core* is the production `RaftCore` of one simulated server. A *restore* loads a backup into the running cluster.
 
 mod input;
 
@@ -58,7 +53,7 @@ const fn term_and_index(id: EntryId) -> (Term, usize) {
 pub struct CoreStep<'a> {
     /// The server's number in the simulator, not its node in the specification.
     pub node: usize,
-    /// The core.
+    /// The core after the step.
     pub core: &'a RaftCore,
     /// The step's effects, in order.
     pub effects: &'a [Effect],
@@ -162,7 +157,6 @@ impl RefinementChecker {
         }
         self.current_node(step.node);
         for effect in step.effects {
-            // `StartedOver` reports that the server has lost data and begins a new incarnation.
             if let Effect::Notify(Event::StartedOver { incarnation }) = effect {
                 let nodes = self.incarnations.record_new_incarnation(step.node, *incarnation);
                 self.switch_node(nodes);
@@ -474,7 +468,6 @@ impl StepMapper<'_, '_> {
             && sent.log[after..through] == append.entries
     }
 
-    /// Maps one effect.
     fn map_effect(&mut self, effect: &Effect) -> Verdict {
         let node = self.node;
         match effect {

@@ -1,14 +1,5 @@
-//! Runs autopilot on the leader, as one task per term. On each tick (an update), the `autopilot` library decides a
-//! sequence of operations, and this module carries them out as events.
-//!
-//! The main operation is a round, one iteration of the control loop, which yields a cluster state and at most one step:
-//! a membership change or a leadership transfer. Other operations run a probe (a no-op entry that shows which servers
-//! can write to disk) or store the ledger (the autopilot state that survives a failover). `Run` is the library's state
-//! between rounds, and a `Mutant` is a deliberately planted bug.
-//!
-//! `self.fleet` holds the simulated machines and everything on them besides Raft: the autopilot tasks, gossip, and the
-//! application that embeds autopilot. A `node` is a server's index, and its `generation` tells its processes apart
-//! across restarts. `local` is the time on a server's own clock. A task's `timer` identifies its pending tick.
+//! Runs autopilot on the leader, as one task per term. For each update, the `autopilot` library decides a sequence of
+//! operations, and this module carries them out as events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -246,7 +237,7 @@ impl World {
         self.schedule_control(after, ControlEvent::Continue { node, task_id, outcome: Box::new(outcome) });
     }
 
-    /// Queries Raft and the application for a round. In `Mode::Watch`, the round only observes.
+    /// Queries Raft and the application for a round.
     fn gather(&mut self, node: usize, task_id: u64, mode: Mode) {
         let (Some(settings), true) = (self.options.autopilot.clone(), self.has_task(node, task_id)) else {
             return;
@@ -273,7 +264,6 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         let promoter = settings.policy.promoter();
         let QueryResults { at, mode, view, config, known } = results;
-        // Witnesses are other servers that are asked to confirm a failure.
         let witnesses =
             config.clone().map(|config| self.collect_witnesses(node, &config)).unwrap_or_default();
         let (latencies, reports) = (self.latencies(node), self.member_reports(node));
@@ -286,7 +276,6 @@ impl World {
             task.loop_state.record_responses(at, Some(config), known);
             task.loop_state.reported(latencies, reports);
             let capabilities = CAPABILITIES;
-            // The library calls the operator overrides `hand`, and the application's server stats `fetched`.
             let gathered = Gathered {
                 view,
                 capabilities,
@@ -310,7 +299,7 @@ impl World {
             && local < task.first_round_deadline
             && !task.loop_state.is_first_round_complete(&inputs.view, &round.state, true)
         {
-            // Keep the health history (`memory`) for the next attempt.
+            // Keep the health history for the next attempt.
             task.loop_state.memory = inputs.memory;
             self.schedule_control(Run::FIRST_ROUND_PAUSE, ControlEvent::FirstRound { node, task_id });
             return None;
@@ -489,7 +478,7 @@ impl World {
     }
 
     /// Records the outcome of a change, and continues the update. Without a `step`, the change added a server, which
-    /// clears its tombstone (the record of an earlier removal).
+    /// clears its tombstone.
     fn finish_change(&mut self, node: usize, step: Option<&Step>, outcome: &Outcome) {
         let local = self.servers[node].clock.local(self.now);
         let mutant = self.options.mutant;
@@ -505,7 +494,6 @@ impl World {
         task.stage = Stage::Updating;
         let known =
             step.and_then(Step::demoted_or_removed).and_then(|id| task.loop_state.known().servers.get(id));
-        // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = known.and_then(|server| server.incarnation);
         let Some(step) = step else {
             if let (None, Some(id)) = (&failure, task.admitting.take()) {
@@ -561,8 +549,6 @@ impl World {
         self.continue_after(Duration::ZERO, node, task_id, failure.map_or(library::Outcome::Done, failed));
     }
 
-    /// Counts a step by its outcome. `class` says why a server counts as dead: it has failed, or it is stale (unknown
-    /// to the application). A swap replaces a voter, and has a `class` only if that voter is dead.
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
         self.record_coverage(match (failure, step) {
             (None, Step::Promote { .. }) => "autopilot: promotions",
@@ -582,7 +568,6 @@ impl World {
         });
     }
 
-    /// Schedules the next update.
     pub(super) fn schedule_update(&mut self, node: usize, task_id: u64) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         let (now, local) = (self.now, self.servers[node].clock.local(self.now));

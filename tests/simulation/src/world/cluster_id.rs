@@ -1,8 +1,5 @@
 //! Simulates the rejection of a request whose sender lacks the receiver's cluster id. The rejection carries that id, so
 //! that the sender can learn it.
-//!
-//! A `node` is a server's index, and its `generation` tells its processes apart across restarts. A `Sequence` numbers a
-//! request, and `expected_peer` is what the request's sender expects of the receiver.
 
 use raft::ClusterId;
 use raft::core::{Request, Sequence};
@@ -18,7 +15,6 @@ impl World {
         let ReceivedRequest { from, generation, sequence, expected_peer, .. } = *received;
         let Some(core) = &self.servers[node].core else { return };
         let campaigns = matches!(received.request, Request::PreVote { .. } | Request::Vote { .. });
-        // `epoch` is the sender's cluster id, or zero if it has none.
         let refuses = expected_peer.is_some_and(|expected_peer| expected_peer.epoch == 0 || campaigns)
             && !core.accepts_peer(&self.servers[from].peer, expected_peer);
         let Some(cluster) = core.cluster().filter(|_| refuses) else { return };

@@ -25,7 +25,6 @@ impl World {
         let others = core.configuration().all_servers().filter_map(|member| {
             let progress = core.follower(&member.id)?;
             let stats = ServerStats {
-                // `heard` says whether the follower has responded in this term, and `contact` when it last did.
                 last_contact: progress.heard.then(|| local.since(progress.contact)),
                 last_term: progress.matched.term,
                 last_index: progress.matched.index,
@@ -67,12 +66,10 @@ impl World {
     /// The reports of the members that the leader can reach.
     pub(super) fn member_reports(&self, leader: usize) -> BTreeMap<ServerId, MemberReport> {
         let Some(core) = &self.servers[leader].core else { return BTreeMap::new() };
-        // `cuts` are the directed links that drop all messages.
         let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
         let members: Vec<usize> =
             (0..self.servers.len()).filter(|node| core.configuration().server(id(*node)).is_some()).collect();
         let round_trip = |from: usize, to: usize| {
-            // An undialable server accepts no incoming connections.
             let cut = cuts.contains(&(from, to))
                 || cuts.contains(&(to, from))
                 || self.network.undialable == Some(to)

@@ -1,5 +1,5 @@
 //! Simulates log compaction without a snapshot. A server either evicts applied entries from memory and keeps them only
-//! on disk, or records a checkpoint: the log position up to which an on-disk state machine is durable.
+//! on disk, or records a checkpoint.
 //!
 //! The simulated disk stores a checkpoint as a snapshot, which stands in for the state machine's database. The server
 //! can restart from that snapshot, but cannot send it to a follower.

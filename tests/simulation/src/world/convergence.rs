@@ -1,8 +1,4 @@
 //! The end of a run: fault injection stops, and the cluster must converge.
-//!
-//! `World` is the whole simulation, and a `node` is a server's index in it. `left_broken` holds the servers that stay
-//! crashed or partitioned after the faults end. The fleet is everything besides Raft: the simulated machines,
-//! applications and operators. Coverage counters record which situations a run has reached.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -95,7 +91,7 @@ impl World {
                 self.start(node);
             }
         }
-        // This deliberately planted bug leaves one server partitioned, which the liveness check must detect.
+        // This defect leaves one server partitioned, which the liveness check must detect.
         if self.options.mutant == Some(Mutant::PermanentPartition) {
             for from in 1..self.servers.len() {
                 self.network.cuts.insert((from, 0));

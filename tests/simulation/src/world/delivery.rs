@@ -1,10 +1,4 @@
-//! Delivers requests, responses, request failures and client inputs to the simulated servers' Raft state machines
-//! (`RaftCore`). `World::step` passes one input to a server, and `World::check` records the result of an invariant
-//! check.
-//!
-//! Each start and crash of a server increments its generation. A message carries the generation that it is meant for,
-//! so that it does not reach a restarted process. A `Mutant` is a deliberately planted bug that the checks should
-//! detect.
+//! Delivers requests, responses, request failures and client inputs to the simulated servers' Raft cores.
 
 use raft::core::{Input, ReplyToken, Request, Response, Sequence};
 
@@ -44,7 +38,6 @@ impl World {
                 return self.schedule(max_delay, Event::RequestFailed { node, generation, sequence });
             }
         }
-        // The core's response will carry this token, which matches it to the request.
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
         let from = self.servers[received.from].peer.clone();
@@ -55,7 +48,6 @@ impl World {
         // If the receiver rejects the request because of the cluster id, the sender may need to learn that id.
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
-        // The core's field `regard` is the identity that the sender expects the receiver to have.
         self.step(node, Input::Request { from, request, reply, regard: expected_peer });
         if let Some(last) = snapshot_last {
             self.discard_if_rejected(node, last);

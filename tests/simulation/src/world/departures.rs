@@ -1,12 +1,8 @@
 //! Handles a server's request to leave the cluster, and an operator's request to remove a member. To decide a request,
-//! the leader runs an extra round (iteration) of autopilot's control loop.
+//! the leader runs an extra round.
 //!
-//! A removal may first need a probe: a no-op entry that shows which servers can write to disk. A leave needs no probe
-//! here, because simulated servers only leave healthy clusters.
-//!
-//! Servers are identified by their index (`node`). `self.fleet` is the part of the simulation outside Raft, and its
-//! `tasks` are the running autopilot instances, by server. `idle_leader` returns the leader if its instance can accept
-//! a request.
+//! A removal may first need a probe. A leave needs no probe here, because simulated servers only leave healthy
+//! clusters.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, plan_leave};
@@ -28,17 +24,13 @@ impl World {
         let id = self.servers[node].id().clone();
         let evidence = &self.fleet.tasks[&leader].checks.observations.evidence;
         match plan_leave(&inputs, evidence, &round.state, &id) {
-            // The server is no longer a member.
             Leave::Gone => return true,
             // The server is the last voter, or the quorum needs it, so it has to wait.
             Leave::Last | Leave::Needed { .. } => {}
-            // The non-voter `id` must be promoted first, to replace the server.
             Leave::Replace { id, address } => {
                 self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
             }
-            // The server may be removed, but as the leader it first transfers leadership. It is marked as leaving for
-            // the duration `Overrides::LEAVING`, and the next leader learns that from the ledger (autopilot's
-            // replicated state).
+            // A leader first transfers leadership. The next leader learns from the ledger that it is leaving.
             Leave::Free if node == leader => {
                 if let Some(task) = self.fleet.tasks.get_mut(&leader) {
                     task.overrides.leaving.insert(id, inputs.now + Overrides::LEAVING);
@@ -76,7 +68,6 @@ impl World {
     ) {
         let Some(task) = self.fleet.tasks.get(&leader) else { return };
         let check = || Purpose::Removal(id.clone()).check(&task.state, &task.overrides, probe, inputs.now);
-        // A mutant is a deliberately planted bug, which the checkers should detect.
         match Mutant::with_enabled(self.options.mutant, check) {
             Ok(()) => self.remove_on_request(leader, id, inputs),
             Err(_) => self.record_coverage("autopilot: requested removals that were refused"),
@@ -95,8 +86,7 @@ impl World {
             by: &Actor::named("operator"),
             why: &Reason::Requested,
             index: None,
-            // Autopilot's `incarnation` is a number that each restart increments. The server may rejoin after a
-            // restart.
+            // The server may rejoin after a restart.
             incarnation: inputs.known.servers.get(id).and_then(|known| known.incarnation),
         };
         task.loop_state.reconcile_soon(inputs.now);

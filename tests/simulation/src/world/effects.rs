@@ -1,12 +1,5 @@
 //! Performs the effects that a Raft core outputs, as the production driver does: writing to disk, sending messages,
 //! applying entries and taking snapshots.
-//!
-//! A `Mutant` is a deliberately planted bug that the checkers should detect. An incarnation is the random id of a
-//! server's disk. A generation is a counter that each start and crash of the server increments.
-//!
-//! `World` is the whole simulation, and `node` a server's number in it. `World::check` records the verdict of one of
-//! the invariant checkers in `checks`, and `record_coverage` counts a situation that the run has reached. `held` are
-//! the messages that a scenario holds back.
 
 use std::time::Duration;
 
@@ -28,7 +21,6 @@ impl World {
     pub(super) fn perform(&mut self, node: usize, before: CoreState, effect: Effect) {
         match effect {
             Effect::Persist(write) => self.persist(node, before, write),
-            // The core's field `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 self.send(node, &to, sequence, request, expected_peer);
             }
@@ -41,7 +33,6 @@ impl World {
             Effect::Commit { through } => self.commit(node, through),
             Effect::Restore { meta } => self.restore(node, &meta),
             Effect::Resolve { request, outcome } => self.resolve(node, before, request, outcome),
-            // The outcome of the proposals from this index on is unknown.
             Effect::Abandon { from } => self.abandon_from(node, from),
             Effect::Notify(_) => {}
         }
@@ -104,8 +95,6 @@ impl World {
         }
     }
 
-    /// Sends a request over the simulated network. `left_broken` are the servers that stay down or partitioned after
-    /// fault injection ends.
     fn send(
         &mut self,
         node: usize,
@@ -141,7 +130,6 @@ impl World {
             self.record_coverage("snapshots deleted before they were sent");
             return;
         }
-        // An undialable server accepts no incoming connections.
         if self.network.undialable == Some(target) {
             return;
         }
@@ -231,7 +219,7 @@ impl World {
     pub(super) fn snapshot_for(&mut self, node: usize, request: &Request) -> Option<Snapshot> {
         let Request::InstallSnapshot { meta, .. } = request else { return None };
         self.record_coverage("snapshots sent");
-        // A checkpoint only marks the position of an on-disk state machine, so it has no data to send.
+        // A checkpoint has no data to send.
         if self.servers[node].disk.checkpoint == Some(meta.last) {
             self.check(
                 "snapshots",
@@ -295,7 +283,7 @@ impl World {
         }
     }
 
-    /// Turns a rejection into a success if the planted bug calls for that.
+    /// Turns a rejection into a success if the planted defect calls for that.
     fn forge(&mut self, response: Response) -> Response {
         match (self.options.mutant, response) {
             (Some(Mutant::GrantForged), Response::Vote { term, granted: false, incarnation }) => {
@@ -358,7 +346,6 @@ impl World {
             self.step(node, Input::Applied { index: last.id.index });
         }
         self.maybe_snapshot(node);
-        // Applied entries may be dropped from memory, and then remain only on disk.
         self.maybe_evict(node);
         self.schedule_apply(node);
     }
@@ -390,7 +377,7 @@ impl World {
         self.respond_to_proposal(node, entry, response);
     }
 
-    /// How often to apply this entry: once, unless a planted bug skips or repeats it.
+    /// How often to apply this entry: once, unless a planted defect skips or repeats it.
     fn times_applied(&mut self, entry: &Entry) -> u32 {
         let affected = entry.kind == EntryKind::Command && chance_per_mille(&mut self.disk_random, 20);
         match self.options.mutant {
@@ -417,7 +404,6 @@ impl World {
         let is_checkpoint = server.disk.checkpoint == Some(server.state_machine.last_applied);
         let threshold = if on_demand { u64::from(!is_checkpoint) } else { self.options.snapshot_every };
         let due = server.state_machine.last_applied.index.ahead_of(stored) >= threshold;
-        // The server is rolling back a restored backup that never committed.
         let abandoning = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
         if !due || abandoning || server.snapshotting || server.disk.failed {
             return;
@@ -455,8 +441,8 @@ impl World {
         }
     }
 
-    /// Replaces the state machine with a stored snapshot. Its `last_restore` is the entry at which a backup was last
-    /// restored; the index may move back only if that restore never committed.
+    /// Replaces the state machine with a stored snapshot. The index may move back only from a restore that never
+    /// committed.
     pub(super) fn restore(&mut self, node: usize, meta: &SnapshotMeta) {
         self.record_coverage("snapshots installed");
         let server = &mut self.servers[node];

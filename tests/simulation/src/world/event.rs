@@ -1,5 +1,4 @@
-//! The events of a simulation, and their order in the queue. A server's process generation is a counter that each start
-//! and crash increments, so that events for an earlier process can be dropped.
+//! The events of a simulation, and their order in the queue.
 
 use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
@@ -15,14 +14,14 @@ use crate::world::{ForeignMessage, Repair};
 pub enum Event {
     /// A timer of a server's Raft core fires.
     Wake {
-        /// The server.
+        /// The server that set the timer.
         node: usize,
         /// Its process generation.
         generation: u64,
     },
     /// A request arrives.
     Request {
-        /// The server.
+        /// The receiver.
         node: usize,
         /// The request and its sender.
         received: Box<ReceivedRequest>,
@@ -31,7 +30,7 @@ pub enum Event {
     },
     /// A response arrives.
     Response {
-        /// The server.
+        /// The server that sent the request.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -39,12 +38,12 @@ pub enum Event {
         from: usize,
         /// The request's sequence number.
         sequence: Sequence,
-        /// The response.
+        /// What the responder's core answered.
         response: Response,
     },
     /// A request times out, or its connection fails.
     RequestFailed {
-        /// The server.
+        /// The server that sent the request.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -53,7 +52,7 @@ pub enum Event {
     },
     /// A sender learns that its request was refused because it carried no cluster id.
     RequestRefused {
-        /// The server.
+        /// The server that sent the request.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -64,19 +63,19 @@ pub enum Event {
     },
     /// The disk completes writes.
     DiskDone {
-        /// The server.
+        /// The server that issued the writes.
         node: usize,
         /// Its process generation.
         generation: u64,
         /// The last completed write.
         through: WriteId,
-        /// Whether to notify the Raft core. It is false only under a deliberately planted bug, which notifies the core
-        /// before the write completes.
+        /// Whether to notify the Raft core. It is false only under a planted defect, which notifies the core before the
+        /// write completes.
         notify: bool,
     },
     /// A delayed write completion reaches the core.
     Persisted {
-        /// The server.
+        /// The server that issued the writes.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -85,14 +84,14 @@ pub enum Event {
     },
     /// The state machine finishes applying its queue.
     ApplyDone {
-        /// The server.
+        /// The server that runs the state machine.
         node: usize,
         /// Its process generation.
         generation: u64,
     },
     /// The state machine finishes restoring a snapshot.
     Restored {
-        /// The server.
+        /// The server that runs the state machine.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -101,23 +100,23 @@ pub enum Event {
     },
     /// A snapshot is durable.
     SnapshotDone {
-        /// The server.
+        /// The server that took the snapshot.
         node: usize,
         /// Its process generation.
         generation: u64,
-        /// The snapshot.
+        /// The state as of when the write began.
         snapshot: Box<Snapshot>,
     },
     /// A crashed server starts again.
     Restart {
-        /// The server.
+        /// The server that is down.
         node: usize,
         /// Ignored unless the server is still in this process generation.
         generation: u64,
     },
     /// A server's failed disk is fixed, and the server restarts.
     ReplaceDisk {
-        /// The server.
+        /// The owner of the disk.
         node: usize,
         /// Ignored unless the server is still in this process generation.
         generation: u64,
@@ -131,23 +130,23 @@ pub enum Event {
     },
     /// The operator checks whether the configuration has a moved server's new address.
     UpdateAddress {
-        /// The server.
+        /// The server that moved.
         node: usize,
     },
     /// The operator takes a backup or restores one.
     Backup,
     /// A backup has been written to the leader's disk.
     BackupStored {
-        /// The server.
+        /// The server that began the restore.
         node: usize,
         /// Its process generation.
         generation: u64,
-        /// The snapshot.
+        /// The backup, as the snapshot that would start the new history.
         snapshot: Box<Snapshot>,
     },
     /// The core is notified that a backup is stored.
     ReportBackupStored {
-        /// The server.
+        /// The server that began the restore.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -158,7 +157,7 @@ pub enum Event {
     },
     /// A follower deletes a snapshot that it received from the leader, but that its Raft core rejected.
     DeleteRejectedSnapshot {
-        /// The server.
+        /// The follower that stored the snapshot.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -167,7 +166,7 @@ pub enum Event {
     },
     /// A backup that was not restored is deleted.
     DeleteUnusedBackup {
-        /// The server.
+        /// The server that began the restore.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -176,18 +175,18 @@ pub enum Event {
     },
     /// A delayed client request reaches a server, for example after a pause.
     ClientInput {
-        /// The server.
+        /// The receiver.
         node: usize,
         /// Its process generation.
         generation: u64,
-        /// The request.
+        /// What the core is given on arrival.
         input: Box<Input>,
     },
     /// An event outside Raft: autopilot, gossip, machines or operators.
     Control(Box<ControlEvent>),
     /// A lease read reaches a server whose clock reading is stale.
     StaleClockRead {
-        /// The server.
+        /// The receiver.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -196,7 +195,7 @@ pub enum Event {
     },
     /// A client acts on a confirmed lease read.
     LeaseReadDue {
-        /// The server.
+        /// The server that confirmed the read.
         node: usize,
         /// Its process generation.
         generation: u64,
@@ -205,7 +204,7 @@ pub enum Event {
     },
     /// Clients read from a leader that may be deposed.
     ReadAtDeposedLeader {
-        /// The server.
+        /// The old leader.
         node: usize,
         /// When they stop.
         until: Time,

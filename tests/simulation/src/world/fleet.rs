@@ -1,11 +1,5 @@
-//! The fleet (the machines that autopilot manages) and its faults: machines that join, leave, flap, reboot and are
-//! terminated, manual membership changes, and gossip that is late, incomplete or wrong.
-//!
-//! The *application* is the program that embeds autopilot on each server, and tells it from gossip which servers are
-//! alive. Gossip also carries each server's generation (`incarnation` in autopilot), which each restart increments.
-//!
-//! A *step* is one membership change or leadership transfer by autopilot. `options.delay` is the minimum and maximum
-//! message delay, and `Policy::Unsafe` is a promotion policy that deliberately proposes unsafe changes.
+//! The fleet and its faults: machines that join, leave, flap, reboot and are terminated, manual membership changes, and
+//! gossip that is late, incomplete or wrong.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -323,7 +317,6 @@ impl World {
             let now = self.servers[leader].clock.local(self.now);
             let recent = self.options.config.heartbeat_interval * 3 + self.options.delay.1 * 2;
             let follower = core.follower(server.id());
-            // `heard` says whether the follower has responded in this term, and `contact` when it last did.
             node == leader || follower.is_none_or(|f| f.heard && now.since(f.contact) <= recent)
         };
         let is_healthy = |node: usize| {
@@ -459,7 +452,7 @@ impl World {
         let change = match suffrage {
             Some(Suffrage::Voter) if !safe => return,
             Some(Suffrage::Voter) if roll < 65 => ConfigurationChange::DemoteVoter { id },
-            // A server that the operator removes is `excluded`: autopilot must not add it again.
+            // Autopilot must not add a server again that the operator has removed.
             Some(Suffrage::Voter | Suffrage::Nonvoter)
                 if roll < 75 && safe && self.fleet.excluded.is_empty() =>
             {
@@ -473,8 +466,7 @@ impl World {
         self.change_membership(leader, change);
     }
 
-    /// An operator adds or removes a non-voter just before autopilot performs this step (its next membership change or
-    /// leadership transfer).
+    /// An operator adds or removes a non-voter just before autopilot performs this step.
     pub(super) fn race_with_step(&mut self, leader: usize, step: &autopilot::Step) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
@@ -610,8 +602,7 @@ impl World {
                 verdict = Err("autopilot is not running, or overrides are still queued".to_owned());
                 return false;
             };
-            // Checking the built-in policies is expensive, and the result only changes with a new round (iteration) of
-            // the control loop.
+            // Checking the built-in policies is expensive, and the result only changes with a new round.
             let round = Some((leader, task.rounds));
             if settings.policy.builtin().is_some() && std::mem::replace(&mut checked_round, round) == round {
                 return false;

@@ -1,11 +1,7 @@
 //! Simulates changes to a server's identity: its disk is wiped or rolled back to an older copy, or its address changes.
 //!
-//! An incarnation is a random number that identifies a server's disk, and the configuration records it for each voter.
-//! The initial voters share a fixed value instead, the bootstrap incarnation. A server that lost its data is
+//! A server that lost its data is
 //! *readmitted* once the configuration accepts its new incarnation.
-//!
-//! `self.spec_checker` compares the run with an executable specification of Raft. A server's `lost_disks` describe the
-//! disks that it had before each wipe or rollback, and a disk's `queue` holds the writes that are not durable yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -95,7 +91,7 @@ impl World {
     /// Gives a server that has just crashed a new address.
     pub(crate) fn move_server(&mut self, node: usize) {
         let server = &self.servers[node];
-        // The generation (the number of starts and crashes so far) gives a port that this server has not used yet.
+        // The generation gives a port that this server has not used yet.
         let address = self.address(&server.peer.id, server.generation);
         self.set_address(node, address.as_str());
         self.record_coverage("address changes");

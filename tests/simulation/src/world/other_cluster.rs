@@ -37,10 +37,9 @@ pub enum ForeignMessage {
         to: Peer,
         /// The sender.
         from: Peer,
-        /// The sender's index in its own cluster, its generation (which each restart increments), and its sequence
-        /// number.
+        /// The sender's index in its own cluster, its generation, and its sequence number.
         origin: (usize, u64, Sequence),
-        /// The request.
+        /// What the sender's core sent.
         request: Request,
         /// The identity that the sender expects the receiver to have.
         expected_peer: ExpectedPeer,
@@ -53,7 +52,7 @@ pub enum ForeignMessage {
         origin: (usize, u64, Sequence),
         /// The responder.
         from: ServerId,
-        /// The response.
+        /// What the responder's core answered.
         response: Response,
     },
     /// A request timed out.
@@ -263,7 +262,6 @@ impl World {
                     expected_peer: Some(expected_peer),
                 };
                 self.servers[node].received.insert(reply, received);
-                // The core's field `regard` is the identity that the sender expects the receiver to have.
                 self.step_foreign(
                     node,
                     Input::Request { from, request: request_copy, reply, regard: Some(expected_peer) },
@@ -351,7 +349,6 @@ impl World {
         let Peer { id, address } =
             self.other_cluster.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
         self.record_coverage("clusters: foreign servers added");
-        // `moved` marks a server whose address in the configuration may be wrong, until the operator updates it.
         if let Some(server) = self.servers.get_mut(foreign).filter(|server| !server.moved) {
             server.moved = true;
             self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node: foreign });

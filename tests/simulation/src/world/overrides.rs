@@ -1,15 +1,6 @@
 //! Simulates operator overrides and queries whether a server is safe to stop, and checks that autopilot honours them.
-//! An override is a cordon (the server is not promoted), a drain (it gives up its vote), a pause of autopilot or a
-//! maintenance window. The simulator records each promise that autopilot makes as a `Guarantee`, which binds the leader
-//! until it expires or is lifted.
-//!
-//! Overrides pass from one leader's autopilot task to the next in the ledger, the autopilot state that survives a
-//! failover. Requests are decided on a round (iteration) of the control loop, which also yields autopilot's next step:
-//! a membership change or leadership transfer. A `Mutant` is a deliberately planted bug. In checker names, `a_` stands
-//! for autopilot.
-//!
-//! `self.fleet` holds the simulated machines, their operators and each server's autopilot task. `local` is the time on
-//! one server's clock, and `self.now` the true time. `self.check` reports the verdict of the named checker.
+//! The simulator records each promise that autopilot makes as a `Guarantee`, which binds the leader until it expires or
+//! is lifted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,8 +79,7 @@ impl World {
         self.fleet.terminated.iter().all(|node| !self.is_voter_id(self.servers[*node].id()))
     }
 
-    /// Makes a witness (a server that is asked to confirm another's failure) give the same report about every server
-    /// for `duration`.
+    /// Makes a witness give the same report about every server for `duration`.
     fn make_witness_lie(&mut self, node: usize, duration: Duration) {
         let dead = chance_per_mille(&mut self.fleet.operators.random, 700);
         self.fleet.lying_witnesses.insert(node, WitnessLie { until: self.now + duration, dead });
@@ -351,7 +341,6 @@ impl World {
             safe_to_stop(&round.state, overrides, &server, inputs.now)
         });
         let configuration = &inputs.view.configuration;
-        // A probe is a no-op entry that shows which servers can write to disk.
         let needs_probe = response.safe && (configuration.is_voter(&server) || configuration.is_joint());
         if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
             self.fleet.tasks.get_mut(&leader)?.request_inputs = Some(inputs);
@@ -361,8 +350,7 @@ impl World {
         Some(leader)
     }
 
-    /// Ends the stop approvals that the library considers finished (it calls them holds), and checks that those servers
-    /// have restarted. An approved server counts as down until it restarts, for at most `Overrides::LEAVING`.
+    /// Ends the holds that the library considers finished, and checks that those servers have restarted.
     pub(super) fn end_stop_approvals(&mut self, leader: usize) {
         let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
         let ended = Mutant::with_enabled(self.options.mutant, || {
@@ -420,7 +408,6 @@ impl World {
             guarantees::check_stop_approval(&task.checks.observations, inputs, server, &approved, drained);
         self.check("a_safe_to_stop", verdict);
         self.trace(|| format!("{} {summary}", self.servers[leader].id()));
-        // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
         self.fleet.operators.approved_generations.entry(server.clone()).or_insert(incarnation);
         self.end_stop_approvals(leader);
@@ -609,8 +596,6 @@ impl World {
         self.record_guarantee(node, GuaranteeKind::RateLimitUsed, window(settings.config.changes.window));
         let removed = match step {
             Step::Remove { id, class } => Some((id, class.is_voter())),
-            // A swap replaces the voter `out`. If that voter is dead, it is removed, and `class` says in what way it is
-            // dead.
             Step::Swap { out, class: Some(_), .. } => Some((out, true)),
             _ => None,
         };
@@ -636,5 +621,4 @@ impl World {
     }
 }
 
-/// The coverage counter for clock jumps.
 const CLOCK_JUMPS: &str = "clock jumps";

@@ -1,11 +1,5 @@
-//! Runs autopilot's probes. A probe finds out which servers can write to disk: the leader appends a no-op entry, and
-//! polls the followers' match indexes until they have stored it. Probes run periodically, and also to confirm that an
-//! action is safe: a membership change, a leadership transfer, stopping a server or a requested removal.
-//!
-//! A task is autopilot's control loop on one leader. `self.fleet.tasks` holds them by server, and each task's `stage`
-//! says what it is waiting for. `Probing` is a probe in progress with its purpose and timeout, `self.view` is the
-//! cluster as autopilot sees it on a server, and `local` is the time on that server's clock. A `Mutant` is a
-//! deliberately planted bug.
+//! Runs autopilot's probes: the periodic ones, and those that confirm that a step, a stop or a requested removal is
+//! safe.
 
 use autopilot::core::{Outcome, Probe, Probing, Purpose};
 use raft::Time;
@@ -81,14 +75,13 @@ impl World {
         // Record the wait, because autopilot would otherwise mistake it for a process pause.
         task.loop_state.was_busy(busy);
         task.checks.observations.record_probe_wait(busy);
-        // `request_inputs` are the inputs on which a waiting operator request will be decided. Without them, it is the
-        // control loop itself that is waiting.
+        // Unless an operator's request is waiting for the probe, the control loop itself is.
         let Some(inputs) = task.request_inputs.take() else {
             return self.continue_update(node, task_id, &Outcome::Probed(probe));
         };
         task.stage = Stage::Idle;
         let stale = local.since(inputs.now) > Probe::SLOW;
-        // After a slow probe, repeat the control loop iteration to get fresh inputs.
+        // After a slow probe, repeat the round to get fresh inputs.
         let inputs = if stale { self.on_demand_round(node).map(|(inputs, _)| inputs) } else { Some(inputs) };
         match (inputs, purpose) {
             (Some(inputs), Purpose::Stop(id)) => self.decide_safe_to_stop(node, &id, &inputs, Some(&probe)),

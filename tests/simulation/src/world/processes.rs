@@ -1,7 +1,4 @@
 //! Starts and crashes the simulated servers, and completes their disk writes.
-//!
-//! Each start and crash increments the server's generation, so that events for an earlier process are dropped. A
-//! `Mutant` is a deliberately planted bug that the checkers should detect.
 
 use std::time::Duration;
 
@@ -23,8 +20,7 @@ impl World {
     /// Starts a server from its disk, unless it is permanently down.
     ///
     /// A server with a corrupt disk either repairs itself by rejoining the cluster, or is lost: down until it is
-    /// replaced. A restart may load only the end of the log into memory. `spec_checker` compares the run with the
-    /// executable Raft specification, and `fault_coverage` tracks which known failure modes it could have triggered.
+    /// replaced. A restart may load only the end of the log into memory.
     pub fn start(&mut self, node: usize) {
         if self.servers[node].permanently_down {
             return;
@@ -106,7 +102,6 @@ impl World {
             if Self::is_from_other_cluster(&received) {
                 continue;
             }
-            // The maximum message delay.
             let after = self.options.delay.1;
             self.schedule(
                 after,

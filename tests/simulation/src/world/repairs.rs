@@ -1,5 +1,5 @@
-//! Drives the repair core, and injects damage to files and states. A non-zero `divergence` changes a state machine's
-//! digest. Recovery needs the real driver, so `raft/tests/driver_simulation/repair` simulates it.
+//! Drives the repair core, and injects damage to files and states. Recovery needs the real driver, so
+//! `raft/tests/driver_simulation/repair` simulates it.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
 //! rebuilt while the correct servers are a majority.

@@ -1,8 +1,6 @@
 //! Server replacement: the operator removes a server that refuses to start on a corrupt disk, and adds a new one.
 //!
-//! A *lost* server is permanently down. A server with `lost_data` instead had its disk wiped or rolled back, and comes
-//! back: it awaits *readmission* as a voter. `self.fleet` is the part of the simulation outside Raft, and tracks the
-//! machines that were terminated or are leaving.
+//! A *lost* server is permanently down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -126,7 +124,7 @@ impl World {
     pub(super) fn new_server(&self, node: usize) -> SimServer {
         let mut server = SimServer::new(node);
         server.peer.address = self.address(&server.peer.id, 0);
-        // A planted bug (a mutant) that alters the disk needs the in-memory disk model instead of simulated files.
+        // A planted defect that alters the disk needs the in-memory disk model instead of simulated files.
         let needs_model = self.options.mutant.is_some_and(crate::mutant::Mutant::alters_disk);
         if self.options.real_storage && !needs_model {
             server.disk.files = Some(Files::new(self.options.segment_bytes));

@@ -10,7 +10,7 @@ use raft::Time;
 pub struct Failure {
     /// The checker that reported it.
     pub checker: &'static str,
-    /// The description.
+    /// What the checker observed, or the panic message.
     pub message: String,
     /// When it occurred, in global simulated time.
     pub at: Time,
@@ -19,7 +19,7 @@ pub struct Failure {
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The seed.
+    /// The seed that reproduces the run.
     pub seed: u64,
     /// The number of events handled.
     pub events: u64,
@@ -29,8 +29,7 @@ pub struct Report {
     pub hash: u64,
     /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// For each known failure mode in `tests/simulation/catalogue.md`, by id, how often the run reached the situation
-    /// (coverage region) in which it can occur.
+    /// How often the run entered each coverage region, by id.
     pub regions: BTreeMap<&'static str, u64>,
     /// The number of faults injected, including those that `Options::skip` suppressed.
     pub faults: u64,

@@ -1,13 +1,6 @@
 //! Simulates an operator who takes backups and occasionally restores one into the running cluster. Servers that miss a
-//! restore have to recover without the operator's help.
-//!
-//! Each restore starts a new sequence of states, a *history*, identified by the last entry of the restored snapshot. A
-//! restore counts as committed once an entry after it commits. Until then, a later leader may make a server abandon it.
-//! A server's generation counts its starts and crashes, so that events for an earlier process are dropped.
-//!
-//! `operator_random` and `disk_random` are random number generators. `options.delay` and `options.write_time` are the
-//! minimum and maximum times of a message and of a disk write. `spec_checker` compares the run with the executable Raft
-//! specification.
+//! restore have to recover without the operator's help. Until a restore commits, a later leader may make a server
+//! abandon it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -331,7 +324,6 @@ impl World {
             return;
         }
         self.record_coverage("restores that came too late");
-        // This deliberately planted bug leaves the backup on the disk.
         if self.options.mutant == Some(Mutant::UnusedBackupKept) {
             return self.report_backup_stored(node, last, None);
         }

@@ -1,6 +1,4 @@
 //! Helpers for scripted scenarios: tests that drive the simulated cluster step by step instead of with random faults.
-//!
-//! `World` is the whole simulation, and a `node` is a server's index in it.
 
 use std::time::Duration;
 
@@ -150,7 +148,7 @@ impl World {
         }
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
-        // No process has this generation (restart count), so the response is discarded.
+        // No process has this generation, so the response is discarded.
         let received = ReceivedRequest {
             from,
             generation: u64::MAX,
@@ -160,7 +158,6 @@ impl World {
         };
         let from = self.servers[from].peer.clone();
         self.servers[to].received.insert(reply, received);
-        // The core's field `regard` is the identity that the sender expects the receiver to have.
         self.step(to, Input::Request { from, request, reply, regard: expected_peer });
     }
 

@@ -22,7 +22,7 @@ impl World {
         for _ in 0..PERIODS {
             if let Some(leader) = liveness::established_leader(&self.servers) {
                 self.propose(leader);
-                // This deliberately planted bug causes a livelock, which the check must detect.
+                // This defect causes a livelock, which the check must detect.
                 if self.options.mutant == Some(Mutant::RepeatedTransfers) {
                     self.transfer_leadership(leader, None);
                 }

@@ -1,10 +1,5 @@
-//! Passes one input to a Raft core (a *step*), and reports the result to the invariant checkers, the executable Raft
-//! specification and the fault coverage. Fault coverage counts *regions*: the situations in which the failure modes in
-//! `tests/simulation/catalogue.md` can occur. An input is foreign if it comes from another cluster.
-//!
-//! `World` is the whole simulation. `self.checks` holds the checkers' state, and `self.check` records a checker's
-//! verdict under its name. `self.failure` is the first violation, and `self.hash` digests the run for determinism
-//! checks.
+//! Passes one input to a Raft core, and reports the result to the invariant checkers, the executable Raft specification
+//! and the fault coverage.
 
 use raft::Time;
 use raft::core::{Effect, Input, Role};
@@ -48,7 +43,6 @@ impl World {
         }
         let (before, coverage_before, input_copy) =
             (CoreState::of(core), StateBefore::of(core), input.clone());
-        // Checks that a stale or illegitimate request does not disrupt the server.
         let stability_check =
             stability::IncomingRequest::of(core, &input, local, self.options.config.election_timeout);
         let mut effects = Vec::new();
@@ -138,7 +132,6 @@ impl World {
         }
         self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
         self.schedule_wake(node);
-        // Starts or stops autopilot if the server has gained or lost leadership.
         self.follow_leadership(node);
     }
 

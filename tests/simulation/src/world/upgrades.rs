@@ -1,9 +1,6 @@
 //! Simulates an operator who rolls out a new version as autopilot's upgrade policy directs. In a blue-green upgrade the
 //! operator adds servers on the new version, autopilot makes them the voters, and the operator then removes the old
 //! servers. In a rolling upgrade the operator restarts the servers one at a time.
-//!
-//! `World` is the whole simulation, and a `node` is a server's index in it. The fleet is the set of simulated machines,
-//! and an autopilot task is the control loop that runs on the leader. A terminated machine never restarts.
 
 use std::time::Duration;
 
@@ -66,14 +63,12 @@ impl World {
             return;
         }
         let Some(leader) = liveness::established_leader(&self.servers) else { return };
-        // Wait until the control loop has completed an iteration (a round).
         let Some(task) = self.autopilot_task(leader).filter(|task| task.rounds > 0) else { return };
         let Some(info) = self.upgrade_info(task) else { return };
         self.trace(|| {
             format!("upgrade: {}", self.policy_view(task).map(|view| view.summary()).unwrap_or_default())
         });
-        // The canary is the first server on the new version, and its failure halts the upgrade. If it was terminated,
-        // the operator force-removes it so that the upgrade resumes.
+        // If a failed canary was terminated, the operator force-removes it so that the upgrade resumes.
         let canary = self
             .fleet
             .terminated
@@ -91,7 +86,6 @@ impl World {
 
     fn upgrade_info(&self, task: &AutopilotTask) -> Option<UpgradeInfo> {
         let policies = &self.options.autopilot.as_ref()?.policy.builtin()?.policies;
-        // `options.mutant` is the deliberately planted bug, if any, that the checkers should detect.
         Mutant::with_enabled(self.options.mutant, || policies.upgrade(&task.state))
     }
 
@@ -128,7 +122,6 @@ impl World {
         self.record_coverage("upgrades: rolling restarts");
         self.fleet.upgrade_on_restart.insert(node);
         self.crash(node);
-        // The generation counts the server's starts and crashes. The event is ignored if it has changed by then.
         let generation = self.servers[node].generation;
         let duration = between(&mut self.fleet.upgrade_random, Duration::from_millis(50), POLL_INTERVAL);
         self.schedule(duration, Event::Restart { node, generation });
@@ -182,8 +175,7 @@ impl World {
         let is_healthy = |node: &usize| {
             view.state.server(self.servers[*node].id()).is_some_and(|server| server.health.healthy)
         };
-        // The policy compares the placement (the spread over zones) of the old and new voters only while an old server
-        // still votes.
+        // The policy compares the placement of the old and new voters only while an old server still votes.
         let has_old_voter = old.iter().any(|node| view.state.voters.contains(self.servers[*node].id()));
         let can_replace_old =
             || view.has_enough_new_servers() && (!has_old_voter || view.new_voters_can_match_placement());

@@ -1,14 +1,8 @@
-//! Checks the step (a membership change or leadership transfer) that autopilot decides in one round (iteration) of its
-//! control loop. Safety is checked against the checker's own observations. Convergence and determinism are checked by
-//! rerunning the round.
+//! Checks the step that autopilot decides in one round. Safety is checked against the checker's own observations.
+//! Convergence and determinism are checked by rerunning the round.
 //!
-//! A round in `Mode::Watch` only observes, and one in `Mode::Prune` serves an operator's request to remove dead servers
-//! at once. A task is the control loop of one leader in one term. The invariant ids (A1 to A16) and the checker names
-//! (such as `a1_quorum`) are defined in `tests/simulation/README.md`.
-//!
-//! In the inputs, `view` is the cluster as Raft reports it, `known` lists the servers that the application knows with
-//! their status, `memory` is the history from earlier rounds, and `stats_age_max` is the age at which a measurement
-//! expires. `Step::Swap` atomically promotes the server `id` in place of the voter `out`.
+//! The invariant ids (A1 to A16) and the checker names (such as `a1_quorum`) are defined in
+//! `tests/simulation/README.md`.
 
 use std::time::Duration;
 
@@ -56,8 +50,7 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     Ok(())
 }
 
-/// Updates the removal pass after Raft has accepted a membership change. A pass is a series of voter removals during
-/// which no other voter dies or recovers, and none is promoted.
+/// Updates the removal pass after Raft has accepted a membership change.
 pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Configuration) {
     match step {
         Step::Remove { id, .. } if configuration.is_voter(id) => {
@@ -76,7 +69,6 @@ pub fn is_repair(state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
     let unhealthy: Vec<&ServerId> = state.voters.iter().filter(|id| !healthy(id)).collect();
     let voters = state.voters.len();
-    // The stable size is the voter count at the last time that every voter had been healthy for long enough.
     let size = state.stable_size.unwrap_or(voters);
     match step {
         Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
@@ -111,8 +103,7 @@ impl Decision<'_> {
         &self.inputs.view.configuration
     }
 
-    /// The server that the step removes from the configuration. A swap atomically promotes `id` and demotes `out`. If
-    /// `out` is dead, it is removed instead, and `class` says in what way it is dead.
+    /// The server that the step removes from the configuration.
     fn removed_id(&self) -> Option<&ServerId> {
         match self.step() {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => Some(id),
@@ -174,8 +165,8 @@ impl Decision<'_> {
         Ok(())
     }
 
-    /// A healthy voter is demoted only by the promotion policy or because an operator drains it (asks it to give up its
-    /// vote), and the leader is never demoted (A2). Leadership is transferred only to a healthy voter.
+    /// A healthy voter is demoted only by the promotion policy or because an operator drains it, and the leader is
+    /// never demoted (A2). Leadership is transferred only to a healthy voter.
     fn check_healthy_voters_stay(&self) -> Verdict {
         let subject = self.removed_id().unwrap_or_else(|| self.id());
         let healthy = self.checks.observations.is_healthy(subject);
@@ -241,8 +232,8 @@ impl Decision<'_> {
         }
     }
 
-    /// Whether autopilot removed this server earlier (a tombstone records the removal), and promoting it, alone or with
-    /// other such servers, raises the failure tolerance.
+    /// Whether autopilot removed this server earlier, and promoting it, alone or with other such servers, raises the
+    /// failure tolerance.
     fn has_rejoined_and_is_needed(&self, id: &ServerId) -> bool {
         let tombstones = &self.inputs.memory.tombstones;
         let removed =

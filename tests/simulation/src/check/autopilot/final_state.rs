@@ -1,9 +1,5 @@
 //! Checks that once the faults end, the membership converges to what the promotion policy requires (invariant V4 in
 //! `tests/simulation/README.md`), and that the state that autopilot reports is then exact (A15).
-//!
-//! Operator overrides also apply: a cordoned server must not be promoted, and a drained one must give up its vote.
-//!
-//! The `Fleet` is the simulator's record of the machines, and an `AutopilotTask` is autopilot running on the leader.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +35,7 @@ pub fn check_membership(
     let dead: Vec<_> =
         dead.filter(|server| !is_last_in_zone(settings, configuration, servers, server)).collect();
     let up = |id: &ServerId| servers.iter().any(|server| server.id() == id && server.is_up());
-    // Autopilot removes a dead server only if enough other members (witnesses) are up to confirm the failure.
+    // Autopilot removes a dead server only if enough witnesses are up to confirm the failure.
     let witnesses = configuration.servers().iter().filter(|member| up(&member.id)).count() - 1;
     if witnesses >= settings.config.health.witnesses {
         check_dead_removed(&settings.config, configuration, &dead, size)?;
@@ -48,7 +44,6 @@ pub fn check_membership(
     let is_blocked =
         |id: &ServerId| overrides.cordoned.contains_key(id) || overrides.drained.contains_key(id);
     for (node, server) in servers.iter().enumerate() {
-        // Excluded servers are those that an operator has permanently removed.
         if fleet.terminated.contains(&node) || fleet.excluded.contains(&node) {
             continue;
         }
@@ -67,7 +62,6 @@ pub fn check_membership(
     }
     let (members, voter_count) = (configuration.servers().len(), configuration.voters_count());
     let eligible = configuration.servers().iter().filter(|member| !is_blocked(&member.id)).count();
-    // `Policy::Unsafe` is a test policy that proposes unsafe changes, and aims for `UnsafePromoter::VOTERS` voters.
     let expected = members.min(UnsafePromoter::VOTERS).min(eligible.max(1))
         ..=UnsafePromoter::VOTERS.max(settings.config.min_quorum);
     if settings.policy == Policy::Unsafe && dead.is_empty() && !expected.contains(&voter_count) {
@@ -110,8 +104,8 @@ fn check_drained(task: &AutopilotTask, configuration: &Configuration, leader: &S
     Ok(())
 }
 
-/// Checks that dead voters stay only if removing them would go below the minimum voter count (the floor). Depending on
-/// the settings, that is `min_quorum` or `size`, the voter count at the last time that every voter was stable.
+/// Checks that dead voters stay only if removing them would go below the floor. Depending on the settings, that is
+/// `min_quorum` or the stable `size`.
 fn check_dead_removed(
     config: &Config,
     configuration: &Configuration,

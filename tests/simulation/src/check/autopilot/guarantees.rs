@@ -1,10 +1,6 @@
-//! Checks the guarantees that operators rely on across failovers. No step of autopilot (a membership change or
-//! leadership transfer) violates an operator override, such as a cordon (no promotion), a drain (no vote), a pause or a
-//! maintenance window. Removal budgets and rate limits are not reset, a removed server does not rejoin by itself, and a
-//! server approved to stop can stop safely.
-//!
-//! The guarantees pass to the next leader in the ledger, the autopilot state that survives a failover. Violations are
-//! reported under the checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
+//! Checks the guarantees that operators rely on across failovers. No step of autopilot violates an operator override.
+//! Removal budgets and rate limits are not reset, a removed server does not rejoin by itself, and a server approved to
+//! stop can stop safely.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,9 +21,8 @@ pub fn can_trust_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) 
     recent && stored.term < inputs.term && stored.configuration <= inputs.view.configuration_index
 }
 
-/// Checks a step against the guarantees that the current leader must honour (`binding`). `inputs` is what autopilot
-/// based the step on. A repair (a step that replaces an unhealthy voter or leader) is exempt from budgets and rate
-/// limits, but not from overrides.
+/// Checks a step against the guarantees that the current leader must honour (`binding`). A repair is exempt from
+/// budgets and rate limits, but not from overrides.
 ///
 /// # Errors
 /// The first violated guarantee.
@@ -64,8 +59,6 @@ pub fn check_step(
     let config = inputs.config.as_ref().unwrap_or(&default);
     let count = |kind: &GuaranteeKind| binding.iter().filter(|guarantee| guarantee.kind == *kind).count();
     let (removal, changes) = (&config.removal, &config.changes);
-    // A swap replaces the voter `out` with `id`. If `out` is dead, it is removed, and `class` says in what way it is
-    // dead.
     let (removes, removes_voter) = match step {
         Step::Remove { class, .. } => (true, class.is_voter()),
         Step::Swap { class, .. } => (class.is_some(), class.is_some()),
@@ -131,8 +124,7 @@ fn violates(kind: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
     }
 }
 
-/// Checks the admission of a server that no operator has readmitted. The record of its removal (a tombstone) applies
-/// until the server restarts, which raises its generation (a counter of process starts).
+/// Checks the admission of a server that no operator has readmitted. Its tombstone applies until the server restarts.
 ///
 /// # Errors
 /// A tombstone applies to it.

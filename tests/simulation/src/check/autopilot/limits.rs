@@ -1,14 +1,9 @@
-//! Checks the safety limits on autopilot's decisions. In each round (one iteration of its control loop), autopilot
-//! decides on at most one step: a membership change or a leadership transfer.
+//! Checks the safety limits on autopilot's decisions.
 //!
 //! * A flapping server is promoted only if its vote is needed.
-//! * Removing dead voters does not take the voter count below a floor. The floor is the stable size: the voter count at
-//!   the last time that every voter was stable (healthy for the stabilization time).
+//! * Removing dead voters does not take the voter count below the stable size.
 //! * Removals and demotions are suspended for a while if the leader itself may be faulty.
-//! * A server is removed as dead only if witnesses (other servers that the leader queries) confirm the failure.
-//!
-//! `TaskChecks` holds what the checkers remember about one leader's autopilot. Violations are reported under the
-//! checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
+//! * A server is removed as dead only if witnesses confirm the failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -149,7 +144,6 @@ fn check_flapping(
 /// The server that the step removes on autopilot's own initiative. Returns `None` if an operator requested the removal
 /// of dead servers (`Mode::Prune`), or if the server left gracefully.
 fn automatically_removed<'a>(inputs: &Inputs, step: &'a Step) -> Option<&'a ServerId> {
-    // A swap replaces the voter `out`. If that voter is dead, it is removed, and `class` says in what way it is dead.
     let (Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) = step else { return None };
     let known = inputs.known.servers.get(id);
     let left = known.is_some_and(|known| known.node_status == NodeStatus::Left);

@@ -1,10 +1,7 @@
-//! Tracks the health of each member, independently of autopilot, from the inputs of each round (one iteration of the
-//! control loop). Health follows the rules in `docs/design/autopilot.md`. The observations belong to one task: the
-//! control loop of one leader in one term.
+//! Tracks the health of each member, independently of autopilot, from the inputs of each round. Health follows the
+//! rules in `docs/design/autopilot.md`.
 //!
-//! In the inputs, `view` is the cluster as Raft reports it, `known` lists the servers that the application (the program
-//! that embeds autopilot) knows, and `stats_age_max` is the age at which a measurement expires. A longer pause between
-//! two rounds is a *gap*, which resets the `_since` times.
+//! A pause of more than `stats_age_max` between two rounds is a *gap*, which resets the `_since` times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,12 +39,11 @@ pub struct Observations {
     pub last_round_at: Option<Time>,
     /// The evidence of the last round.
     pub evidence: Evidence,
-    /// The members.
+    /// The health history of each member of the last round's configuration.
     pub members: BTreeMap<ServerId, Member>,
     /// Since when the leader has had quorum contact in every round.
     pub quorum_since: Option<Time>,
-    /// The time since the last round that the task has spent waiting for probes: no-op entries that show which servers
-    /// can write to disk.
+    /// The time since the last round that the task has spent waiting for probes.
     probe_wait: Duration,
 }
 

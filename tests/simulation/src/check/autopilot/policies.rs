@@ -1,9 +1,5 @@
 //! Checks the guarantees of the built-in promotion policies against the cluster state that autopilot reports.
-//! [`PolicyView::check_step`] checks every step (a membership change or leadership transfer), and
-//! [`PolicyView::check_converged`] the final state.
-//!
-//! The zone policy places one voter in each zone, and the spread policy keeps any failure domain, such as a region or
-//! rack, from holding a majority. In a blue-green upgrade, servers of the new version take over from the old voters.
+//! [`PolicyView::check_step`] checks every step, and [`PolicyView::check_converged`] the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +10,14 @@ use promoter_plugins::{Policies, ReadReplicas, Selector, UpgradeMode};
 
 use crate::check::Verdict;
 
-/// The state that one iteration of the control loop produced, and the policies that were in force.
+/// The state that one round produced, and the policies that were in force.
 #[derive(Clone, Copy, Debug)]
 pub struct PolicyView<'a> {
-    /// The policies.
+    /// The settings whose guarantees are checked.
     pub policies: &'a Policies,
-    /// The state.
+    /// The cluster as autopilot reports it.
     pub state: &'a State,
-    /// The operator overrides in force, such as drains, which take a server's vote away.
+    /// The operator overrides in force.
     pub overrides: &'a Overrides,
     /// The configured minimum number of voters.
     pub min_quorum: usize,
@@ -48,7 +44,6 @@ impl<'a> PolicyView<'a> {
         self.policies.read_replicas && server.meta.contains_key(ReadReplicas::META_KEY)
     }
 
-    /// The servers that are not read replicas.
     fn non_read_replicas(self) -> impl Iterator<Item = &'a ServerState> {
         self.state.servers.values().filter(move |server| !self.is_read_replica(server))
     }
@@ -301,8 +296,7 @@ impl<'a> PolicyView<'a> {
         let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let has_old_voters = old.iter().any(|server| server.is_voter());
         let voters = if has_old_voters { self.voters(None).count() } else { 0 };
-        // A takeover must not lower the number of voters that the cluster had while all were healthy and stable
-        // (`stable_size`), nor go below the minimum.
+        // A takeover must not take the number of voters below the stable size or the minimum.
         let previous_size = self.state.stable_size.unwrap_or_default().min(voters);
         let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(previous_size).max(self.min_quorum);
         new.len() >= needed && self.covers_as_many_domains(&new, &old)

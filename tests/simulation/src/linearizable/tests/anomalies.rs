@@ -1,8 +1,4 @@
 //! Handwritten histories: named anomalies, and valid histories that only look like anomalies.
-//!
-//! `returned(client, action, invoked..=returned, output)` builds a completed operation on key 0, and `op(client,
-//! action, invoked, end)` one that ends in any way. `End::Refused` guarantees that it had no effect. After
-//! `End::Unknown` it may take effect at any later time, or never.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! A brute-force linearizability checker that follows the definition. An operation with an `Unknown` outcome may or may
-//! not have taken effect, so it tries every subset of those, in every order. A `Refused` operation had no effect.
+//! A brute-force linearizability checker that follows the definition. It tries every order of the completed operations
+//! together with every subset of those whose outcome is unknown.
 
 use super::*;
 use crate::linearizable::history::{apply, is_valid_output};

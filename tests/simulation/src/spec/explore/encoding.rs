@@ -1,11 +1,5 @@
 //! Encodes the model checker's states as bytes. The encoding omits what can no longer have an effect, and is equal for
 //! states that differ only in the numbering of the servers.
-//!
-//! `Node` is a server's number, and `Nodes` a bit set of servers. Besides Raft's own state, a state counts the
-//! membership changes so far (`changes`), and keeps history variables for the invariants: every entry ever committed
-//! (`committed`), the term in which each was committed (`commit_terms`), and whether two different entries were
-//! committed at one index (`commit_conflict`). A candidate's `campaign_last` is the end of its log when it started its
-//! campaign.
 
 use raft::Term;
 

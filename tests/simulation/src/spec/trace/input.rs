@@ -1,5 +1,4 @@
-//! Translates the inputs of a Raft core for the executable specification. There, each incarnation of a server (the
-//! lifetime of one disk, identified by a random number) is a separate node.
+//! Translates the inputs of a Raft core for the executable specification.
 
 use raft::Term;
 use raft::core::{Entry as RealEntry, EntryKind, Input, Request, Response};
@@ -16,25 +15,18 @@ pub(super) enum SpecInput {
     Ignored,
     /// Any other message from a server in this term.
     Term(Term),
-    /// A vote.
     Vote {
-        /// The voter.
         voter: Node,
-        /// The term.
         term: Term,
     },
-    /// A vote request.
     VoteRequest {
         /// The candidate's server number, whatever its incarnation.
         candidate: usize,
-        /// The term.
         term: Term,
         /// The end of the candidate's log.
         last: (Term, usize),
     },
-    /// An append request.
     Append(AppendRequest),
-    /// A snapshot.
     Snapshot {
         /// The leader's term.
         term: Term,
@@ -95,7 +87,6 @@ pub(super) fn append_request_of(
     })
 }
 
-/// Translates an input.
 pub(super) fn translate(input: &Input, incarnations: &mut Incarnations) -> SpecInput {
     match input {
         Input::Request { from, request, .. } => {
