@@ -1,5 +1,5 @@
-//! A model of a server that uses the election of mailgun/holster (a Go library), as its peers observe it. It gives no
-//! guarantees: it follows the sender of the latest heartbeat.
+//! A model of a server that uses the election of mailgun/holster (a Go library with which `raft::election`
+//! interoperates), as its peers observe it. It gives no guarantees: it follows the sender of the latest heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Scripted election scenarios. The first ones are the tests of mailgun/holster, a Go library with which
-//! `raft::election` interoperates.
+//! Scripted election scenarios. The first ones are the tests of mailgun/holster.
 
 use raft::election::{Request, Response};
 

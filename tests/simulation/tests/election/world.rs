@@ -18,7 +18,7 @@ pub(crate) const fn seconds(count: u64) -> Duration {
 enum Core {
     /// `raft::election`.
     Native(ElectionCore),
-    /// A model of mailgun/holster, a Go library with which `raft::election` interoperates.
+    /// A model of mailgun/holster.
     Holster(Holster),
 }
 

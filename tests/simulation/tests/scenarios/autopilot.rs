@@ -1,14 +1,5 @@
-//! Membership automation. Autopilot runs on the current leader, and its invariants are checked after every iteration of
-//! its control loop. Each iteration plans at most one step: a membership change or leadership transfer. A server counts
-//! as stable, or as dead, after two seconds.
-//!
-//! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
-//! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
-//! machines, applications and operators. A server's application tells autopilot which servers are alive, and
-//! `misreport_status` makes it report a false status, or omit a server. `mark_end_of_setup` tells the mutation tests
-//! where the scenario itself begins.
-//!
-//! Test prefixes such as `a01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! Membership automation. Autopilot runs on the current leader, and its invariants are checked after every round. A
+//! server counts as stable, or as dead, after two seconds.
 
 mod edge_cases;
 
@@ -23,7 +14,6 @@ use simulation::world::{Event, World};
 
 use crate::{commit, drop_appends, mark_end_of_setup, seconds};
 
-/// The counters of removed servers. A stale server is a member that the application does not know.
 const REMOVALS: [&str; 2] = ["autopilot: removals of failed servers", "autopilot: removals of stale servers"];
 
 fn removals(world: &World) -> u64 {
@@ -390,7 +380,6 @@ fn a14_only_leader_configuration_defines_membership() {
     let leader = world.leader();
     // The application's view is frozen while another server joins.
     let now = world.now;
-    // The pair is when the freeze ends, and the time whose statuses are reported until then.
     world.fleet.application_faults.entry(leader).or_default().frozen_view = (now + seconds(20), now);
     // Keeps the new server from being admitted automatically.
     world.fleet.excluded.insert(5);

@@ -1,7 +1,7 @@
 //! Baseline scenarios without faults, one for each kind of setup: elect a leader, write, and converge.
 //!
-//! The mutation tests in `defects.rs` plant deliberate bugs (`Mutant`s, or defects). A defect that fails a baseline
-//! would fail any scenario, so catching it proves nothing about a particular scenario.
+//! A planted defect that fails a baseline would fail any scenario, so catching it proves nothing about a particular
+//! scenario.
 
 use std::panic::catch_unwind;
 

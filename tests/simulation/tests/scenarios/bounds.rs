@@ -1,6 +1,4 @@
 //! Limits that must hold across leader changes.
-//!
-//! Test prefixes such as `r20_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::Request;
 use simulation::options::Options;

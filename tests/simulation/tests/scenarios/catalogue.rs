@@ -1,8 +1,5 @@
 //! Maps each item of `tests/simulation/catalogue.md` to its scenarios and to the planted defects that they detect.
 //! `UPDATE_DOCS=1` writes both lists to that file.
-//!
-//! An item is a known failure mode, with an id such as `E02`. A planted defect (`Mutant`) is a deliberate bug that a
-//! test can enable, as in mutation testing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,8 +32,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("M15", "raft/src/core/tests/membership.rs", "lagging_voter_reports_server_that_change_depends_on"),
 ];
 
-/// Items whose scenarios detect no planted defect, with the reason. "The swarm" is the seeded random simulation, "the
-/// window" is the limit on append requests in flight, and "the driver" does the I/O around the pure Raft core.
+/// Items whose scenarios detect no planted defect, with the reason.
 const WITHOUT_DEFECT: &[(&str, &str)] = &[
     ("R08", "no planted defect confuses responses from before and after a disk loss"),
     ("R21", "no planted defect widens the window"),
@@ -169,7 +165,6 @@ fn declared_by_item() -> BTreeMap<String, BTreeSet<String>> {
         if let Some(comment) = line.strip_prefix("/// ") {
             about.push_str(comment);
         } else if let Some(name) = line.strip_suffix(',').filter(|name| !name.contains('(')) {
-            // `ENVIRONMENT` lists the defects in the simulated code around the Raft core.
             let name = Mutant::ENVIRONMENT
                 .into_iter()
                 .find(|mutant| format!("{mutant:?}") == name)

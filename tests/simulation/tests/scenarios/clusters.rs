@@ -1,11 +1,5 @@
 //! Two clusters whose servers, disks and addresses get mixed up, and legacy clusters (bootstrapped without a cluster
 //! id) that are assigned one.
-//!
-//! A cluster id is *bootstrapped* if an initial voter generated it at bootstrap, and *assigned* if a leader gave it to
-//! a legacy cluster later. Both clusters use the same server ids, and `swap_addresses` restarts the two servers with
-//! one id, each at the other's address. A foreign server or request belongs to the other cluster.
-//!
-//! Test prefixes such as `m16_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Request};
 use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Suffrage, Term};
@@ -35,7 +29,6 @@ fn raise_term(world: &mut World, times: u64) {
     world.leader();
 }
 
-/// Commits entries in both clusters.
 fn commit_in_both(world: &mut World) {
     let commit_entries = |world: &mut World| {
         let leader = world.leader();
@@ -46,7 +39,6 @@ fn commit_in_both(world: &mut World) {
     world.assert_no_failure();
 }
 
-/// The terms of the other cluster's servers.
 fn other_cluster_terms(world: &World) -> Vec<Term> {
     let other = world.other_cluster.as_ref().expect("another cluster");
     (0..other.servers.len()).map(|node| other.core(node).term()).collect()

@@ -1,10 +1,5 @@
 //! Disk write completions that arrive merged, late or repeated. The newest one determines what is durable. The core
 //! must neither miss a completion nor depend on a repeated one.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r10_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//! R04 is a write that completes after its entries were truncated, R10 completions out of order, and D08 a crash during
-//! a truncation.
 
 use bytes::Bytes;
 use raft::core::{
@@ -32,7 +27,6 @@ impl Harness {
     fn new(id: &str) -> Self {
         let mut effects = Vec::new();
         let me = Peer::new(id, format!("{id}:1"));
-        // Enable the deliberate bug that a mutation test has selected, if any.
         Mutant::enable_in_core(Mutant::from_env());
         let config = Config::default();
         let core = RaftCore::restore(me, &config, 1, Time::ZERO, Persisted::default(), &mut effects)
@@ -120,7 +114,6 @@ fn append(term: u64, prev: EntryId, indexes: std::ops::RangeInclusive<u64>, repl
     let (term, entries) = (Term(term), indexes.map(entry).collect());
     let request = Request::Append { term, prev, entries, commit: LogIndex(0) };
     let from = Peer::new(format!("l{}", term.0), "l:1");
-    // `regard` is the identity that the sender expects the receiver to have; this sender expects none.
     Input::Request { from, request, reply: ReplyToken(reply), regard: None }
 }
 

@@ -1,9 +1,5 @@
 //! Checks that scenarios detect the bugs that they describe: each is rerun with its planted defects and must fail.
 //!
-//! A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
-//! `tests/simulation/src/mutant.rs` and `tests/simulation/defects/*.toml` describe each by name. The prefixes of
-//! scenario names are the ids of known failure modes in `tests/simulation/catalogue.md`.
-//!
 //! To run one manually: `PLANT=commits-old-terms cargo sim planted test -p simulation --test scenarios r01`. Add
 //! `SILENT=1` to disable the simulator's invariant checkers. Defects in Raft, autopilot and the voter selection
 //! policies exist only in the copy of the tree that `sim planted` builds; an ordinary build tests the others.

@@ -1,7 +1,6 @@
 //! Hung disks under autopilot's default limits and intervals.
 //!
 //! Autopilot must notice a failure within `DETECTION_TIME`. The disks hang for `RECOVERY_TIME`, which is much longer.
-//! `mark_end_of_setup` lets the mutation tests tell a failure of the scenario from a failure of its setup.
 
 use simulation::check::availability::{DETECTION_TIME, RECOVERY_TIME};
 use simulation::control_plane::{AutopilotSettings, Policy};
@@ -9,8 +8,7 @@ use simulation::world::World;
 
 use crate::{commit, mark_end_of_setup, other_than, seconds};
 
-/// Returns a cluster of three healthy voters without clients, and its leader. Autopilot uses its default voter
-/// selection policy, stores no state for the next leader (no ledgers), and gets instant responses to its queries.
+/// Returns a cluster of three healthy voters without clients, and its leader.
 fn idle_cluster() -> (World, usize) {
     let mut world = World::with_autopilot(3, 0, |settings| {
         *settings = AutopilotSettings {

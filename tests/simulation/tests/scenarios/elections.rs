@@ -1,8 +1,4 @@
 //! Terms, votes, elections.
-//!
-//! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`. `World` is the
-//! simulated cluster, and `world.core(n)` is the Raft state of server `n`. `mark_end_of_setup` prints a marker, by
-//! which mutation tests tell a failure of the scenario from one of its setup.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -165,7 +161,6 @@ fn e03_vote_is_sent_only_once_durable() {
     world.assert_converges();
 }
 
-/// Enables or disables pre-vote on one server.
 fn set_pre_vote(world: &mut World, node: usize, pre_vote: bool) {
     let config = world.options.config.clone();
     world.reload_config(node, &Config { pre_vote, ..config });

@@ -1,13 +1,4 @@
 //! Reads on followers. The `reads` and `linearizable` checkers verify every served read.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l13_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//!
-//! L13 is a stale read on a follower. L08 is a read that a new leader serves before it is ready, L09 a read that is
-//! confirmed by the response to an earlier request, and M11 a non-voter that counts towards a quorum.
-//!
-//! `hold_responses` holds back the responses on one link (from, to) until `deliver_held_messages`, and `request_filter`
-//! drops the requests for which it returns false.
 
 use std::time::Duration;
 
@@ -18,8 +9,7 @@ use simulation::world::World;
 
 use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds};
 
-/// A fault-free cluster whose followers have all learned that the leader supports follower reads. `spares` is the
-/// number of additional servers that are not members yet.
+/// A fault-free cluster whose followers have all learned that the leader supports follower reads.
 fn steady_cluster(voters: usize, spares: usize) -> World {
     let mut world = World::fault_free(voters, spares);
     world.run_for(seconds(1));
@@ -238,7 +228,6 @@ fn l13_slow_state_machine_delays_reads_without_staleness() {
 #[test]
 fn l13_duplicate_and_late_messages_confirm_nothing_twice() {
     let mut options = Options::fault_free(3, 0);
-    // The rates, per mille, of duplicated messages and of messages that are delayed by up to a second.
     (options.duplicates, options.late) = (1000, 200);
     options.delay = (Duration::from_micros(100), Duration::from_millis(40));
     let mut world = World::new(options);

@@ -1,12 +1,4 @@
 //! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
-//!
-//! An incarnation is a random number that identifies a server's disk; the initial voters share a fixed bootstrap value.
-//! A server that lost its data is readmitted once the configuration has its new incarnation as a voter.
-//!
-//! Test prefixes such as `d12_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
-//!
-//! `World::fault_free(voters, spares)` simulates a cluster without random faults; the spares are not members yet.
-//! `world.coverage` counts named events, and `world.request_filter` drops the requests for which it returns false.
 
 use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};

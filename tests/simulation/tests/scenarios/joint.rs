@@ -1,11 +1,4 @@
 //! Joint consensus, including leader crashes at every step of entering and leaving it.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `m15_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
-//! scenario from one of its setup.
-//!
-//! `World::fault_free` takes the number of voters, and of spare servers. `request_filter` gets the sender, receiver and
-//! request, and drops the request if it returns false.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};
@@ -285,7 +278,6 @@ fn joint_change_is_refused_without_known_peer_support() {
     let leader = world.leader();
     let changes = vec![add(&world, 3), add(&world, 4)];
     let request = world.change_membership_batch(leader, changes);
-    // `NotSpoken`: a server has not advertised support for joint consensus.
     assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::NotSpoken { .. }))));
     world.assert_converges();
 }

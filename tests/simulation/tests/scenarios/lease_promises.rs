@@ -1,7 +1,4 @@
 //! By responding to a leader that uses leases, a voter promises not to elect another server for a time.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l06_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

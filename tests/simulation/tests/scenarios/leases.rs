@@ -1,9 +1,4 @@
-//! Reads, leases and transfers: which server may serve a read, and until when. A lease rests on the followers' promise
-//! not to elect another leader for a time after each response.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l03_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
-//! scenario from one of its setup. A `request_filter` delivers only the requests for which it returns true.
+//! Reads, leases and transfers: which server may serve a read, and until when.
 
 use std::time::Duration;
 

@@ -1,11 +1,4 @@
 //! Single-server membership changes.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `m11_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//!
-//! `World::fault_free` takes the number of voters, and of spare servers that are not members yet. `world.propose`
-//! returns the value that it writes, and `world.workload` tracks the outcome of each client request. `assert_converges`
-//! first ends all faults.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{ConfigurationChange, LogIndex, Suffrage};

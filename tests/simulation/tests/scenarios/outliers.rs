@@ -1,5 +1,4 @@
-//! Autopilot with default settings moves leadership and votes away from outliers (servers that are much slower than
-//! most voters), once. It moves a vote with a swap, which atomically replaces a voter with a non-voter.
+//! Autopilot with default settings moves leadership and votes away from outliers, once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,6 @@ pub(crate) fn idle_cluster(nonvoters: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones: 1 }));
-    // The ledger is autopilot's state that survives a failover.
     let settings = AutopilotSettings { policy, stores_ledgers: true, ..AutopilotSettings::with_defaults(0) };
     let options = Options {
         autopilot: Some(settings),

@@ -1,10 +1,4 @@
-//! Operator overrides and autopilot's safeguards, which must outlast a failover. A cordoned server gains no vote or
-//! leadership, and a drained one also gives them up. Overrides pass to the next leader in the ledger, the autopilot
-//! state that the application stores.
-//!
-//! `world.fleet` is the simulated environment around Raft: machines, applications and operators. An autopilot task is
-//! the control loop on one leader. A stop approval is autopilot's confirmation that a server is safe to stop, and the
-//! stabilization time is how long a server must be healthy before it is promoted.
+//! Operator overrides and autopilot's safeguards, which must outlast a failover.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;
@@ -21,11 +15,11 @@ use simulation::world::World;
 use crate::{commit, other_than, seconds};
 
 thread_local! {
-    /// The defect (a deliberate bug for mutation testing) that is enabled for the scenarios on this thread.
+    /// The defect that is enabled for the scenarios on this thread.
     static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
 }
 
-/// A fault-free cluster with autopilot and this thread's planted defect. The spares start outside the configuration.
+/// A fault-free cluster with autopilot and this thread's planted defect.
 fn cluster(voters: usize, spares: usize, configure: impl FnOnce(&mut AutopilotSettings)) -> World {
     let mut world = World::with_autopilot(voters, spares, configure);
     world.options.mutant = PLANTED.get().or(world.options.mutant);
@@ -36,7 +30,6 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Makes the application store ledgers.
 fn store_ledgers(settings: &mut AutopilotSettings) {
     settings.stores_ledgers = true;
 }
@@ -111,7 +104,6 @@ fn demoted_server_is_promoted_again_unless_cordoned() {
             cordon(&mut world, 3);
         }
         world.run_for(ms(300));
-        // Lets mutation tests tell a failure of the scenario from one of its setup.
         crate::mark_end_of_setup();
         let demote = raft::ConfigurationChange::DemoteVoter { id: id(&world, 3) };
         let request = world.change_membership(old, demote);
@@ -269,8 +261,7 @@ fn failure_during_election_restarts_stabilization_time() {
     world.assert_converges();
 }
 
-/// A server is partitioned, removed as dead, and returns without having restarted. The record of its removal (a
-/// tombstone) keeps it out.
+/// A server is partitioned, removed as dead, and returns without having restarted. Its tombstone keeps it out.
 #[test]
 fn removed_server_stays_out_until_restarted_or_readmitted() {
     for restarts in [true, false] {
@@ -297,8 +288,8 @@ fn removed_server_stays_out_until_restarted_or_readmitted() {
     }
 }
 
-/// The leader cannot reach a voter, and its application reports the voter as failed, so it asks other servers
-/// (witnesses) to confirm the failure.
+/// The leader cannot reach a voter, and its application reports the voter as failed, so it asks witnesses to confirm
+/// the failure.
 #[test]
 fn one_lying_or_partitioned_witness_causes_no_removal() {
     // Even if one confirmation suffices, the witnesses that reach the voter outweigh the lying one.

@@ -1,9 +1,5 @@
 //! Partial partitions, one-way or two-way. If a server has two-way links with a majority (a hub), a leader is elected
 //! and keeps committing. The exception is a hub with a stale log, which must not be elected.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `e14_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
-//! scenario from one of its setup.
 
 use std::collections::BTreeSet;
 

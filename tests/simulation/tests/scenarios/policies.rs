@@ -1,7 +1,4 @@
-//! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades in which servers of the new
-//! version take over from the old voters. `world.fleet` holds the state of the simulated machines and applications.
-//!
-//! `swarm::run` runs a random simulation, given a seed and a number of events.
+//! Autopilot with the built-in policies that move votes: zones and upgrades.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +11,12 @@ use simulation::world::World;
 
 use crate::{commit, seconds};
 
-/// A cluster with these policies, whose servers are spread over `zones` zones. The `spares` start as non-members.
+/// A cluster with these policies, whose servers are spread over `zones` zones.
 fn cluster_with_policies(voters: usize, spares: usize, policies: Policies, zones: usize) -> World {
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones }));
     World::with_autopilot(voters, spares, |settings| settings.policy = policy)
 }
 
-/// The number of voters in each zone.
 fn voters_by_zone(world: &World, zones: usize) -> Vec<usize> {
     let in_zone = |zone: usize| (zone..world.servers.len()).step_by(zones);
     (0..zones).map(|zone| in_zone(zone).filter(|node| world.is_voter(*node)).count()).collect()

@@ -1,7 +1,5 @@
 //! Autopilot on a leader whose view is out of date: it has lost leadership without knowing it, or its state machine
-//! lags. `World::with_autopilot` takes the number of voters, and of new servers that will join.
-//!
-//! Test prefixes such as `l12_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! lags.
 
 use std::time::Duration;
 

@@ -1,9 +1,4 @@
 //! Lease reads across a process pause.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l07_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//!
-//! `Options::fault_free` takes the number of voters and of spare servers. `world.coverage` counts notable events.
 
 use simulation::options::Options;
 use simulation::world::World;

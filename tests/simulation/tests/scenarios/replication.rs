@@ -1,12 +1,4 @@
 //! Replication and commit.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r01_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
-//! scenario from one of its setup.
-//!
-//! `World::fault_free` takes the number of voters, and of spare servers. `request_filter` gets the sender, receiver and
-//! request, and drops the request if it returns false. `hold_responses` holds back the responses from one server to
-//! another.
 
 use raft::core::Request;
 use raft::{Config, LogIndex};

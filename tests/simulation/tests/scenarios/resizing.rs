@@ -1,8 +1,4 @@
 //! Clusters that grow and shrink, one server at a time.
-//!
-//! Test prefixes such as `m05_` are the ids of known failure modes in `tests/simulation/catalogue.md`. `World` is the
-//! simulated cluster: `fault_free(voters, spares)` creates one whose spares start outside the configuration, and
-//! `world.core(n)` is the Raft state of server `n`.
 
 use raft::core::{Outcome, Refusal, RequestId};
 use raft::{ConfigurationChange, LogIndex};

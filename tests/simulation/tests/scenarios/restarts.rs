@@ -1,7 +1,4 @@
 //! Restarts, which rebuild the state machine from durable state.
-//!
-//! The test prefix `d13_` is the id of a failure mode in `tests/simulation/catalogue.md`: after a crash, entries are
-//! applied twice or not at all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +26,6 @@ fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
     let leader = world.leader();
     let subject = if crash_leader { leader } else { other_than(&world, &[leader]) };
     commit(&mut world, leader, 6);
-    // Tells the mutation tests that a failure from here on comes from the scenario itself, not from its setup.
     mark_end_of_setup();
     for _ in 0..6 {
         world.propose(leader);

@@ -1,11 +1,7 @@
-//! Restores of a backup (a user snapshot) that reach only some servers, because their leader fails. Such a restore
-//! either commits later, or a later leader makes the servers that have it abandon it.
+//! Restores of a backup that reach only some servers, because their leader fails. Such a restore either commits later,
+//! or a later leader makes the servers that have it abandon it.
 //!
-//! Test prefixes such as `d15_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
-//! `mark_end_of_setup` lets mutation tests tell a failure of the scenario from one of its setup.
-//!
-//! A leader adopts a backup when it has stored it and installs it as its own snapshot, before replicating it. A
-//! `request_filter` delivers only the requests for which it returns true.
+//! A leader adopts a backup when it has stored it and installs it as its own snapshot, before replicating it.
 
 use raft::LogIndex;
 use raft::core::Request;

@@ -1,14 +1,12 @@
-//! Membership automation, tested on single rounds (iterations) of autopilot's control loop. There is no cluster, only
-//! the inputs of a round, built with `Situation`. Each round plans at most one step, such as a promotion or a removal.
-//!
-//! Test prefixes such as `a02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! Membership automation, tested on single rounds. There is no cluster, only the inputs of a round, built with
+//! `Situation`.
 
 use autopilot::core::Round;
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, StablePromoter, Step};
 use simulation::mutant::Mutant;
 
-/// Runs one round with this promotion policy, and with the deliberate bug that a mutation test has selected, if any.
+/// Runs one round with this promotion policy, and with the planted defect that a mutation test has selected, if any.
 fn round(situation: &Situation, promoter: &dyn Promoter) -> Round {
     Mutant::with_enabled(Mutant::from_env(), || situation.round(promoter))
 }
@@ -21,14 +19,12 @@ fn a02_removal_limit_matches_formula_for_small_clusters() {
         for dead in 0..1_u32 << (count - 1) {
             for min_quorum in 0..=count {
                 let name = |number: usize| format!("n{number}");
-                // `reference()` selects the rules of hashicorp/raft-autopilot.
                 let mut situation = Situation::new("n0").config(|config| {
                     *config = autopilot::Config { min_quorum, ..autopilot::Config::reference() };
                 });
                 for number in 1..count {
                     situation = situation.voter(&name(number));
                     if dead >> (number - 1) & 1 == 1 {
-                        // A stale server is a member that the application does not know.
                         let stale = number % 2 == 0;
                         situation = match stale {
                             true => situation.stale(&name(number)),

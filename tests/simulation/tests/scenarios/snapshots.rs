@@ -1,11 +1,4 @@
 //! How snapshots interact with a server's existing log and state.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `p01_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//!
-//! `World` is the simulated cluster, and `world.core(n)` is the Raft state of server `n`. Spares are servers that start
-//! outside the configuration. `world.coverage` and `world.counter` count named events. `mark_end_of_setup` prints a
-//! marker, by which mutation tests tell a failure of the scenario from one of its setup.
 
 use std::cell::Cell;
 use std::rc::Rc;

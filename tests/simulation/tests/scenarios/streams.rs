@@ -1,16 +1,4 @@
 //! Replication streams between a leader and its followers, with lost, late, duplicated and stalled messages.
-//!
-//! A window is the set of append requests that a leader may have in flight to one follower.
-//!
-//! Each of a server's disks has a random id, its incarnation, so that a leader notices when a follower loses its data.
-//!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r05_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
-//!
-//! `World::fault_free` takes the number of voters, and of spare servers that are not members yet. `world.propose`
-//! returns the value that it writes, and `world.workload` tracks the outcome of each client request. `assert_converges`
-//! first ends all faults. `mark_end_of_setup` lets the mutation tests tell a failure of the scenario from a failure of
-//! its setup.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

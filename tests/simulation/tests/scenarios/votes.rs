@@ -1,10 +1,4 @@
 //! Votes, terms and pre-votes, step by step.
-//!
-//! `fault_free` takes the number of voters, and of spare servers that are not members yet. A leader is ready once it
-//! has committed an entry in its term. `mark_end_of_setup` tells the mutation tests where the scenario itself begins.
-//! `assert_converges` ends all faults and checks that the cluster recovers.
-//!
-//! Test prefixes such as `e01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,8 +1,6 @@
-//! Swarm testing: many simulations, each with random options from its seed. Runs a fixed set of seeds on every
-//! `cargo test`, and checks that runs are deterministic and detect planted defects (`Mutant`: deliberate bugs for
-//! mutation testing).
+//! Runs the swarm on a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect
+//! planted defects.
 
-// Checks that the random runs reach the conditions of each known failure mode.
 mod regions;
 
 use std::sync::LazyLock;
@@ -14,7 +12,7 @@ use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, seed
 /// The length of a run, in simulation events.
 const EVENTS: u64 = 2500;
 
-/// The results of the fixed seeds, run on two threads. `seed_count` reduces their number unless `THOROUGH=1` is set.
+/// The results of the fixed seeds, run on two threads.
 static FIXED: LazyLock<Totals> =
     LazyLock::new(|| swarm(1_000_000..1_000_000 + seed_count(400), EVENTS, 2, |_| {}));
 

@@ -1,10 +1,5 @@
-//! Checks the coverage of random runs. A region is a coverage point: the conditions in which an item (a known failure
-//! mode) of `tests/simulation/catalogue.md` can occur. Some seed must enter each region, and the catalogue must
+//! Checks the coverage of random runs. Some seed must enter each region, and `tests/simulation/catalogue.md` must
 //! describe it. `UPDATE_DOCS=1` rewrites the descriptions.
-//!
-//! `FIXED` and `FIXED_WITH_AUTOPILOT` hold the coverage totals of the runs with a fixed set of seeds, and `swarm_with`
-//! runs a further range of seeds. `REGIONS` lists the regions of Raft alone, `AUTOPILOT` those that need autopilot, and
-//! `OUT_OF_REACH` the items that no random run can reach.
 
 use std::collections::BTreeMap;
 
@@ -57,11 +52,6 @@ fn fixed_seeds_reach_rare_raft_events() {
 fn fixed_seeds_reach_rare_autopilot_events() {
     require_all_seeds();
     let totals = &*FIXED_WITH_AUTOPILOT;
-    // The counters "autopilot refuses: CODE" count refused changes by their reason code. `floor` is the minimum voter
-    // count, and `not-corroborated` means that too few other servers (witnesses) confirmed a failure. A ledger is the
-    // autopilot state that survives a failover. A cordon bars a server from promotion, and a drain also takes its
-    // vote away. `no-successor` means that no other voter can take over leadership. "Stops" are an operator's requests
-    // to stop a server, which autopilot approves only if the quorum survives.
     let regions = AUTOPILOT.iter().map(|(_, _, counter)| *counter);
     let others = [
         "autopilot: promotions",

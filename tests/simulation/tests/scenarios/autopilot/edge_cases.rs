@@ -1,11 +1,7 @@
 //! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: coinciding failures, pauses, policies and
 //! address changes.
 //!
-//! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
-//! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
-//! machines, applications and operators. A server's application tells autopilot which servers are alive, and
-//! `misreport_status` makes it report a false status. Unless a test changes it, the stabilization time (how long a
-//! server must be healthy before its promotion) is two seconds.
+//! Unless a test changes it, the stabilization time is two seconds.
 
 use raft::core::Request;
 use raft::{ConfigurationChange, Suffrage};
@@ -105,7 +101,6 @@ fn new_server_installing_snapshot_is_not_removed() {
 fn new_server_that_dies_before_snapshot_is_removed() {
     let mut options = simulation::options::Options::fault_free(3, 0);
     let mut settings = simulation::control_plane::AutopilotSettings::fault_free();
-    // How long a new server may go without progress before it can be removed.
     settings.config.health.joining = seconds(3);
     options.autopilot = Some(settings);
     (options.real_storage, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);
