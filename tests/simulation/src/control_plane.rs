@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot::core::Inputs;
-use autopilot::core::{Conditions as StorageAlarms, Outcome, Probing, Run, Sequence, Trigger};
+use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::plan::{Action, Plan};
 use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
 use raft::Time;
@@ -275,7 +275,7 @@ pub struct AutopilotTask {
     /// The remaining operations of the update in progress.
     pub operations: Option<Sequence>,
     /// The storage alarms and slow disks that autopilot knows of.
-    pub storage_alarms: StorageAlarms,
+    pub storage_alarms: Conditions,
     /// The number of completed rounds.
     pub rounds: u64,
     /// Until when the first round waits for responses, in local time.

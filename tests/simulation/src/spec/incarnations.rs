@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::{Configuration, Incarnation, Server as Member, ServerId, Suffrage};
+use raft::{Configuration, Incarnation, Server, ServerId, Suffrage};
 
 use super::{Members, Node, Nodes};
 
@@ -115,7 +115,7 @@ impl Incarnations {
 
     /// Translates a configuration for the specification. Incarnations matter only for voters.
     pub(super) fn members(&mut self, configuration: &Configuration) -> Members {
-        let mut voters = |servers: &[Member]| {
+        let mut voters = |servers: &[Server]| {
             let voters = servers.iter().filter(|server| server.suffrage == Suffrage::Voter);
             Nodes::of(voters.map(|server| self.node_of(&server.id, server.incarnation)))
         };

@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use autopilot::core::{
-    self as library, AddPlan, Conditions as StorageAlarms, Gathered, Mode, Operation, Published,
-    RoundBuffers, Run, Sequence, Trigger, expected, plan_add,
+    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, RoundBuffers, Run, Sequence,
+    Trigger, expected, plan_add,
 };
 use autopilot::core::{Inputs, Performed, Round};
 use autopilot::health::ServerStats;
 use autopilot::overrides::Actor;
-use autopilot::plan::{Plan, PlannedStep, Verdict as PlanVerdict};
+use autopilot::plan::{Plan, PlannedStep, Verdict};
 use autopilot::{Capabilities, ClusterError, Overrides, Reason, ServerId, State, Step};
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
@@ -144,7 +144,7 @@ impl World {
             probing: None,
             request_inputs: None,
             operations: None,
-            storage_alarms: StorageAlarms::default(),
+            storage_alarms: Conditions::default(),
             rounds: 0,
             next_tick: self.now + settings.update_interval,
             timer: 0,
@@ -386,7 +386,7 @@ impl World {
                 verdict.and_then(|()| view.check_step(planned).map_err(|message| ("policies", message)));
         }
         let mut new_refusals = Vec::new();
-        let refused = round.plan.decisions.iter().filter(|d| d.verdict == PlanVerdict::Refused);
+        let refused = round.plan.decisions.iter().filter(|d| d.verdict == Verdict::Refused);
         let refused = refused.map(|d| (d.server.clone(), d.action, d.reason.code()));
         let refused: BTreeSet<_> = refused.collect();
         new_refusals.extend(refused.difference(&task.refusals).map(|(_, _, code)| *code));

@@ -1,11 +1,13 @@
 //! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
 
-use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
+use raft::core::{
+    EntryKind, ExpectedPeer, Features, Outcome, Refusal, Request, Response, Role, SnapshotMeta,
+};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{ALL_PROTOCOL_EXTENSIONS, commit, is_vote, other_than, seconds};
+use crate::{commit, is_vote, other_than, seconds};
 
 /// Three servers on the in-memory disk model, which can be copied.
 fn with_model_disks() -> World {
@@ -346,7 +348,7 @@ fn m16_requests_from_another_cluster_are_ignored() {
         size: 0,
     };
     for request in [
-        Request::Heartbeat { term, features: ALL_PROTOCOL_EXTENSIONS },
+        Request::Heartbeat { term, features: Features::OURS },
         Request::Append { term, prev: before.1, entries: Vec::new(), commit: LogIndex(0) },
         Request::InstallSnapshot { term, meta },
         Request::PreVote { term, last: EntryId::new(term.0, 99) },
@@ -361,7 +363,7 @@ fn m16_requests_from_another_cluster_are_ignored() {
     world.inject_request_expecting(
         third,
         3,
-        Request::Heartbeat { term, features: ALL_PROTOCOL_EXTENSIONS },
+        Request::Heartbeat { term, features: Features::OURS },
         Some(foreign),
     );
     world.run_for(seconds(1) / 100);

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use raft::core::{Input, Outcome, Refusal, Request, RequestId, Response, Role, Sequence};
-use raft::{Config, ConfigurationChange, EntryId, LogIndex};
+use raft::core::{Features, Input, Outcome, Refusal, Request, RequestId, Response, Role, Sequence};
+use raft::{Config, ConfigurationChange, EntryId, Incarnation, LogIndex};
 use simulation::check::leases;
 use simulation::clock::Clock;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{
-    ALL_PROTOCOL_EXTENSIONS, INITIAL_DISK_ID, allow_only_candidate, commit, drop_appends, mark_end_of_setup,
-    other_than, seconds,
-};
+use crate::{allow_only_candidate, commit, drop_appends, mark_end_of_setup, other_than, seconds};
 
 const DRIFT_PERMILLE: u32 = 200;
 
@@ -477,8 +474,8 @@ fn inject_higher_term(world: &mut World, leader: usize, from: usize) {
         term: world.core(leader).term().next(),
         success: false,
         last_log: LogIndex(0),
-        features: ALL_PROTOCOL_EXTENSIONS,
-        incarnation: INITIAL_DISK_ID,
+        features: Features::OURS,
+        incarnation: Incarnation::BOOTSTRAP,
     };
     world.step(leader, Input::Response { from, sequence: Sequence(u64::MAX / 2), response });
 }

@@ -35,15 +35,10 @@ mod votes;
 
 use std::time::Duration;
 
-use raft::Incarnation;
 use raft::core::{Features, Outcome, Request, RequestId};
 use simulation::world::World;
 
-/// The disk id (incarnation) that all initial voters share.
-const INITIAL_DISK_ID: Incarnation = Incarnation::BOOTSTRAP;
-/// The feature flags of a server that supports every extension to the hashicorp/raft protocol.
-const ALL_PROTOCOL_EXTENSIONS: Features = Features::OURS;
-/// The feature flags of a server that supports none.
+/// The feature flags of a server that supports no extension to the hashicorp/raft protocol.
 const NO_PROTOCOL_EXTENSIONS: Features = Features(0);
 
 const fn seconds(count: u64) -> Duration {

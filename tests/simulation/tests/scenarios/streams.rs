@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use raft::core::{Input, Outcome, Refusal, Request, Response, Role, Sequence};
-use raft::{ConfigurationChange, LogIndex, Suffrage, Term};
+use raft::core::{Features, Input, Outcome, Refusal, Request, Response, Role, Sequence};
+use raft::{ConfigurationChange, Incarnation, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::random::stream;
 use simulation::world::World;
 
 use crate::{
-    ALL_PROTOCOL_EXTENSIONS, INITIAL_DISK_ID, NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed,
-    commit, drop_appends, is_vote, mark_end_of_setup, other_than, seconds,
+    NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends, is_vote,
+    mark_end_of_setup, other_than, seconds,
 };
 
 #[test]
@@ -87,8 +87,8 @@ fn r09_stale_rejection_does_not_lower_match_index() {
             term,
             success: false,
             last_log: LogIndex(1),
-            features: ALL_PROTOCOL_EXTENSIONS,
-            incarnation: INITIAL_DISK_ID,
+            features: Features::OURS,
+            incarnation: Incarnation::BOOTSTRAP,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
     }
@@ -119,8 +119,8 @@ fn r09_rejection_below_match_index_does_not_lower_it() {
             term,
             success: false,
             last_log: LogIndex(1),
-            features: ALL_PROTOCOL_EXTENSIONS,
-            incarnation: INITIAL_DISK_ID,
+            features: Features::OURS,
+            incarnation: Incarnation::BOOTSTRAP,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence, response });
         assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);

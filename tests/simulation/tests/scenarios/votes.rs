@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use raft::core::{Input, Request, Response, Role, Sequence};
-use raft::{Config, ConfigurationChange, EntryId, LogIndex, ServerId, Term};
+use raft::{Config, ConfigurationChange, EntryId, Incarnation, LogIndex, ServerId, Term};
 use simulation::options::Options;
 use simulation::world::World;
 
 use crate::{
-    INITIAL_DISK_ID, NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends,
-    mark_end_of_setup, other_than, seconds,
+    NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends, mark_end_of_setup,
+    other_than, seconds,
 };
 
 /// A last log entry that is newer than that of any server.
@@ -163,7 +163,7 @@ fn e05_only_current_term_votes_from_voters_count() {
     // The specification checker and the election checker know only of responses that servers really sent.
     world.spec_checker.disable();
     let mut wins_with = |from: &ServerId, sequence, term, granted| {
-        let response = Response::Vote { term, granted, incarnation: INITIAL_DISK_ID };
+        let response = Response::Vote { term, granted, incarnation: Incarnation::BOOTSTRAP };
         world.step(candidate, Input::Response { from: from.clone(), sequence, response });
         world.leads(candidate)
     };
@@ -411,7 +411,7 @@ fn e10_logs_are_compared_by_term_then_length() {
             let expected = (last.term, last.index) >= (own.term, own.index);
             assert_eq!(
                 world.injected_responses[0].1,
-                Response::Vote { term, granted: expected, incarnation: INITIAL_DISK_ID },
+                Response::Vote { term, granted: expected, incarnation: Incarnation::BOOTSTRAP },
                 "{last} against {own}"
             );
             // A pre-vote follows the same rule.
