@@ -473,8 +473,7 @@ impl World {
         core.is_some_and(|core| core.configuration().is_voter(id))
     }
 
-    /// Collects witness reports about the members that the leader's application does not report as alive, and about a
-    /// leader that accepts no connections.
+    /// Collects witness reports about the members that the leader's application does not report as alive.
     pub(super) fn collect_witnesses(
         &mut self,
         node: usize,

@@ -212,7 +212,8 @@ fn is_bad_sample(
 }
 
 /// Whether a member is healthy under the most lenient interpretation of the rules: the application reports it as alive
-/// or it responds, and its latest measurement is recent and good. A single bad measurement is accepted if the settings tolerate that.
+/// or it responds, and its latest measurement is recent and good. A single bad measurement is accepted if the
+/// settings tolerate that.
 fn is_healthy(
     inputs: &Inputs,
     id: &ServerId,
