@@ -10,46 +10,10 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
-use super::RaftCore;
 use super::io::{Effect, Event};
 use super::message::Features;
 use super::role::RoleState;
-
-/// The index that the state machine must reach next, and when it was set.
-#[derive(Debug)]
-pub(super) struct ApplyTarget {
-    through: LogIndex,
-    since: Time,
-}
-
-impl ApplyTarget {
-    pub(super) const fn new(through: LogIndex, since: Time) -> Self {
-        Self { through, since }
-    }
-}
-
-/// Measures staleness: the latest time for which this server has applied everything that the leader had committed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Freshness {
-    /// The latest time whose commit index is applied.
-    reached: Option<Time>,
-    /// A later time and the commit index at that time. It is kept until that index is applied; otherwise a
-    /// server that always lags slightly would never advance.
-    next: Option<(Time, LogIndex)>,
-}
-
-impl Freshness {
-    fn record(&mut self, at: Time, commit: LogIndex, applied: LogIndex) {
-        if self.next.is_none_or(|(_, index)| index <= applied) {
-            self.reached = self.as_of(applied);
-            self.next = Some((at, commit));
-        }
-    }
-
-    fn as_of(&self, applied: LogIndex) -> Option<Time> {
-        self.next.filter(|(_, index)| *index <= applied).map_or(self.reached, |(at, _)| Some(at))
-    }
-}
+use super::state::{ApplyTarget, RaftCore};
 
 impl RaftCore {
     /// Sets the next target once the state machine has reached the last one, or the commit index if that fell
@@ -115,24 +79,5 @@ impl RaftCore {
     #[must_use]
     pub fn fresh_as_of(&self) -> Option<Time> {
         self.freshness.as_of(self.applied)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn freshness_follows_applied_commit_index() {
-        let time = |millis| Time::ZERO + Duration::from_millis(millis);
-        let mut freshness = Freshness::default();
-        assert_eq!(freshness.as_of(LogIndex(0)), None);
-        freshness.record(time(10), LogIndex(5), LogIndex(3));
-        freshness.record(time(20), LogIndex(6), LogIndex(4));
-        assert_eq!(freshness.as_of(LogIndex(4)), None, "index 5 is not applied yet");
-        assert_eq!(freshness.as_of(LogIndex(5)), Some(time(10)));
-        freshness.record(time(30), LogIndex(9), LogIndex(5));
-        assert_eq!(freshness.as_of(LogIndex(8)), Some(time(10)));
-        assert_eq!(freshness.as_of(LogIndex(9)), Some(time(30)));
     }
 }

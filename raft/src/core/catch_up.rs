@@ -10,39 +10,17 @@
 //! An unchecked promotion allows the server to lag. It still waits for a first response, because the configuration
 //! must record the server's incarnation.
 
-use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage, Time};
+use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage};
 
-use super::RaftCore;
 use super::io::{Refusal, RequestId, Sequence};
 use super::progress::{Mode, Progress};
-use super::role::RoleState;
+use super::role::{CatchUp, RoleState};
+use super::state::RaftCore;
 
 /// Rounds before a server counts as too slow; the dissertation's number.
 const ROUNDS_MAX: u32 = 10;
 /// Election timeouts without progress before the promotion fails.
 const STALL_TIMEOUTS_MAX: u32 = 10;
-
-/// A pending promotion.
-#[derive(Debug)]
-pub(super) struct CatchUp {
-    pub(super) request: RequestId,
-    server: ServerId,
-    /// The configuration index required at promotion time.
-    expected: Option<LogIndex>,
-    /// Whether the server must catch up, rather than just respond.
-    checked: bool,
-    rounds: u32,
-    round_end: LogIndex,
-    round_start: Time,
-    /// The last round was short enough; only another pending change can delay the promotion.
-    done: bool,
-    /// The server's match index at the last check.
-    matched: LogIndex,
-    last_progress: Time,
-    /// The number of snapshots sent to the server, and whether one is in flight.
-    snapshots: u32,
-    receiving_snapshot: bool,
-}
 
 impl RaftCore {
     pub(super) fn on_add_voter(

@@ -20,12 +20,14 @@
 use raft_types::{ClusterId, Configuration, EntryId, LogIndex, ServerId};
 use rand::RngExt;
 
-use super::RaftCore;
 use super::entries::StoredEntry;
-use super::incarnation::BOOTSTRAP_ENTRY;
 use super::io::Peer;
 use super::message::{EntryKind, ExpectedPeer, Features};
 use super::role::RoleState;
+use super::state::RaftCore;
+
+/// The only entry of a newly bootstrapped cluster.
+pub(super) const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
 impl RaftCore {
     /// This server's cluster id; `None` if it has not joined a cluster or the cluster has no id yet.

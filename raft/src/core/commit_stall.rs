@@ -6,11 +6,11 @@
 
 use raft_types::{LogIndex, Server, Time};
 
-use super::RaftCore;
 use super::message::Features;
 use super::progress::Mode;
 use super::quorum;
 use super::role::RoleState;
+use super::state::RaftCore;
 
 /// The stall is tolerated for this many times `disk_stall_limit`, so that a large batch can cross a slow link.
 const STALL_LIMITS: u32 = 2;

@@ -14,58 +14,16 @@
 
 use std::time::Duration;
 
-use raft_types::{Configuration, EntryId, LogIndex, Time};
+use raft_types::{EntryId, LogIndex, Time};
 
-use super::RaftCore;
 use super::message::SnapshotMeta;
 use super::progress::Mode;
 use super::role::RoleState;
+use super::state::RaftCore;
 
 const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The minimum time between compaction steps, needed because a busy server steps the core many times per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);
-
-/// Describes the log prefix that is not loaded at startup: the part between the snapshot and the entries of a
-/// [`Persisted`](super::Persisted).
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Prefix {
-    /// A position in the log, after the snapshot, that a state machine on disk has reached.
-    pub checkpoint: Option<SnapshotMeta>,
-    /// The size of the committed entries that are on disk but were not loaded. The driver applies them from there.
-    pub evicted_bytes: usize,
-    /// The configurations among those entries.
-    pub configurations: Vec<(LogIndex, Configuration)>,
-}
-
-#[derive(Debug)]
-pub(super) struct Compaction {
-    /// The origin, if it is not the snapshot.
-    checkpoint: Option<SnapshotMeta>,
-    /// Entries up to this index may be dropped from memory.
-    evicted: LogIndex,
-    /// The entries up to this one were submitted for deletion from the disk.
-    disk_base: LogIndex,
-    /// Bytes of the applied entries after the origin.
-    bytes: usize,
-    /// The target of incremental compaction, and when its next step is due.
-    target: LogIndex,
-    due: Time,
-}
-
-impl Compaction {
-    pub(super) fn new(prefix: Prefix, base: LogIndex, now: Time) -> Self {
-        let (evicted, disk_base) =
-            if prefix.evicted_bytes > 0 { (base, LogIndex::ZERO) } else { (LogIndex::ZERO, base) };
-        let (checkpoint, bytes) = (prefix.checkpoint, prefix.evicted_bytes);
-        Self { checkpoint, evicted, disk_base, bytes, target: LogIndex::ZERO, due: now }
-    }
-
-    /// Resets the state for an empty log that starts after `base`.
-    pub(super) fn reset(&mut self, base: LogIndex) {
-        *self = Self::new(Prefix::default(), base, self.due);
-    }
-}
 
 impl RaftCore {
     /// The checkpoint from which a restart continues, if it is later than the snapshot.

@@ -16,12 +16,12 @@ use std::time::Duration;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerId, Term, Time};
 use rand::RngExt;
 
-use super::io::{Effect, Event, Outcome, Peer, Refusal, ReplyToken, Sequence};
+use super::io::{Effect, Event, Input, Outcome, Peer, Refusal, ReplyToken, Role, Sequence};
 use super::message::{EntryKind, Request, Response};
 use super::progress::Progress;
 use super::quorum;
 use super::role::{Candidate, Leader, Reader, RoleState};
-use super::{Input, RaftCore};
+use super::state::RaftCore;
 
 /// The upper bound of the election timeout doubles at most this many times, to eight times the configured timeout.
 const BACKOFF_MAX: u32 = 2;
@@ -235,13 +235,13 @@ impl RaftCore {
             self.enter_term(term, None);
             self.set_leader(None);
         }
-        if leader.is_some() || old_role == super::Role::Leader {
+        if leader.is_some() || old_role == Role::Leader {
             self.set_leader(leader);
         }
-        if old_role != super::Role::Follower {
+        if old_role != Role::Follower {
             self.reset_election_deadline();
         }
-        if old_role != super::Role::Follower || term > old_term {
+        if old_role != Role::Follower || term > old_term {
             self.notify_role();
         }
     }

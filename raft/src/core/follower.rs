@@ -2,10 +2,10 @@
 
 use raft_types::{EntryId, LogIndex, Term};
 
-use super::io::{Effect, Peer, ReplyToken};
+use super::io::{Effect, Peer, ReplyToken, Role};
 use super::message::{Entry, ExpectedPeer, Features, Response};
 use super::role::RoleState;
-use super::{RaftCore, Role};
+use super::state::RaftCore;
 
 /// The fields common to all requests from a leader.
 #[derive(Debug)]

@@ -10,79 +10,13 @@
 //! close the connection. Reads wait until the leader's first heartbeat reveals its features, and fail with
 //! `ReadNotSpoken` if it does not support follower reads.
 
-use std::collections::VecDeque;
-
 use raft_types::{LogIndex, ServerId, Time};
 
-use super::RaftCore;
 use super::io::{Effect, Outcome, Peer, Refusal, ReplyToken, RequestId, Sequence};
 use super::message::{Features, Request, Response};
 use super::read::READS_MAX;
 use super::role::Reader;
-
-/// A follower's pending reads.
-#[derive(Debug, Default)]
-pub(super) struct FollowerReads {
-    /// Not confirmed yet, oldest first.
-    waiting: VecDeque<QueuedRead>,
-    /// How many reads at the front of `waiting` the in-flight request covers.
-    requested: usize,
-    in_flight: Option<Sequence>,
-    /// Confirmed at an index that is not committed here yet. Neither indexes nor deadlines decrease.
-    confirmed: VecDeque<(LogIndex, QueuedRead)>,
-    /// The current leader's features; `None` until its first heartbeat, which may arrive after an append.
-    features: Option<Features>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct QueuedRead {
-    request: RequestId,
-    deadline: Time,
-}
-
-impl FollowerReads {
-    /// The earliest deadline of any pending read.
-    pub(super) fn deadline(&self) -> Time {
-        let first = |read: Option<&QueuedRead>| read.map_or(Time::NEVER, |read| read.deadline);
-        first(self.waiting.front()).min(first(self.confirmed.front().map(|(_, read)| read)))
-    }
-
-    fn len(&self) -> usize {
-        self.waiting.len() + self.confirmed.len()
-    }
-
-    /// Takes the reads that the in-flight request covers.
-    fn take_requested(&mut self) -> Vec<QueuedRead> {
-        self.in_flight = None;
-        self.waiting.drain(..std::mem::take(&mut self.requested)).collect()
-    }
-
-    /// Takes all unconfirmed reads.
-    fn take_unconfirmed(&mut self) -> Vec<QueuedRead> {
-        (self.requested, self.in_flight) = (0, None);
-        self.waiting.drain(..).collect()
-    }
-
-    /// Takes the reads whose index is committed.
-    fn take_committed(&mut self, commit: LogIndex) -> Vec<(LogIndex, QueuedRead)> {
-        let count = self.confirmed.iter().take_while(|(index, _)| *index <= commit).count();
-        self.confirmed.drain(..count).collect()
-    }
-
-    fn take_expired(&mut self, now: Time) -> Vec<QueuedRead> {
-        let due = |read: &&QueuedRead| read.deadline <= now;
-        let count = self.waiting.iter().take_while(due).count();
-        self.requested = self.requested.saturating_sub(count);
-        if self.requested == 0 {
-            // No read needs that response any more.
-            self.in_flight = None;
-        }
-        let mut expired: Vec<QueuedRead> = self.waiting.drain(..count).collect();
-        let count = self.confirmed.iter().take_while(|(_, read)| due(&read)).count();
-        expired.extend(self.confirmed.drain(..count).map(|(_, read)| read));
-        expired
-    }
-}
+use super::state::{QueuedRead, RaftCore};
 
 impl RaftCore {
     /// Handles a read on a server that is not the leader.

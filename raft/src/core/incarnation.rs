@@ -19,24 +19,16 @@
 //!   only the first entry: this looks like the initial election;
 //! * a wiped server that an operator bootstraps again.
 
-use std::collections::BTreeMap;
-
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerId, Suffrage, Term};
 use rand::RngExt;
 
-use super::cluster::wire_cluster_id;
-use super::io::{Effect, Event, Peer, Sequence};
+use super::cluster::{BOOTSTRAP_ENTRY, wire_cluster_id};
+use super::io::{Effect, Event, Peer, Role, Sequence};
 use super::message::{ExpectedPeer, Response};
 use super::progress::{Divergence, Progress};
 use super::quorum;
 use super::role::{Leader, RoleState};
-use super::{RaftCore, Role};
-
-/// The only entry of a newly bootstrapped cluster.
-pub(super) const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
-
-/// Each peer's match index when this server last led. Kept across terms, but not across restarts.
-pub(super) type SavedMatchIndexes = BTreeMap<ServerId, (Incarnation, LogIndex)>;
+use super::state::RaftCore;
 
 impl RaftCore {
     /// Whether this server has no Raft state and has not been contacted by a cluster.

@@ -3,15 +3,8 @@
 
 use raft_types::{ClusterId, EntryId, LogIndex};
 
-use super::RaftCore;
 use super::message::SnapshotMeta;
-
-#[derive(Debug, Default)]
-pub(super) struct Integrity {
-    pub(super) superseded_by: Option<ClusterId>,
-    pub(super) conflict: Option<LogIndex>,
-    pub(super) restored: LogIndex,
-}
+use super::state::RaftCore;
 
 impl RaftCore {
     /// Stops this server for good, because a recovery has replaced its cluster. It no longer leads, votes or

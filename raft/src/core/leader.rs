@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 
-use super::RaftCore;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
 use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
 use super::progress::{Divergence, Mode, SentRequest};
 use super::quorum;
 use super::role::{Leader, RoleState};
+use super::state::RaftCore;
 
 /// How long a new commit index waits to be piggybacked on new entries. It is sent immediately if a follower
 /// may be waiting for it, and on every heartbeat tick.

@@ -6,56 +6,10 @@
 
 use raft_types::{Server, ServerId, Term, Time};
 
-use super::RaftCore;
 use super::io::{Effect, Outcome, RequestId, Sequence};
 use super::quorum;
 use super::role::RoleState;
-
-/// This server's promises to leaders, and the state of its own lease while it leads.
-#[derive(Debug)]
-pub(super) struct Lease {
-    /// No vote is granted before this time, except in a leadership transfer.
-    vote_after: Time,
-    /// The leader that this server last responded to, and until when that leader's lease may depend on the
-    /// response. Neither a higher term nor this server's own campaign revokes it.
-    promised: Option<(ServerId, Time)>,
-    /// The clock is behind its highest reading, so any duration measured with it lasts too long.
-    clock_behind: bool,
-    /// This leader has no lease for the rest of its term: its clock went backwards, or it sent `TimeoutNow`,
-    /// which may arrive at any time and starts an election that bypasses leases.
-    revoked: bool,
-    /// The latest expiry of any lease read granted by this leader or, as an upper bound, by an earlier one.
-    reads_granted_until: Time,
-}
-
-impl Lease {
-    pub(super) const fn new() -> Self {
-        Self {
-            vote_after: Time::ZERO,
-            promised: None,
-            clock_behind: false,
-            revoked: false,
-            reads_granted_until: Time::ZERO,
-        }
-    }
-
-    /// Records whether the clock is behind its highest reading. Returns true if it has just fallen behind.
-    pub(super) const fn record_clock(&mut self, behind: bool) -> bool {
-        let was_behind = std::mem::replace(&mut self.clock_behind, behind);
-        self.revoked |= behind;
-        behind && !was_behind
-    }
-
-    /// Ends this leader's lease for the rest of its term.
-    pub(super) const fn revoke(&mut self) {
-        self.revoked = true;
-    }
-
-    /// When all granted lease reads have expired.
-    pub(super) const fn reads_granted_until(&self) -> Time {
-        self.reads_granted_until
-    }
-}
+use super::state::RaftCore;
 
 impl RaftCore {
     /// A restarted server has forgotten its promises, so it grants no votes for the maximum lease duration.

@@ -10,7 +10,7 @@
 //!
 //! Threads, sockets, files and the state machine belong to the driver, [`crate::Raft`].
 //!
-//! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
+//! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], `state`, this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
 //! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `integrity`.
 //!
@@ -33,6 +33,7 @@ mod catch_up;
 mod cluster;
 mod commit_stall;
 mod compaction;
+mod configurations;
 mod election;
 pub(crate) mod entries;
 mod follower;
@@ -52,6 +53,7 @@ mod read;
 mod restore;
 mod role;
 mod snapshot;
+mod state;
 mod status;
 mod transfer;
 mod writes;
@@ -63,25 +65,21 @@ use rand::rngs::Xoshiro256PlusPlus;
 use crate::config::Config;
 
 pub use crate::deprecated::core::*;
-pub use compaction::Prefix;
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
     WriteId,
 };
 pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, SnapshotMeta};
+pub use state::{Prefix, RaftCore};
 pub use status::{FollowerView, Status};
 
-use applied::{ApplyTarget, Freshness};
-use compaction::Compaction;
+use configurations::Configurations;
 use follower::RequestHeader;
-use follower_read::FollowerReads;
-use incarnation::SavedMatchIndexes;
-use integrity::Integrity;
-use lease::Lease;
 use log::Log;
-use membership::Configurations;
-use restore::Restore;
 use role::RoleState;
+use state::{
+    ApplyTarget, Compaction, FollowerReads, Freshness, Integrity, Lease, Restore, SavedMatchIndexes,
+};
 use writes::Writes;
 
 /// The largest accepted term increase. At one election per millisecond it takes 49 days to reach.
@@ -126,52 +124,6 @@ impl RestoreError {
             Ok(())
         }
     }
-}
-
-/// One server's consensus state.
-#[derive(Debug)]
-pub struct RaftCore {
-    me: Peer,
-    config: Config,
-    rng: Xoshiro256PlusPlus,
-    now: Time,
-    hard_state: HardState,
-    role: RoleState,
-    leader: Option<Peer>,
-    /// The time of the last contact with the current leader.
-    leader_contact: Option<Time>,
-    /// The cluster id that a member reported when it refused this server.
-    reported_cluster: Option<raft_types::ClusterId>,
-    election_deadline: Time,
-    /// After a leadership transfer, the election timer starts no earlier than this, unless a leader is known by then.
-    successor_deadline: Time,
-    /// The last term in which a leader was known.
-    last_leader_term: Term,
-    /// The number of elections since then that this server voted in and that ended without a leader.
-    failed_elections: u32,
-    lease: Lease,
-    log: Log,
-    commit: LogIndex,
-    applied: LogIndex,
-    apply_target: ApplyTarget,
-    snapshot: Option<SnapshotMeta>,
-    compaction: Compaction,
-    restore: Restore,
-    configurations: Configurations,
-    writes: Writes,
-    saved_match_indexes: SavedMatchIndexes,
-    follower_reads: FollowerReads,
-    /// The last leader that this server followed, if it advertised support for joint consensus.
-    joint_leader: Option<ServerId>,
-    freshness: Freshness,
-    /// The sequence number of the next outgoing request, which its response carries too.
-    next_sequence: u64,
-    storage_failed: bool,
-    integrity: Integrity,
-    /// Why this server stepped down, until the driver has taken it.
-    step_down_reason: Option<&'static str>,
-    /// The effects of the current step.
-    out: Vec<Effect>,
 }
 
 impl RaftCore {

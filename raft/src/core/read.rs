@@ -7,10 +7,10 @@
 
 use raft_types::Server;
 
-use super::RaftCore;
 use super::io::{Effect, Outcome, Refusal, RequestId, Sequence};
 use super::quorum;
 use super::role::{PendingRead, Reader, RoleState};
+use super::state::RaftCore;
 
 /// The maximum number of pending reads.
 pub(super) const READS_MAX: usize = 65_536;

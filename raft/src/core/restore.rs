@@ -40,66 +40,17 @@
 //! nothing to send. A leader of another implementation sends its snapshot only if its own log starts after
 //! it.
 
-use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
+use raft_types::{EntryId, LogIndex, ServerId, Time};
 
-use super::RaftCore;
+use super::configurations::Configurations;
 use super::io::{Effect, Outcome, Refusal, ReplyToken, RequestId, Sequence};
-use super::membership::Configurations;
 use super::message::{EntryKind, Features, Response, SnapshotMeta};
 use super::progress::Divergence;
-use super::role::RoleState;
+use super::role::{Restoring, RoleState};
+use super::state::{RaftCore, StoringSnapshot};
 
 /// The highest index that a restore may use, which leaves the log enough index space to grow.
 const INDEX_MAX: u64 = 1 << 63;
-
-/// An external snapshot that is being stored, or is on disk but has not become this server's state.
-#[derive(Debug)]
-pub(super) struct StoringSnapshot {
-    meta: SnapshotMeta,
-    /// The request was already rejected because the snapshot was stored too late.
-    refused: bool,
-}
-
-/// State for restores, whether this server or another leader started them.
-#[derive(Debug)]
-pub(super) struct Restore {
-    storing: Option<StoringSnapshot>,
-    /// The latest term whose leader revealed that the local state has diverged.
-    diverged_in: Term,
-    /// The entry id of an abandoned restore, kept until the log ends in a newer entry.
-    abandoned: EntryId,
-    /// The last index of the newest snapshot not taken locally. It may come from a restore that no quorum
-    /// has.
-    installed_index: LogIndex,
-    /// The latest term in which the log was verified to match the leader's.
-    matched_term: Term,
-}
-
-impl Restore {
-    pub(super) fn new(installed_index: LogIndex) -> Self {
-        Self {
-            storing: None,
-            diverged_in: Term(0),
-            abandoned: EntryId::default(),
-            installed_index,
-            matched_term: Term(0),
-        }
-    }
-
-    /// The index at which a snapshot last replaced the state. Lower read indexes do not apply to that state.
-    pub(super) const fn installed_index(&self) -> LogIndex {
-        self.installed_index
-    }
-}
-
-/// A restore that this leader has applied, but that is not yet known to be on a quorum. It is kept in the leader's
-/// state, whereas `Restore` exists in every role.
-#[derive(Debug)]
-pub(super) struct Restoring {
-    last: EntryId,
-    /// The request to resolve on completion.
-    pub(super) request: RequestId,
-}
 
 impl RaftCore {
     /// Requests a restore, at an index higher than `above`. The snapshot gets its entry id only after all lease reads

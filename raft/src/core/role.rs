@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_types::{Incarnation, LogIndex, ServerId, Time};
+use raft_types::{EntryId, Incarnation, LogIndex, ServerId, Time};
 
-use super::catch_up::CatchUp;
 use super::io::{ReplyToken, RequestId, Role, Sequence};
 use super::progress::Progress;
-use super::restore::Restoring;
 
 #[derive(Debug)]
 pub(super) enum RoleState {
@@ -68,6 +66,37 @@ pub(super) struct Leader {
     pub(super) transferred_for_apply_stall: bool,
     /// The commit index that does not advance although the other voters could commit, and since when.
     pub(super) commit_stall: Option<(LogIndex, Time)>,
+}
+
+/// A pending promotion.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    pub(super) request: RequestId,
+    pub(super) server: ServerId,
+    /// The configuration index required at promotion time.
+    pub(super) expected: Option<LogIndex>,
+    /// Whether the server must catch up, rather than just respond.
+    pub(super) checked: bool,
+    pub(super) rounds: u32,
+    pub(super) round_end: LogIndex,
+    pub(super) round_start: Time,
+    /// The last round was short enough; only another pending change can delay the promotion.
+    pub(super) done: bool,
+    /// The server's match index at the last check.
+    pub(super) matched: LogIndex,
+    pub(super) last_progress: Time,
+    /// The number of snapshots sent to the server, and whether one is in flight.
+    pub(super) snapshots: u32,
+    pub(super) receiving_snapshot: bool,
+}
+
+/// A restore that this leader has applied, but that is not yet known to be on a quorum. It is kept in the leader's
+/// state, whereas `Restore` exists in every role.
+#[derive(Debug)]
+pub(super) struct Restoring {
+    pub(super) last: EntryId,
+    /// The request to resolve on completion.
+    pub(super) request: RequestId,
 }
 
 #[derive(Debug)]

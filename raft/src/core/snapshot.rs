@@ -2,12 +2,12 @@
 
 use raft_types::{EntryId, ServerId};
 
-use super::RaftCore;
 use super::follower::RequestHeader;
 use super::io::{Effect, ReplyToken, Sequence};
 use super::message::{Features, Request, Response, SnapshotMeta};
 use super::progress::{Divergence, Mode, Progress, SentRequest};
 use super::role::RoleState;
+use super::state::RaftCore;
 
 impl RaftCore {
     /// The newest snapshot, if the in-memory log continues from it without a gap.

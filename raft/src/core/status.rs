@@ -6,9 +6,10 @@ use std::time::Duration;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 
 use super::io::{HardState, Peer, Role, Sequence};
+use super::message::{Entry, SnapshotMeta};
 use super::progress::{Mode, Progress};
 use super::role::RoleState;
-use super::{Entry, RaftCore, SnapshotMeta};
+use super::state::RaftCore;
 
 /// A server's state at a moment, see [`RaftCore::status`].
 #[derive(Clone, Debug, PartialEq, Eq)]

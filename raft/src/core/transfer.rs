@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Term};
 
-use super::RaftCore;
 use super::io::{Effect, Outcome, Peer, Refusal, ReplyToken, RequestId, Sequence};
 use super::message::{Request, Response};
 use super::progress::{Progress, SentRequest};
 use super::role::{RoleState, Transfer};
+use super::state::RaftCore;
 
 impl RaftCore {
     /// Whether a leadership transfer is in progress. Nothing is appended during one.

@@ -14,6 +14,7 @@ const DIRS: &[&str] = &[
     "autopilot/operator/src",
     "autopilot/src/core",
     "autopilot/src/driver",
+    "raft/src/core",
     "raft/src/driver",
 ];
 
