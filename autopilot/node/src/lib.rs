@@ -62,10 +62,12 @@ pub mod testing;
 
 mod application;
 mod builder;
+mod cluster_client;
 mod codec;
 mod deprecated;
 mod disk;
 mod files;
+mod formats;
 mod http;
 mod integration;
 mod log;
@@ -78,6 +80,7 @@ mod peer_client;
 mod proposer;
 mod recovery;
 mod repair;
+mod replica;
 mod reports;
 mod server;
 #[cfg(test)]

@@ -18,11 +18,11 @@ use super::directory::{Directory, marker_of};
 use super::{archive, command, unpack};
 use crate::disk::volume;
 use crate::files;
-use crate::membership::Membership;
+use crate::replica::Replica;
 
 /// The attempts under one set of settings.
 pub(super) struct Attempts {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     pub(super) directory: Arc<Directory>,
     /// Held by the thread that uses the directory, so that a hung one blocks only one thread.
     in_use: Arc<Mutex<()>>,
@@ -31,8 +31,8 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(membership: Arc<Membership>, directory: Arc<Directory>) -> Self {
-        Self { membership, directory, in_use: Arc::default(), undelivered: None }
+    pub(super) fn new(replica: Arc<Replica>, directory: Arc<Directory>) -> Self {
+        Self { replica, directory, in_use: Arc::default(), undelivered: None }
     }
 
     /// Calls `waits_for` before each blocking stage, so that a timeout can name it.
@@ -49,7 +49,7 @@ impl Attempts {
         let path = PathBuf::from(&backup.file);
         if let Some(command) = &config.command {
             waits_for("backup.command".to_owned());
-            if let Err(error) = command::run(command, &path, &self.membership.config.data_dir).await {
+            if let Err(error) = command::run(command, &path, &self.replica.config.data_dir).await {
                 self.undelivered = Some(backup);
                 return Err(format!("backup.command failed for {}: {error}", path.display()));
             }
@@ -85,16 +85,16 @@ impl Attempts {
     }
 
     async fn take(&self) -> Result<Backup, String> {
-        let (mut backup, membership) = (Backup::default(), Arc::clone(&self.membership));
+        let (mut backup, replica) = (Backup::default(), Arc::clone(&self.replica));
         (backup.time_unix_ms, backup.cluster) = (unix_ms(), self.directory.cluster.clone());
-        let snapshot = archive::open_current(&membership.raft).await.map_err(|error| error.to_string())?;
-        (backup.index, backup.node) = (snapshot.0.last.index.0, membership.config.node_name.clone());
+        let snapshot = archive::open_current(&replica.raft).await.map_err(|error| error.to_string())?;
+        (backup.index, backup.node) = (snapshot.0.last.index.0, replica.config.node_name.clone());
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
         self.in_directory(move |directory| {
             let path = directory.path_of(backup.time_unix_ms, backup.index)?;
             (backup.file, backup.size) =
-                (path.display().to_string(), write(&membership, directory, snapshot, &path, &cancelled)?);
+                (path.display().to_string(), write(&replica, directory, snapshot, &path, &cancelled)?);
             Ok(backup)
         })
         .await
@@ -103,22 +103,22 @@ impl Attempts {
 
 /// Writes a backup and reads it back. Returns its size.
 fn write(
-    membership: &Membership,
+    replica: &Replica,
     directory: &Directory,
     snapshot: (SnapshotMeta, SnapshotState),
     path: &Path,
     cancelled: &CancellationToken,
 ) -> io::Result<u64> {
     DirBuilder::new().recursive(true).mode(0o700).create(&directory.config.dir)?;
-    let temporary = directory.new_temporary(&membership.id)?;
-    make_room(membership, directory, snapshot.0.size)?;
-    let size = archive::write(&temporary, snapshot, &membership.application, cancelled)?;
+    let temporary = directory.new_temporary(&replica.cluster.id)?;
+    make_room(replica, directory, snapshot.0.size)?;
+    let size = archive::write(&temporary, snapshot, &replica.application, cancelled)?;
     let finish = || {
         let file = File::open(&temporary)?;
         // Read the disk, and not the page cache.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        unpack(file, |_, state| membership.control.store.stage_backup(state, &mut io::sink()))
+        unpack(file, |_, state| replica.control.store.stage_backup(state, &mut io::sink()))
             .map_err(|error| io::Error::other(format!("the new backup failed verification: {error}")))?;
         // A backup of the same second and index is the same backup, and may have been delivered.
         if directory.config.command.is_some() && !path.exists() {
@@ -131,7 +131,7 @@ fn write(
 }
 
 /// The new backup may fail, so it takes the place of undelivered backups only.
-fn make_room(Membership { budget, .. }: &Membership, directory: &Directory, bytes: u64) -> io::Result<()> {
+fn make_room(Replica { budget, .. }: &Replica, directory: &Directory, bytes: u64) -> io::Result<()> {
     // `retain` may have been lowered. A failure is reported after the backup, which it must not prevent.
     let _ = directory.prune(None);
     let is_on_data_disk = directory.locate(&budget.data_dir);

@@ -29,9 +29,11 @@ use crate::application::Application;
 use crate::control::{StagedBackup, StateError};
 use crate::disk::DiskGuard;
 use crate::files;
-use crate::membership::{Membership, earlier_version, format};
+use crate::formats;
+use crate::membership::policy_support;
 use crate::peer_client::hops;
 use crate::read::{self, with_freshness, with_source};
+use crate::replica::Replica;
 
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a restore that was forwarded to the leader.
@@ -41,7 +43,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Backups {
     pub(crate) application: Application,
-    pub(crate) membership: Arc<Membership>,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) operator: Arc<Operator>,
     /// One permit, held during a restore.
@@ -66,7 +68,7 @@ impl Source for Packer<SnapshotState> {
 
 /// Streams an archive of the current replicated state.
 async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let raft = &backups.membership.raft;
+    let raft = &backups.replica.raft;
     let consistency = call.params.consistency()?;
     let ((), read_source) = read::read(raft, consistency, || Ok(())).await?;
     let snapshot_error =
@@ -76,7 +78,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     // A state machine of serde types has already decoded its snapshot before storing it.
     if application.checks_snapshots && !application.is_typed() {
         let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
-        let store = Arc::clone(&backups.membership.control.store);
+        let store = Arc::clone(&backups.replica.control.store);
         let checked =
             tokio::task::spawn_blocking(move || store.stage_backup(&mut state, &mut io::sink())).await;
         if let Err(StateError::Read(error) | StateError::Write(error)) =
@@ -96,14 +98,14 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
 /// Replaces the application's state and the autopilot configuration. Members, operator overrides and the records
 /// of removed servers stay.
 async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let Backups { application, membership, disk, operator, restoring } = &*backups;
+    let Backups { application, replica, disk, operator, restoring } = &*backups;
     let Some(body) = call.take_upload() else {
         return Err(ApiError::BadRequest("the request contains no snapshot".to_owned()));
     };
-    match membership.leader.find_leader().await? {
+    match replica.cluster.leader.find_leader().await? {
         // Forward it once, unless it was already forwarded. That consumes the upload, so it cannot be retried.
         Some(leader) if hops(&call) == 0 => {
-            return membership.leader.forward(&leader, &call, body, FORWARD_TIMEOUT).await;
+            return replica.cluster.leader.forward(&leader, &call, body, FORWARD_TIMEOUT).await;
         }
         Some(_) => return Err(ApiError::NoLeader),
         None => {}
@@ -113,7 +115,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         let busy = |_| ApiError::Busy("another snapshot is being restored; nothing was changed".to_owned());
         Arc::clone(restoring).try_acquire_owned().map_err(busy)
     });
-    let server = Arc::clone(membership);
+    let server = Arc::clone(replica);
     let mut upload = Upload { body, chunk: Bytes::new(), runtime: Handle::current() };
     let unpacked = tokio::task::spawn_blocking(move || {
         let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &server)?)));
@@ -128,13 +130,13 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let (_permit, (meta, staged, file)) = unpacked?;
     // Older versions cannot decode a policy.
     if staged.control.policy.is_some()
-        && let Some(incompatibility) = earlier_version::policy_incompatibility(membership)
+        && let Some(incompatibility) = policy_support::policy_incompatibility(replica)
     {
         return Err(ApiError::Conflict(format!("the snapshot contains a policy: {incompatibility}")));
     }
     let incompatibility = match staged.control.format {
-        Some(format) => format::restore_incompatibility(membership, format).await,
-        None => format::incompatibility(membership, staged.format).await,
+        Some(format) => formats::restore_incompatibility(replica, format).await,
+        None => formats::incompatibility(replica, staged.format).await,
     };
     if let Some(hint) = incompatibility {
         return Err(ApiError::Conflict(format!(
@@ -143,10 +145,10 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     }
 
     // The prefix and suffix turn the staged file into a complete snapshot that keeps the cluster's own records.
-    let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
+    let (prefix, suffix) = staged.frame(&replica.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
-    let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;
-    membership.budget.backups().inspect(|directory| directory.pin(None));
+    let restored = restore_from_file(&replica.raft, &meta, file, (prefix, suffix)).await?;
+    replica.budget.backups().inspect(|directory| directory.pin(None));
     let what = if application.is_builtin_kv_store() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
     tracing::warn!(
@@ -208,9 +210,8 @@ fn restore_error(error: RestoreError) -> ApiError {
 }
 
 /// Verifies an archive and stages its snapshot in a file.
-fn receive(upload: &mut Upload, membership: &Membership) -> Result<(Meta, StagedBackup, File), ApiError> {
-    let Membership { application: Application { name: application, .. }, budget, control, raft, .. } =
-        membership;
+fn receive(upload: &mut Upload, replica: &Replica) -> Result<(Meta, StagedBackup, File), ApiError> {
+    let Replica { application: Application { name: application, .. }, budget, control, raft, .. } = replica;
     let mut file = BufWriter::new(files::unlinked(&budget.data_dir).map_err(write_error)?);
     let make_room = async |bytes| {
         if budget.make_room(bytes).await.is_err() {

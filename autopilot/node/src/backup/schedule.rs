@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep};
 use super::attempt::Attempts;
 use super::directory::{Directory, cluster_name};
 use super::status::BackupStatus;
+use crate::cluster_client::ClusterClient;
 use crate::config::BackupConfig;
 use crate::files;
-use crate::membership::Membership;
 use crate::peer_client::cluster_of;
+use crate::replica::Replica;
 
 /// The file in the data directory that holds the latest known backup.
 const FILE: &str = "last-backup";
@@ -38,7 +39,7 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const STAGGER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Schedule {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     /// Each update cancels the current attempt.
     config: watch::Sender<Option<BackupConfig>>,
     status: Mutex<BackupStatus>,
@@ -51,10 +52,10 @@ impl std::fmt::Debug for Schedule {
 }
 
 impl Schedule {
-    pub(crate) fn new(membership: Arc<Membership>, config: Option<BackupConfig>) -> Self {
-        let last = files::read_record(&membership.config.data_dir.join(FILE));
+    pub(crate) fn new(replica: Arc<Replica>, config: Option<BackupConfig>) -> Self {
+        let last = files::read_record(&replica.config.data_dir.join(FILE));
         let schedule = Self {
-            membership,
+            replica,
             config: watch::Sender::default(),
             status: Mutex::new(BackupStatus { last, ..BackupStatus::default() }),
         };
@@ -82,14 +83,14 @@ impl Schedule {
     }
 
     fn cluster(&self) -> String {
-        cluster_name(cluster_of(&self.membership.raft))
+        cluster_name(cluster_of(&self.replica.raft))
     }
 
     /// Remembers a backup if it is the latest.
     pub(crate) async fn record_backup(&self, backup: Option<Backup>) {
         let changed = self.status.lock().record_backup(backup, &self.cluster(), unix_ms());
         if let Some(last) = self.status().last.filter(|_| changed) {
-            let path = self.membership.config.data_dir.join(FILE);
+            let path = self.replica.config.data_dir.join(FILE);
             // Without the file, the next start may take one backup too many.
             let _ = files::unblock(move || files::write_record(&path, &last)).await;
         }
@@ -98,10 +99,11 @@ impl Schedule {
     /// Sends a new backup's record to the other members, so that the schedule outlives this server. A member that
     /// misses it learns of the backup when it next queries the others.
     async fn announce(&self, backup: &Backup) {
-        let Membership { raft, peers, id: own, .. } = &*self.membership;
+        let raft = &self.replica.raft;
+        let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         let configuration = raft.configuration().configuration;
         let requests = configuration.all_servers().filter(|server| server.id != *own).map(async |server| {
-            let peer = self.membership.live_peer(&server.id)?;
+            let peer = self.replica.cluster.live_peer(&server.id)?;
             peers.call::<()>(cluster_of(raft), &peer, Method::PUT, PATH, backup).await.ok()
         });
         let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, join_all(requests)).await;
@@ -123,10 +125,10 @@ impl Schedule {
     /// How much longer than the leader this server waits after the last backup, and after a quorum has formed; `None`
     /// if it is not a member.
     fn delays(&self, interval: Duration) -> Option<(Duration, Duration)> {
-        let metrics = self.membership.raft.current_metrics();
+        let metrics = self.replica.raft.current_metrics();
         let servers = metrics.configuration.servers();
         let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let position = to_u32(servers.iter().position(|server| server.id == self.membership.id)?);
+        let position = to_u32(servers.iter().position(|server| server.id == self.replica.cluster.id)?);
         let delay = match metrics.role {
             Role::Leader => Duration::ZERO,
             _ => interval / 4 + interval / 4 / to_u32(servers.len()) * position,
@@ -136,7 +138,7 @@ impl Schedule {
 
     /// Runs until the server stops. `others` queries the other members for their backup status.
     pub(crate) async fn run<F: Future<Output = Vec<BackupStatus>>>(self: Arc<Self>, others: impl Fn() -> F) {
-        let Membership { application, budget, raft, .. } = &*self.membership;
+        let Replica { application, budget, raft, .. } = &*self.replica;
         let (mut configs, mut previous) = (self.config.subscribe(), None);
         loop {
             let (config, cluster) = (configs.borrow_and_update().clone(), cluster_of(raft));
@@ -149,7 +151,7 @@ impl Schedule {
             let at_once = is_moved || was_interrupted || self.status().recent_failure(unix_ms()).is_some();
             let take_backups = async {
                 let Some(directory) = directory else { return std::future::pending().await };
-                self.take_backups(Attempts::new(Arc::clone(&self.membership), directory), at_once, &others)
+                self.take_backups(Attempts::new(Arc::clone(&self.replica), directory), at_once, &others)
                     .await;
             };
             tokio::select! {
@@ -166,7 +168,7 @@ impl Schedule {
         mut at_once: bool,
         others: impl Fn() -> F,
     ) {
-        let (raft, interval) = (&self.membership.raft, attempts.directory.config.interval);
+        let (raft, interval) = (&self.replica.raft, attempts.directory.config.interval);
         let mut quorum_since = Instant::now();
         while attempts.directory.cluster == self.cluster() {
             sleep(TICK).await;
@@ -228,7 +230,7 @@ impl Schedule {
 
     /// Marks an attempt as slow once it is, and returns its error once it has also outlasted the interval.
     async fn deadline(&self, interval: Duration) -> String {
-        let (started, budget) = (Instant::now(), Arc::clone(&self.membership.budget));
+        let (started, budget) = (Instant::now(), Arc::clone(&self.replica.budget));
         sleep(MINUTE).await;
         let bytes = files::unblock(move || budget.own_snapshot()).await.unwrap_or(0);
         sleep(Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).await;

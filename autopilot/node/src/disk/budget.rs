@@ -30,6 +30,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Budget {
     pub(crate) data_dir: PathBuf,
+    /// The newest file that a repair has set aside, as of the last scrub.
+    pub(crate) newest_evidence: Mutex<Option<PathBuf>>,
     /// Absent during a repair at startup. With it comes the number of snapshots retained.
     server: OnceLock<(Control, usize)>,
     backups: Mutex<Option<Arc<Directory>>>,

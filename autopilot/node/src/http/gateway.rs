@@ -16,9 +16,11 @@ use tower_service::Service;
 
 use super::access::{admit, while_permitted};
 use super::unsupported;
+use crate::cluster_client::ClusterClient;
 use crate::membership::Membership;
 use crate::peer_client::hops;
 use crate::read::staleness;
+use crate::replica::Replica;
 use crate::security::Security;
 
 /// The memory for large responses that clients have not read yet.
@@ -55,7 +57,8 @@ impl NodeGateway {
     }
 
     async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
-        let Membership { application, leader, raft, config, .. } = &*self.membership;
+        let Replica { application, config, .. } = &*self.membership.replica;
+        let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
         leader.refuse_other_clusters(call)?;
         // Consul's parameters are checked only on built-in paths. An application's paths may use them freely.
         let is_consul_api = application.is_builtin_kv_store() || unsupported::is_built_in(call);

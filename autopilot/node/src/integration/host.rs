@@ -19,7 +19,7 @@ use super::own_promoter::configured;
 use crate::disk::DiskGuard;
 use crate::gossip::Liveness;
 use crate::log::Logger;
-use crate::membership::{Membership, earlier_version, many_voters};
+use crate::membership::{Membership, many_voters, policy_support};
 use crate::monitor::SecurityMonitor;
 use crate::read;
 use crate::repair::conditions::Conditions;
@@ -47,9 +47,9 @@ impl Host for NodeHost {
         stale: bool,
     ) -> Result<Option<(Versioned<AutopilotSettings>, Policy)>, ApiError> {
         if !stale {
-            self.membership.raft.linearizable_read().await?;
+            self.membership.cluster.raft.linearizable_read().await?;
         }
-        let state = self.membership.control.state();
+        let state = self.membership.replica.control.state();
         let policy = state.policy.as_deref().cloned().unwrap_or_default();
         Ok(state.autopilot.map(|stored| ((*stored).clone(), policy)))
     }
@@ -60,12 +60,12 @@ impl Host for NodeHost {
         policy: Policy,
         index: u64,
     ) -> Result<bool, ApiError> {
-        let control = &self.membership.control;
+        let control = &self.membership.replica.control;
         // A server of an earlier release cannot decode a policy, so the first one is refused while there may be such a
         // member.
         if !policy.is_default()
             && control.state().policy.is_none()
-            && let Some(incompatibility) = earlier_version::policy_incompatibility(&self.membership)
+            && let Some(incompatibility) = policy_support::policy_incompatibility(&self.membership.replica)
         {
             return Err(ApiError::Conflict(incompatibility));
         }
@@ -73,7 +73,8 @@ impl Host for NodeHost {
     }
 
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
-        let Membership { raft, config, .. } = &*self.membership;
+        let raft = &self.membership.cluster.raft;
+        let config = &self.membership.replica.config;
         let effective = config_for(&settings, raft.configuration().configuration.voters_count());
         (effective, self.own_promoter.is_none().then(|| Rules::new(settings, policy, config.promoter)))
     }
@@ -83,7 +84,7 @@ impl Host for NodeHost {
     }
 
     fn rules(&self) -> Rules {
-        if self.own_promoter.is_some() { Rules::default() } else { self.membership.control.rules() }
+        if self.own_promoter.is_some() { Rules::default() } else { self.membership.replica.control.rules() }
     }
 
     fn notes(&self, state: &State) -> Vec<Reason> {
@@ -97,11 +98,11 @@ impl Host for NodeHost {
         warn("backup-overdue", self.conditions.overdue_backup());
         warn(
             "distant-voter",
-            distant_voter(state, self.membership.raft.reloadable_config().election_timeout),
+            distant_voter(state, self.membership.cluster.raft.reloadable_config().election_timeout),
         );
         warn("many-voters", many_voters::warning(state.voters.len()));
         warn("fewer-voters", self.membership.diagnostics.missing_voters.lock().clone());
-        let mut rules = self.membership.control.rules();
+        let mut rules = self.membership.replica.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
             let text =
@@ -117,12 +118,12 @@ impl Host for NodeHost {
                 ),
             );
         }
-        warn("format-pending", self.membership.statuses.pending_format_warning.lock().clone());
+        warn("format-pending", self.membership.formats.pending_warning.lock().clone());
         warnings
     }
 
     fn applied_index(&self, server: &raft::ServerId) -> Option<u64> {
-        self.membership.reports.applied_index(server)
+        self.membership.cluster.reports.applied_index(server)
     }
 
     fn last_backup(&self) -> Option<Backup> {
@@ -130,12 +131,12 @@ impl Host for NodeHost {
     }
 
     fn oldest_release(&self) -> Option<String> {
-        self.membership.control.store.oldest_release().map(str::to_owned)
+        self.membership.replica.control.store.oldest_release().map(str::to_owned)
     }
 
     fn names(&self) -> Vec<ServerName> {
         let (members, configuration) =
-            (&self.membership.members, self.membership.raft.configuration().configuration);
+            (&self.membership.cluster.members, self.membership.cluster.raft.configuration().configuration);
         let mut names = Vec::new();
         for member in members.list().iter() {
             let id = member.profile.id.as_str().into();
@@ -157,7 +158,7 @@ impl Host for NodeHost {
     }
 
     fn progress(&self) -> LogProgress {
-        let raft = &self.membership.raft;
+        let raft = &self.membership.cluster.raft;
         let (metrics, mut progress) = (raft.current_metrics(), LogProgress::default());
         progress.commit_index = metrics.commit_index.0;
         progress.leader_contact = metrics
@@ -168,7 +169,7 @@ impl Host for NodeHost {
     }
 
     fn with_freshness(&self, reply: Reply) -> Reply {
-        read::with_freshness(&self.membership.raft, reply)
+        read::with_freshness(&self.membership.cluster.raft, reply)
     }
 
     #[allow(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
@@ -177,7 +178,7 @@ impl Host for NodeHost {
             metrics::describe_gauge!(name, help);
             metrics::gauge!(name).set(value);
         };
-        let raft = self.membership.raft.current_metrics();
+        let raft = self.membership.cluster.raft.current_metrics();
         set(
             "consul_server_isLeader",
             "1 if this server is the leader, else 0",

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Waits until this server has caught up, then logs the settings from its file or flags that the cluster does not use.
 pub(crate) async fn warn_if_ignored(membership: Arc<Membership>) {
     let cluster = loop {
-        let state = membership.control.state();
+        let state = membership.replica.control.state();
         if let Some(stored) = state.autopilot.filter(|_| not_ready(&membership).is_none()) {
             break AutopilotConfiguration::new(
                 stored.value.clone(),
@@ -22,7 +22,8 @@ pub(crate) async fn warn_if_ignored(membership: Arc<Membership>) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let own = AutopilotConfiguration::new(membership.config.autopilot.clone(), membership.policy.clone());
+    let own =
+        AutopilotConfiguration::new(membership.replica.config.autopilot.clone(), membership.policy.clone());
     let non_default = AutopilotConfiguration::default().changes_to(&own);
     let ignored = own
         .changes_to(&cluster)

@@ -29,6 +29,8 @@ pub(crate) struct Progress {
     pub(crate) is_initialized: AtomicBool,
     /// Why the application's code stopped this server.
     pub(crate) failure: OnceLock<String>,
+    /// Why this server cannot serve proposals, although Raft runs.
+    pub(crate) stall_reason: Mutex<Option<&'static str>>,
     pub(crate) pauses: Pauses,
     /// The applied commands; recorded only in a test cluster.
     pub(crate) recording: Option<Mutex<Recording>>,

@@ -13,8 +13,10 @@ use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::live_raft_address;
-use super::{Membership, builds, earlier_version, format};
+use super::{Membership, policy_support};
+use crate::formats;
 use crate::gossip::MemberView;
+use crate::reports::builds;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
 const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
@@ -58,7 +60,7 @@ enum Outcome {
 impl Admission {
     /// Adds eligible servers and reports the others.
     pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
-        let list = membership.members.list();
+        let list = membership.cluster.members.list();
         self.failures.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
         self.generations.retain(|id, _| list.iter().any(|member| member.profile.id == *id));
         self.reported.retain(|id, _| self.generations.contains_key(id));
@@ -68,7 +70,7 @@ impl Admission {
             let Some(address) = live_raft_address(member) else { continue };
             let observed = self.observe(member);
             let server = ServerId::from(id.as_str());
-            if membership.raft.configuration().configuration.server(&server).is_some() {
+            if membership.cluster.raft.configuration().configuration.server(&server).is_some() {
                 continue;
             }
             let reason = if let Some(failure) = self.active_backoff(id, member.generation()) {
@@ -167,11 +169,11 @@ async fn admit(
 ) -> Result<Outcome, String> {
     // The server must be able to decode the log: both autopilot's entries and the application's data format.
     if let Some(refusal) =
-        earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
+        policy_support::refusal(&membership.replica, &id).or(formats::refusal(&membership.replica, &id).await)
     {
         return Ok(Outcome::Excluded(refusal.to_owned()));
     }
-    let removed_generation = membership.control.state().kept_out.get(id.as_str()).copied();
+    let removed_generation = membership.replica.control.state().kept_out.get(id.as_str()).copied();
     if removed_generation.is_some_and(|removed| observed.may_be(removed)) {
         let tombstones = autopilot.tombstones().await.unwrap_or_default();
         return Ok(Outcome::Excluded(exclusion_reason(
@@ -180,14 +182,14 @@ async fn admit(
         )));
     }
     // A server with another executable must start from a snapshot, instead of replaying old commands with its own code.
-    format::compact_log_for(membership, &id).await;
+    membership.formats.compact_log_for(&id).await;
     let added = match autopilot.admit(id.clone(), address.clone(), Some(observed.generation)).await {
         Err(AddServerError::Removed { tombstone }) if observed.is_excluded_by(&tombstone) => {
             return Ok(Outcome::Excluded(exclusion_reason(&id, Some(&tombstone))));
         }
         Err(AddServerError::Removed { tombstone }) => {
             // The current holder of the address takes precedence.
-            if let Some(other) = membership.raft.configuration().configuration.server_at(&address) {
+            if let Some(other) = membership.cluster.raft.configuration().configuration.server_at(&address) {
                 return Err(format!("its address is in use by server {}", other.id));
             }
             tracing::info!(%id, removed = %tombstone.why, "a removed server is reachable again");
@@ -195,13 +197,13 @@ async fn admit(
         }
         added => added,
     };
-    builds::update_all_same_build(membership);
+    builds::update_all_same_build(&membership.replica);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");
     }
     if removed_generation.is_some_and(|removed| removed > observed.generation) {
         // Generation 0 clears the exclusion, so that later generations need not wait for gossip to settle.
-        membership.control.exclude_server(id.as_str(), 0).await.map_err(|error| error.to_string())?;
+        membership.replica.control.exclude_server(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
     Ok(Outcome::Member)
 }

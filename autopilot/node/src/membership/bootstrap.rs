@@ -155,15 +155,15 @@ async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicB
     loop {
         let mut responses = JoinSet::new();
         let mut resolved = true;
-        for name in &membership.config.join {
+        for name in &membership.replica.config.join {
             let addresses = tokio::net::lookup_host(name).await;
             resolved &= addresses.is_ok();
             for address in addresses
                 .into_iter()
                 .flatten()
-                .filter(|address| address.is_ipv4() == membership.addresses.gossip.is_ipv4())
+                .filter(|address| address.is_ipv4() == membership.replica.addresses.gossip.is_ipv4())
             {
-                let members = membership.members.clone();
+                let members = membership.cluster.members.clone();
                 responses.spawn(async move {
                     let address = address.to_string();
                     let joined = members.join(&address);
@@ -185,7 +185,7 @@ async fn log_while_waiting(membership: &Membership) {
     let mut last_logged: Option<(String, Instant)> = None;
     loop {
         tokio::time::sleep(SETTLE_TIME).await;
-        let message = explain_no_cluster(&membership.members.list(), membership.id.as_str());
+        let message = explain_no_cluster(&membership.cluster.members.list(), membership.cluster.id.as_str());
         if last_logged
             .as_ref()
             .is_none_or(|(previous, logged_at)| *previous != message || logged_at.elapsed() >= LOG_INTERVAL)
@@ -198,15 +198,15 @@ async fn log_while_waiting(membership: &Membership) {
 
 /// Runs until this server belongs to a cluster.
 pub(crate) async fn run(membership: Arc<Membership>) {
-    let expect = membership.config.bootstrap_expect;
-    if !membership.raft.has_state() {
-        let all_contacted = AtomicBool::new(membership.config.join.is_empty());
+    let expect = membership.replica.config.bootstrap_expect;
+    if !membership.cluster.raft.has_state() {
+        let all_contacted = AtomicBool::new(membership.replica.config.join.is_empty());
         let initial_voters = tokio::select! {
             ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => ids,
-            () = contact_join_addresses(&membership, &all_contacted), if !membership.config.join.is_empty() => None,
+            () = contact_join_addresses(&membership, &all_contacted), if !membership.replica.config.join.is_empty() => None,
             () = log_while_waiting(&membership), if expect == 0 => None,
             () = wait_for_membership(&membership) => None,
-            () = membership.stopping.cancelled() => return,
+            () = membership.replica.stopping.cancelled() => return,
         };
         if let Some(ids) = initial_voters {
             write_first_configuration(&membership, &ids).await;
@@ -214,19 +214,23 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     }
     tokio::select! {
         () = wait_for_membership(&membership) => {}
-        () = membership.stopping.cancelled() => return,
+        () = membership.replica.stopping.cancelled() => return,
     }
     // Gossip may drop the `bootstrapped` flag under load, so set it until it is visible.
-    while !membership.stopping.is_cancelled()
-        && membership.members.member(membership.id.as_str()).is_some_and(|own| !own.profile.bootstrapped)
+    while !membership.replica.stopping.is_cancelled()
+        && membership
+            .cluster
+            .members
+            .member(membership.cluster.id.as_str())
+            .is_some_and(|own| !own.profile.bootstrapped)
     {
-        membership.members.set_bootstrapped();
+        membership.cluster.members.set_bootstrapped();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn wait_for_membership(membership: &Membership) {
-    let mut metrics = membership.raft.metrics();
+    let mut metrics = membership.cluster.raft.metrics();
     // An error means that Raft has stopped; the caller finds out shortly.
     if metrics.wait_for(|metrics| !metrics.configuration.is_empty()).await.is_err() {
         std::future::pending::<()>().await;
@@ -243,10 +247,10 @@ async fn wait_for_candidates(
     let mut last_logged: Option<(BootstrapStatus, Instant)> = None;
     loop {
         let status = bootstrap_status(
-            &membership.members.list(),
-            membership.id.as_str(),
+            &membership.cluster.members.list(),
+            membership.cluster.id.as_str(),
             expect,
-            membership.members.is_joined(),
+            membership.cluster.members.is_joined(),
         );
         let since = match &observed {
             Some((previous, since)) if *previous == status => *since,
@@ -266,7 +270,7 @@ async fn wait_for_candidates(
         }
         let may_be_incomplete = expect == 1 || !all_contacted.load(Ordering::Relaxed);
         let settle = if may_be_incomplete { LONG_SETTLE_TIME } else { SETTLE_TIME };
-        let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.id.as_str());
+        let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.cluster.id.as_str());
         match status {
             BootstrapStatus::ClusterExists { .. } => return None,
             BootstrapStatus::Ready(mut ids) if since.elapsed() >= settle && is_first(&ids) => {
@@ -284,12 +288,12 @@ async fn wait_for_candidates(
 
 /// Asks all candidates whether this server may bootstrap, and withdraws the request unless all agree.
 async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String]) -> bool {
-    let list = membership.members.list();
-    let Some(own) = list.iter().find(|member| member.profile.id == membership.id.as_str()) else {
+    let list = membership.cluster.members.list();
+    let Some(own) = list.iter().find(|member| member.profile.id == membership.cluster.id.as_str()) else {
         return false;
     };
     let request = BootstrapRequest {
-        initiator: membership.id.to_string(),
+        initiator: membership.cluster.id.to_string(),
         generation: own.generation(),
         expect,
         candidates: candidate_ids.to_vec(),
@@ -301,7 +305,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     let others: Vec<MemberView> =
         candidates(&list).filter(|member| member.profile.id != own.profile.id).cloned().collect();
     let mut agreed = true;
-    let responses = send_to_candidates(&membership.peers, Method::PUT, &request, &others).await;
+    let responses = send_to_candidates(&membership.cluster.peers, Method::PUT, &request, &others).await;
     for other in &others {
         let objection = match responses.get(&other.profile.id).cloned() {
             Some(BootstrapResponse::Agrees) => continue,
@@ -319,10 +323,14 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     // A server that misses the withdrawal keeps refusing other initiators, so retry until all have received it.
     let mut pending = if agreed { Vec::new() } else { others };
     while !pending.is_empty() {
-        let acknowledged = send_to_candidates(&membership.peers, Method::DELETE, &request, &pending).await;
+        let acknowledged =
+            send_to_candidates(&membership.cluster.peers, Method::DELETE, &request, &pending).await;
         pending.retain(|other| {
-            let alive =
-                membership.members.member(&other.profile.id).is_some_and(|m| m.liveness == Liveness::Alive);
+            let alive = membership
+                .cluster
+                .members
+                .member(&other.profile.id)
+                .is_some_and(|m| m.liveness == Liveness::Alive);
             alive && !acknowledged.contains_key(&other.profile.id)
         });
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -334,13 +342,13 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
 }
 
 async fn write_first_configuration(membership: &Membership, ids: &[String]) {
-    let list = membership.members.list();
+    let list = membership.cluster.members.list();
     let servers = ids.iter().filter_map(|id| {
         let member = list.iter().find(|member| member.profile.id == *id)?;
         Some(Server::voter(id.as_str(), member.profile.raft?.to_string()))
     });
     let configuration = Configuration::new(servers.collect());
-    match membership.raft.bootstrap(configuration).await {
+    match membership.cluster.raft.bootstrap(configuration).await {
         Ok(()) => tracing::info!(servers = ?ids, "bootstrapped a new cluster"),
         Err(error) => tracing::error!(%error, "cannot bootstrap a cluster"),
     }

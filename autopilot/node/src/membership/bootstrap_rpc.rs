@@ -43,13 +43,13 @@ pub(super) async fn handle(membership: Arc<Membership>, call: Arc<Call>) -> Resu
 
 /// Evaluates the request on this server.
 pub(crate) fn agree(membership: &Membership, request: &BootstrapRequest) -> Result<(), String> {
-    if membership.raft.has_state() {
+    if membership.cluster.raft.has_state() {
         return Err("it is part of a cluster".to_owned());
     }
     membership.bootstrap_promise.lock().grant(
         request,
-        membership.config.bootstrap_expect,
-        &membership.members.list(),
+        membership.replica.config.bootstrap_expect,
+        &membership.cluster.members.list(),
     )
 }
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::Membership;
 use crate::peer_client::{Peer, cluster_of};
+use crate::replica::Replica;
 
 /// The timeout and retry interval for probing the other server. After an address change, peers briefly still list this
 /// server at the old address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resolves with advice for the operator once an older duplicate is found. Cancel safe.
-pub(crate) async fn detect(membership: &Membership) -> String {
-    let mut duplicates = membership.members.duplicate();
+pub(crate) async fn detect(replica: &Replica) -> String {
+    let mut duplicates = replica.cluster.members.duplicate();
     loop {
         let Ok(duplicate) = duplicates.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone())
         else {
@@ -24,18 +24,18 @@ pub(crate) async fn detect(membership: &Membership) -> String {
         };
         // A process's generation is derived from its start time, so the lower one belongs to the older process.
         let own_generation =
-            membership.members.member(membership.id.as_str()).map_or(0, |own| own.generation());
+            replica.cluster.members.member(replica.cluster.id.as_str()).map_or(0, |own| own.generation());
         let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);
         if let Some((duplicate, address)) =
             older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
-            && gossip_address_of(membership, address, PROBE_TIMEOUT).await == Some(duplicate.gossip)
+            && gossip_address_of(replica, address, PROBE_TIMEOUT).await == Some(duplicate.gossip)
         {
             return format!(
                 "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, clear \
                  it and restart this server; if both have the same --node-id, choose another",
                 duplicate.profile.name,
-                membership.id,
-                membership.config.data_dir.display()
+                replica.cluster.id,
+                replica.config.data_dir.display()
             );
         }
         tokio::time::sleep(PROBE_TIMEOUT).await;
@@ -43,14 +43,10 @@ pub(crate) async fn detect(membership: &Membership) -> String {
 }
 
 /// Asks the server at an HTTP address for its gossip address.
-async fn gossip_address_of(
-    membership: &Membership,
-    http: SocketAddr,
-    timeout: Duration,
-) -> Option<SocketAddr> {
+async fn gossip_address_of(replica: &Replica, http: SocketAddr, timeout: Duration) -> Option<SocketAddr> {
     let peer = Peer { id: None, http };
     let response =
-        membership.peers.get_ok(cluster_of(&membership.raft), &peer, "/v1/agent/self", timeout).await?;
+        replica.cluster.peers.get_ok(cluster_of(&replica.raft), &peer, "/v1/agent/self", timeout).await?;
     let response: Value = serde_json::from_slice(&response).ok()?;
     response["DebugConfig"]["GossipAddr"].as_str()?.parse().ok()
 }

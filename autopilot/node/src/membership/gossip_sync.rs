@@ -9,7 +9,7 @@ use super::Membership;
 
 /// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
-    let mut metrics = membership.raft.metrics();
+    let mut metrics = membership.cluster.raft.metrics();
     let mut current = Configuration::default();
     loop {
         let changed = metrics.wait_for(|metrics| {
@@ -21,7 +21,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
                 // Raft has stopped.
                 Err(_) => return,
             },
-            () = membership.stopping.cancelled() => return,
+            () = membership.replica.stopping.cancelled() => return,
         }
         if !current.servers().is_empty() {
             membership.resolver.set_has_state();
@@ -30,6 +30,6 @@ pub(crate) async fn run(membership: Arc<Membership>) {
             let address: SocketAddr = server.address.as_str().parse().ok()?;
             Some((server.id.to_string(), address))
         });
-        membership.members.follow_raft(current.cluster(), servers.collect()).await;
+        membership.cluster.members.follow_raft(current.cluster(), servers.collect()).await;
     }
 }

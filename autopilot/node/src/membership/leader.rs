@@ -17,7 +17,7 @@ use super::addresses::live_raft_address;
 use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
-use super::{Membership, earlier_version, format, missing_voters};
+use super::{Membership, missing_voters, policy_support};
 
 /// How often members are compared with the configuration when gossip reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
         let current = changes.borrow_and_update().clone();
-        membership.statuses.clear();
+        membership.formats.reset();
         let work = async {
             match &current {
                 Some(autopilot) => lead(&membership, autopilot).await,
@@ -41,13 +41,13 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         tokio::select! {
             () = work => {}
             changed = changes.changed() => if changed.is_err() { return },
-            () = membership.stopping.cancelled() => return,
+            () = membership.replica.stopping.cancelled() => return,
         }
     }
 }
 
 async fn lead(membership: &Membership, autopilot: &Autopilot) {
-    let mut member_list = membership.members.watch();
+    let mut member_list = membership.cluster.members.watch();
     let mut admission = Admission::default();
     let mut too_many_voters = ManyVoters::default();
     let mut lost_voters = missing_voters::Tracker::default();
@@ -57,12 +57,12 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
             // This server has left the cluster and stopped gossip, so no more events arrive.
             return std::future::pending().await;
         }
-        format::advance(membership).await;
+        membership.formats.advance().await;
         seed_configuration(membership).await;
         member_list.borrow_and_update();
         update_addresses(membership, autopilot).await;
         admission.poll(membership, autopilot).await;
-        too_many_voters.poll(membership.raft.configuration().configuration.voters_count());
+        too_many_voters.poll(membership.cluster.raft.configuration().configuration.voters_count());
         lost_voters.poll(membership, autopilot).await;
         let _ = tokio::time::timeout(POLL_INTERVAL, member_list.changed()).await;
     }
@@ -70,13 +70,13 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
 
 /// Updates the addresses in the configuration, as far as possible now.
 async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
-    let advertised = membership.members.list();
+    let advertised = membership.cluster.members.list();
     let advertised = advertised
         .iter()
         .filter_map(|member| Some((ServerId::from(member.profile.id.as_str()), live_raft_address(member)?)));
     let advertised: BTreeMap<ServerId, ServerAddress> = advertised.collect();
     loop {
-        let state = membership.raft.configuration();
+        let state = membership.cluster.raft.configuration();
         let moves = address_changes::next(&state.configuration, &advertised);
         let result = match moves.as_slice() {
             [] => return,
@@ -93,7 +93,7 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
             // it.
             cycle => {
                 let changes = cycle.iter().map(Move::change).collect();
-                let result = membership.raft.change_membership(changes, Some(state.index)).await;
+                let result = membership.cluster.raft.change_membership(changes, Some(state.index)).await;
                 for Move { id, from, to, .. } in cycle.iter().filter(|_| result.is_ok()) {
                     let text = format!("from {from} to {to}, in an exchange of addresses between members");
                     let _ = autopilot.add_server_note("address-changed", id.clone(), "requested", text);
@@ -113,7 +113,7 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
         if result.is_err() {
             return;
         }
-        let mut metrics = membership.raft.metrics();
+        let mut metrics = membership.cluster.raft.metrics();
         let applied = metrics.wait_for(|metrics| metrics.configuration_index > state.index);
         let _ = tokio::time::timeout(POLL_INTERVAL, applied).await;
     }
@@ -121,10 +121,10 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
 
 /// The first leader stores its own settings and policy as the shared configuration.
 async fn seed_configuration(membership: &Membership) {
-    if membership.control.state().autopilot.is_some() {
+    if membership.replica.control.state().autopilot.is_some() {
         return;
     }
-    let policy = match earlier_version::policy_incompatibility(membership)
+    let policy = match policy_support::policy_incompatibility(&membership.replica)
         .filter(|_| !membership.policy.is_default())
     {
         Some(incompatibility) => {
@@ -136,7 +136,9 @@ async fn seed_configuration(membership: &Membership) {
         None => membership.policy.clone(),
     };
     // A compare-and-set on the modify index, so that an existing configuration is kept.
-    if let Err(error) = membership.control.configure(membership.config.autopilot.clone(), policy, 0).await {
+    if let Err(error) =
+        membership.replica.control.configure(membership.replica.config.autopilot.clone(), policy, 0).await
+    {
         tracing::debug!(%error, "the autopilot configuration is not stored yet");
     }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(
         stage.send_replace(Stage::Staying);
         return Err(error);
     }
-    membership.members.leave().await;
+    membership.cluster.members.leave().await;
     stage.send_replace(Stage::Left);
     tracing::info!("left the cluster");
     Ok(())
@@ -49,7 +49,7 @@ pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(
 
 /// Asks the leader for removal until it succeeds or is refused.
 async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
-    let configuration = membership.raft.configuration().configuration;
+    let configuration = membership.cluster.raft.configuration().configuration;
     if configuration.is_empty() {
         // The server has not joined a cluster yet.
         return Ok(());
@@ -72,7 +72,7 @@ async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     match response {
         // This server is not in its own copy of the configuration, and no leader says otherwise.
         Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
-            if configuration.server(&membership.id).is_none() =>
+            if configuration.server(&membership.cluster.id).is_none() =>
         {
             Ok(())
         }
@@ -82,9 +82,9 @@ async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
 
 /// Leaves even if that is unsafe. The leader removes this server now, or once gossip reports that it has left.
 async fn leave_by_force(membership: &Arc<Membership>) {
-    let configuration = membership.raft.configuration().configuration;
-    let has_other_voters = configuration.voters().any(|voter| voter.id != membership.id);
-    if configuration.server(&membership.id).is_none() || !has_other_voters {
+    let configuration = membership.cluster.raft.configuration().configuration;
+    let has_other_voters = configuration.voters().any(|voter| voter.id != membership.cluster.id);
+    if configuration.server(&membership.cluster.id).is_none() || !has_other_voters {
         return;
     }
     match tokio::time::timeout(FORCED_TIMEOUT, requests::force_remove(membership)).await {

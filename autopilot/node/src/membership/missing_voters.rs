@@ -65,7 +65,7 @@ impl Tracker {
         }
         let is_short = state.stable_size.is_some_and(|size| state.voters.len() < size);
         let removed = if is_short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
-        let name = |id: &str| membership.members.name(id).unwrap_or_else(|| id.to_owned());
+        let name = |id: &str| membership.cluster.members.name(id).unwrap_or_else(|| id.to_owned());
         let warning = MissingVoters::detect(&state, removed, name);
         let counts = warning.as_ref().map(|warning| (warning.voters, warning.before));
         match &warning {

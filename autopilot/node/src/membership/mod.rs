@@ -2,16 +2,14 @@
 
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;
-pub(crate) mod builds;
 pub(crate) mod departure;
 pub(crate) mod duplicate_id;
-pub(crate) mod earlier_version;
 pub(crate) mod endpoints;
-pub(crate) mod format;
 pub(crate) mod gossip_sync;
 pub(crate) mod leader;
 pub(crate) mod leave;
 pub(crate) mod many_voters;
+pub(crate) mod policy_support;
 pub(crate) mod readiness;
 pub(crate) mod removed;
 pub(crate) mod shutdown;
@@ -26,6 +24,5 @@ mod missing_voters;
 mod no_leader;
 mod requests;
 mod state;
-mod statuses;
 
 pub(crate) use state::Membership;

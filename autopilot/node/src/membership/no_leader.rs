@@ -19,22 +19,27 @@ impl Membership {
 
 /// Returns the cause and the remedy; `None` if the client can only wait.
 pub(crate) fn cause(membership: &Membership) -> Option<String> {
-    if let Some(successor) = membership.raft.current_metrics().superseded_by {
+    if let Some(successor) = membership.cluster.raft.current_metrics().superseded_by {
         return Some(crate::read::superseded(successor));
     }
-    let (members, expect) = (membership.members.list(), membership.config.bootstrap_expect);
-    let configuration = membership.raft.configuration().configuration;
+    let (members, expect) = (membership.cluster.members.list(), membership.replica.config.bootstrap_expect);
+    let configuration = membership.cluster.raft.configuration().configuration;
     if configuration.is_empty() {
         return Some(match expect {
-            0 => explain_no_cluster(&members, membership.id.as_str()),
-            _ => bootstrap_status(&members, membership.id.as_str(), expect, membership.members.is_joined())
-                .text(expect),
+            0 => explain_no_cluster(&members, membership.cluster.id.as_str()),
+            _ => bootstrap_status(
+                &members,
+                membership.cluster.id.as_str(),
+                expect,
+                membership.cluster.members.is_joined(),
+            )
+            .text(expect),
         });
     }
     let removed = membership.diagnostics.removal_reason.lock().clone();
     match removed {
         Some(text) => Some(format!("this server is no longer a cluster member: {text}")),
-        None => voters_lost(&configuration, &members, &membership.id),
+        None => voters_lost(&configuration, &members, &membership.cluster.id),
     }
 }
 

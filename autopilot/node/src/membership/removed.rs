@@ -12,20 +12,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
 pub(crate) async fn watch(membership: Arc<Membership>) {
-    while membership.stopping.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        let metrics = membership.raft.current_metrics();
-        let is_member = metrics.configuration.server(&membership.id).is_some();
+    while membership.replica.stopping.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        let metrics = membership.cluster.raft.current_metrics();
+        let is_member = metrics.configuration.server(&membership.cluster.id).is_some();
         if is_member && metrics.leader.is_some() {
             *membership.diagnostics.removal_reason.lock() = None;
             continue;
         }
         let Some(Ok(removal)) =
-            membership.stopping.run_until_cancelled(requests::tombstone(&membership)).await
+            membership.replica.stopping.run_until_cancelled(requests::tombstone(&membership)).await
         else {
             continue;
         };
-        let own_generation =
-            membership.members.member(membership.id.as_str()).map(|member| member.generation());
+        let own_generation = membership
+            .cluster
+            .members
+            .member(membership.cluster.id.as_str())
+            .map(|member| member.generation());
         // Any generation but the removed one is admitted again.
         let removal =
             removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
@@ -40,7 +43,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
                 tracing::error!(
                     "this server is no longer a cluster member: {text}; to rejoin, restart it or run: autopilot \
                      operator autopilot readmit {}",
-                    membership.id
+                    membership.cluster.id
                 );
             } else {
                 tracing::warn!(

@@ -14,12 +14,17 @@ const PEER: &str = "/v1/operator/raft/peer";
 
 /// The query that names this server as both target and actor.
 fn self_query(membership: &Membership) -> String {
-    format!("id={}&by={}", encode(membership.id.as_str(), ""), encode(&membership.config.node_name, ""))
+    format!(
+        "id={}&by={}",
+        encode(membership.cluster.id.as_str(), ""),
+        encode(&membership.replica.config.node_name, "")
+    )
 }
 
 /// Asks for this server's removal, even if the quorum needs it.
 pub(super) async fn force_remove(membership: &Membership) -> Result<(), ApiError> {
     membership
+        .cluster
         .leader
         .call_ok(Method::DELETE, PEER, &format!("{}&force", self_query(membership)))
         .await
@@ -39,12 +44,13 @@ pub(super) async fn leave_now(membership: &Membership, urgent: bool) -> Result<(
 async fn request_leave(membership: &Membership, options: &str) -> Result<(), LeaveError> {
     // A leader that runs the project's first release ignores `leave` and removes the server at once.
     let query = format!("{}&leave&{options}", self_query(membership));
-    let reply = membership.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
-        ApiError::NoLeader => LeaveError::NoLeader {
-            why: no_leader::cause(membership).map_or_else(String::new, |cause| format!(": {cause}")),
-        },
-        error => LeaveError::Unknown { why: error.to_string() },
-    })?;
+    let reply =
+        membership.cluster.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
+            ApiError::NoLeader => LeaveError::NoLeader {
+                why: no_leader::cause(membership).map_or_else(String::new, |cause| format!(": {cause}")),
+            },
+            error => LeaveError::Unknown { why: error.to_string() },
+        })?;
     let text = String::from_utf8_lossy(&reply.body).into_owned();
     match reply.status {
         StatusCode::OK => Ok(()),
@@ -56,10 +62,11 @@ async fn request_leave(membership: &Membership, options: &str) -> Result<(), Lea
 pub(super) async fn approve_stop(membership: &Membership) -> Result<Stop, ApiError> {
     let query = format!(
         "server={}&by={}",
-        encode(membership.id.as_str(), ""),
-        encode(&membership.config.node_name, "")
+        encode(membership.cluster.id.as_str(), ""),
+        encode(&membership.replica.config.node_name, "")
     );
-    let reply = membership.leader.call(Method::PUT, "/v1/operator/autopilot/safe-to-stop", &query).await?;
+    let reply =
+        membership.cluster.leader.call(Method::PUT, "/v1/operator/autopilot/safe-to-stop", &query).await?;
     serde_json::from_slice(&reply.body)
         .map_err(|_| ApiError::Failed(String::from_utf8_lossy(&reply.body).into_owned()))
 }
@@ -74,8 +81,9 @@ fn reasons(response: &str) -> String {
 
 /// Returns `None` if this server was not removed.
 pub(super) async fn tombstone(membership: &Membership) -> Result<Option<Removed>, ApiError> {
-    let query = format!("server={}", encode(membership.id.as_str(), ""));
-    let body = membership.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
+    let query = format!("server={}", encode(membership.cluster.id.as_str(), ""));
+    let body =
+        membership.cluster.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;
     let removals: Vec<Removed> =
         serde_json::from_slice(&body).map_err(|error| ApiError::Failed(error.to_string()))?;
     Ok(removals.into_iter().next())

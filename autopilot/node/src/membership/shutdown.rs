@@ -26,16 +26,19 @@ pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
 async fn request_approval(membership: &Membership, urgent_at: Instant) {
     let mut logged = false;
     loop {
-        let configuration = membership.raft.configuration().configuration;
+        let configuration = membership.cluster.raft.configuration().configuration;
         // With fewer than three voters no stop is safe, so waiting gains nothing.
-        if configuration.voters_count() < 3 || configuration.server(&membership.id).is_none() {
+        if configuration.voters_count() < 3 || configuration.server(&membership.cluster.id).is_none() {
             return;
         }
         let blocked = match requests::approve_stop(membership).await {
             Ok(stop) if stop.safe => return,
             Ok(stop) if stop.reasons.iter().all(|reason| reason.code == "is-leader") => {
-                match transfer::to_best_candidate(&membership.raft, membership.supervisor.current().as_ref())
-                    .await
+                match transfer::to_best_candidate(
+                    &membership.cluster.raft,
+                    membership.supervisor.current().as_ref(),
+                )
+                .await
                 {
                     Ok(()) => continue,
                     Err(error) => error.to_string(),

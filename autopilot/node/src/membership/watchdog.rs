@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::{LogIndex, Role};
 use tokio::runtime::Handle;
 
-use super::Membership;
+use crate::replica::Replica;
 
 const TICK: Duration = Duration::from_millis(250);
 /// The ticks without progress after which the server counts as stalled: 3.5 s, as for a disk. Counting ticks instead of
@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(250);
 const STALLED_TICKS: u32 = 14;
 
 /// Runs until the server stops. `runtime` is the application's runtime, which is checked for being blocked.
-pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
+pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
     // An empty task that does not finish shows that the runtime is blocked.
     let (mut probe, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
@@ -25,7 +25,7 @@ pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
         if probe.is_finished() {
             (probe, blocked_ticks) = (runtime.spawn(async {}), 0);
         }
-        let metrics = membership.raft.current_metrics();
+        let metrics = replica.raft.current_metrics();
         let is_restoring = metrics.snapshot_index > metrics.applied_index;
         // A leader restores a backup before its followers can, so none of them could do better.
         let is_exempt = is_restoring && metrics.role == Role::Leader;
@@ -38,7 +38,7 @@ pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
         ];
         let stall = problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem));
-        let before = std::mem::replace(&mut *membership.diagnostics.stall_reason.lock(), stall);
+        let before = std::mem::replace(&mut *replica.progress.stall_reason.lock(), stall);
         match stall {
             _ if stall == before => {}
             Some(problem) => tracing::warn!("this server cannot serve proposals: {problem}"),

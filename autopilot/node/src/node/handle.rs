@@ -24,9 +24,10 @@ use crate::application::Application;
 use crate::config::{AgentConfig, Setup};
 use crate::gossip::Members;
 
+use crate::formats;
 use crate::machine::{Controlled, Raw};
 use crate::membership::departure::Stage;
-use crate::membership::{duplicate_id, format};
+use crate::membership::duplicate_id;
 use crate::proposer::{Fence, Proposer};
 use crate::server::Server;
 use crate::server::reload::log_refusal;
@@ -140,7 +141,7 @@ impl<S> Node<S> {
     ) -> Result<T, ApiError> {
         let reply = self
             .server
-            .membership
+            .cluster
             .leader
             .call(method, path, query)
             .await
@@ -179,31 +180,31 @@ impl<S> Node<S> {
     /// Returns this server's permanent id in the Raft configuration.
     #[must_use]
     pub fn id(&self) -> &ServerId {
-        &self.server.membership.id
+        &self.server.cluster.id
     }
 
     /// Returns the advertised addresses.
     #[must_use]
     pub fn addresses(&self) -> Addresses {
-        self.server.membership.addresses
+        self.server.replica.addresses
     }
 
     /// Returns the application's name and version.
     #[must_use]
     pub fn application(&self) -> &Application {
-        &self.server.membership.application
+        &self.server.replica.application
     }
 
     /// Returns the configuration that the server started with.
     #[must_use]
     pub fn config(&self) -> &AgentConfig {
-        &self.server.membership.config
+        &self.server.replica.config
     }
 
     /// Returns the Raft handle. Commands that are proposed through it are neither checked nor deduplicated.
     #[must_use]
     pub fn raft(&self) -> &Raft {
-        &self.server.membership.raft
+        &self.server.cluster.raft
     }
 
     /// Returns the running autopilot; `None` unless this server leads.
@@ -215,7 +216,7 @@ impl<S> Node<S> {
     /// Returns the gossip handle.
     #[must_use]
     pub fn members(&self) -> &Members {
-        &self.server.membership.members
+        &self.server.cluster.members
     }
 
     /// Returns the operator API.
@@ -274,7 +275,7 @@ impl<S> Node<S> {
 
     /// Resolves once the server begins to stop. Cancel safe.
     pub async fn stopping(&self) {
-        self.server.membership.stopping.cancelled().await;
+        self.server.replica.stopping.cancelled().await;
     }
 
     /// Resolves once the server has left at an operator's request. Call [`Node::leave`] then. Cancel safe.
@@ -293,7 +294,7 @@ impl<S> Node<S> {
     /// Resolves with advice for the operator once an older running server turns out to have the same id. Call
     /// [`Node::stop`] then. Cancel safe.
     pub async fn duplicate_id(&self) -> String {
-        duplicate_id::detect(&self.server.membership).await
+        duplicate_id::detect(&self.server.replica).await
     }
 
     /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader of
@@ -310,13 +311,13 @@ impl<S> Node<S> {
     /// # Errors
     /// The same as for [`Node::check_format`].
     pub async fn check_support(&self, format: u32) -> Result<(), String> {
-        format::incompatibility(&self.server.membership, format).await.map_or(Ok(()), Err)
+        formats::incompatibility(&self.server.replica, format).await.map_or(Ok(()), Err)
     }
 
     /// Returns the highest format that every member has advertised. Unlike [`Node::check_support`], it asks no server.
     #[must_use]
     pub fn advertised_format(&self) -> u32 {
-        format::highest_advertised(&self.server.membership)
+        formats::highest_advertised(&self.server.replica)
     }
 
     /// Returns the name of the server to which the client sent this request. A client can forge it.
@@ -398,7 +399,7 @@ impl<S> Node<S> {
             () = self.stop() => {}
             () = shutdown => {}
         }
-        let failure = self.server.membership.progress.failure.get().cloned();
+        let failure = self.server.replica.progress.failure.get().cloned();
         Err(failure.map_or_else(
             || RunError::StorageFailed(self.config().data_dir.clone()),
             RunError::ApplicationFailed,

@@ -52,7 +52,7 @@ impl<S: TypedState> Node<S> {
         let required = S::format_of(command);
         // The log may turn out to be that of a byte-level version, which would apply these bytes unchecked.
         if self.application().is_durable
-            && !self.server.membership.progress.is_initialized.load(Ordering::Acquire)
+            && !self.server.replica.progress.is_initialized.load(Ordering::Acquire)
         {
             self.catch_up().await?;
         }
@@ -72,7 +72,7 @@ impl<S: TypedState> Node<S> {
     /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log.
     #[must_use]
     pub fn format(&self) -> u32 {
-        self.server.membership.progress.format()
+        self.server.replica.progress.format()
     }
 
     /// Reads the state once it includes every command that was acknowledged before this call, on any server. `query`
@@ -104,7 +104,7 @@ impl<S: TypedState> Node<S> {
     /// # Errors
     /// As [`Node::wait_for`].
     pub async fn wait_for_index(&self, index: CommandIndex) -> Result<(), ApiError> {
-        let last_command = &self.server.membership.progress.index;
+        let last_command = &self.server.replica.progress.index;
         let applied =
             || self.raft().current_metrics().applied_index.0.max(last_command.load(Ordering::Acquire));
         self.wait(|| (applied() >= index.log_index().0).then_some(())).await

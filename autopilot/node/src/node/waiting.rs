@@ -16,7 +16,12 @@ const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
 impl<S> Node<S> {
     async fn unless_halted<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
         let membership = &self.server.membership;
-        membership.halted.run_until_cancelled(wait).await.unwrap_or_else(|| Err(membership.halted_error()))
+        membership
+            .replica
+            .halted
+            .run_until_cancelled(wait)
+            .await
+            .unwrap_or_else(|| Err(membership.replica.halted_error()))
     }
 
     /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with
@@ -27,7 +32,7 @@ impl<S> Node<S> {
     pub async fn ready(&self) -> Result<(), ApiError> {
         let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
         // The first leader has replicated autopilot's configuration.
-        let is_configured = || self.server.membership.control.state().autopilot.is_some();
+        let is_configured = || self.server.replica.control.state().autopilot.is_some();
         self.unless_halted(async {
             while !(is_member() && is_configured() && self.raft().linearizable_read().await.is_ok()) {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -72,7 +77,7 @@ impl<S> Node<S> {
         let membership = &self.server.membership;
         self.unless_halted(async {
             loop {
-                let mut changed = pin!(membership.progress.changed.notified());
+                let mut changed = pin!(membership.replica.progress.changed.notified());
                 changed.as_mut().enable();
                 if let Ok(Some(value)) = crate::read::local(self.raft(), &mut check) {
                     return Ok(value);

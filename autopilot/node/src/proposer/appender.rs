@@ -15,10 +15,12 @@ use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
 
 use super::batch::{self, Outbox, Outcome};
 use crate::disk::DiskGuard;
+use crate::formats::Formats;
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
-use crate::membership::{Membership, builds};
+use crate::replica::Replica;
+use crate::reports::builds;
 use crate::reports::report;
 use crate::server::Server;
 
@@ -56,7 +58,8 @@ pub(super) enum Origin {
 }
 
 pub(super) struct Appender {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
+    formats: Arc<Formats>,
     disk: Arc<DiskGuard>,
     check: CommandCheck,
     /// Commands that the members with another build must first try to decode.
@@ -68,14 +71,14 @@ pub(super) struct Appender {
 
 impl Appender {
     pub(super) fn start(server: &Server, check: CommandCheck) -> Self {
-        let membership = Arc::clone(&server.membership);
+        let replica = Arc::clone(&server.replica);
         let (to_check, task) = Outbox::new(batch::REQUESTS_MAX, {
-            let membership = Arc::clone(&membership);
-            move |body, length| check_on_members(Arc::clone(&membership), body, length)
+            let replica = Arc::clone(&replica);
+            move |body, length| check_on_members(Arc::clone(&replica), body, length)
         });
         server.spawn(task);
         let packer = || {
-            let raft = membership.raft.clone();
+            let raft = replica.raft.clone();
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
         };
         let ((local_to_pack, local_task), (forwarded_to_pack, forwarded_task)) = (packer(), packer());
@@ -83,14 +86,22 @@ impl Appender {
         // the commands in flight get their responses.
         server.runtimes.application.spawn(local_task);
         server.runtimes.node.handle.spawn(forwarded_task);
-        Self { membership, disk: Arc::clone(&server.disk), check, to_check, local_to_pack, forwarded_to_pack }
+        Self {
+            replica,
+            formats: Arc::clone(&server.membership.formats),
+            disk: Arc::clone(&server.disk),
+            check,
+            to_check,
+            local_to_pack,
+            forwarded_to_pack,
+        }
     }
 
     /// Fails unless this server can apply the command.
     pub(super) fn validate(&self, command: &[u8]) -> Result<(), ApiError> {
         check_size(command)?;
         (self.check)(command).map_err(|error| {
-            let name = &self.membership.config.node_name;
+            let name = &self.replica.config.node_name;
             ApiError::BadRequest(format!(
                 "server {name} cannot decode the command, so it was not proposed: {error}"
             ))
@@ -106,7 +117,7 @@ impl Appender {
         }
         let (session, meta) = CommandMeta::split(&extensions);
         let build_id = meta.map_or(0, |meta| meta.build_id);
-        if build_id != 0 && build_id == self.membership.application.build_id {
+        if build_id != 0 && build_id == self.replica.application.build_id {
             check_size(&data)?;
         } else if !Session::is_opening(session) {
             self.validate(&data)?;
@@ -116,20 +127,21 @@ impl Appender {
 
     /// Appends a command that this server can apply.
     pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
-        let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
+        let Replica { application, config, progress, raft, .. } = &*self.replica;
+        let reports = &self.replica.cluster.reports;
         self.disk.check()?;
         if application.is_typed()
             && !progress.is_initialized.load(Ordering::Acquire)
-            && !statuses.initial_state_proposed.load(Ordering::Acquire)
+            && !self.formats.initial_state_proposed.load(Ordering::Acquire)
         {
             return Err(ApiError::Unavailable("the leader has not stored the initial state yet".to_owned()));
         }
         if application.checks_commands
-            && !statuses.all_same_build.load(Ordering::Acquire)
+            && !reports.all_same_build.load(Ordering::Acquire)
             && !Session::is_opening(session)
         {
             let checked = self.to_check.send(data.clone(), Bytes::new()).await;
-            checked.unwrap_or_else(|| Err(self.membership.halted_error()))?;
+            checked.unwrap_or_else(|| Err(self.replica.halted_error()))?;
         }
         let (build_id, to_pack) = match origin {
             Origin::Forwarded { build_id } => (build_id, &self.forwarded_to_pack),
@@ -151,9 +163,8 @@ impl Appender {
             // A request to open a session needs its own entry, whose index becomes the session id.
             _ if may_pack && !Session::is_opening(session) => {
                 let outcome = to_pack.send(data, extensions).await;
-                outcome.unwrap_or_else(|| {
-                    Err(ApiError::OutcomeUnknown(self.membership.halted_error().to_string()))
-                })
+                outcome
+                    .unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.replica.halted_error().to_string())))
             }
             _ => outcome(raft.propose_with(data, extensions).await),
         }
@@ -191,13 +202,13 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 ///
 /// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes.
 /// If it cannot decode a command later, it stops with its data intact.
-async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usize) -> Vec<Outcome> {
-    let checks = builds::other_builds(&membership).into_iter().map(async |(id, member)| {
-        let peer = membership.leader.http_of(&member)?;
+async fn check_on_members(replica: Arc<Replica>, body: Bytes, length: usize) -> Vec<Outcome> {
+    let checks = builds::other_builds(&replica).into_iter().map(async |(id, member)| {
+        let peer = replica.cluster.leader.http_of(&member)?;
         let response =
-            membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
+            replica.cluster.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
         if response.is_err() {
-            membership.reports.record_failure(id, member.generation(), BTreeMap::new());
+            replica.cluster.reports.record_failure(id, member.generation(), BTreeMap::new());
         }
         Some(batch::outcomes(Ok(response.ok()?), length))
     });

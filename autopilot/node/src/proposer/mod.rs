@@ -24,8 +24,8 @@ use self::appender::{Appender, Origin};
 use self::batch::{Outbox, Outcome};
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
-use crate::membership::Membership;
 use crate::peer_client::LeaderClient;
+use crate::replica::Replica;
 use crate::server::Server;
 
 /// How long a proposal or a read is retried.
@@ -35,7 +35,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const SESSIONS_MAX: usize = 256;
 
 pub(crate) struct Proposer {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     metrics: watch::Receiver<Arc<Metrics>>,
     appender: Appender,
     /// One permit per proposal in flight.
@@ -66,15 +66,15 @@ struct Attempts {
 impl Proposer {
     /// Returns the proposer, and the endpoints at which other servers forward and check commands.
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
-        let membership = Arc::clone(&server.membership);
-        let (leader, metrics) = (membership.leader.clone(), membership.raft.metrics());
+        let replica = Arc::clone(&server.replica);
+        let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.metrics());
         let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
             forward(leader.clone(), metrics.clone(), body, length)
         });
         server.spawn(task);
         let proposer = Arc::new(Self {
-            metrics: membership.raft.metrics(),
-            membership,
+            metrics: replica.raft.metrics(),
+            replica,
             appender: Appender::start(server, check),
             permits: Semaphore::new(SESSIONS_MAX),
             idle: Mutex::default(),
@@ -100,7 +100,7 @@ impl Proposer {
     /// With a `fence`, the command is appended only by this server, within that period.
     pub(crate) async fn propose(&self, command: Bytes, fence: Option<Fence>) -> Outcome {
         // If the application uses serde types, encoding the command has already checked that it decodes.
-        if self.membership.application.is_typed() {
+        if self.replica.application.is_typed() {
             appender::check_size(&command)?;
         } else {
             self.appender.validate(&command)?;
@@ -129,7 +129,7 @@ impl Proposer {
     /// Appends the command only within the period of `fence`. It needs no session, because it never retries an
     /// attempt that may have been appended.
     async fn fenced(&self, command: Bytes, fence: Fence, attempts: &mut Attempts) -> Outcome {
-        let Membership { raft, halted, .. } = &*self.membership;
+        let Replica { raft, halted, .. } = &*self.replica;
         let _permit = self.permits.acquire().await;
         while !halted.is_cancelled() {
             if Fence::of(&raft.current_metrics()) != Some(fence) {
@@ -147,7 +147,7 @@ impl Proposer {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(self.membership.halted_error())
+        Err(self.replica.halted_error())
     }
 
     async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
@@ -198,7 +198,7 @@ impl Proposer {
         uncertain: &mut bool,
         last_error: &mut Option<ApiError>,
     ) -> Result<Bytes, ApiError> {
-        while !self.membership.halted.is_cancelled() {
+        while !self.replica.halted.is_cancelled() {
             // The deadline may cancel the attempt.
             let before = std::mem::replace(uncertain, true);
             let result = self.send(data.clone(), extensions).await;
@@ -210,13 +210,13 @@ impl Proposer {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(self.membership.halted_error())
+        Err(self.replica.halted_error())
     }
 
     /// Appends the entry on the leader, or forwards it there. For an application with serde types, a forwarded entry
     /// carries this server's build id: servers with the same id need not check that it decodes.
     async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
-        let application = &self.membership.application;
+        let application = &self.replica.application;
         if self.metrics.borrow().role == Role::Leader {
             return self.appender.append(data, session, Origin::Local).await;
         }
@@ -225,7 +225,7 @@ impl Proposer {
             false => session.clone(),
         };
         let outcome = self.to_forward.send(data, extensions).await;
-        outcome.unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.membership.halted_error().to_string())))
+        outcome.unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.replica.halted_error().to_string())))
     }
 }
 

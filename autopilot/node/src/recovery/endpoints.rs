@@ -16,13 +16,13 @@ use tokio::time::Instant;
 
 use super::{report, summary};
 use crate::backup::archive;
-use crate::membership::Membership;
 use crate::peer_client::Peer;
 use crate::repair::download::Download;
 use crate::repair::events::{Events, Repair};
 use crate::repair::handle::{Repairer, Request};
 use crate::repair::old_state;
 use crate::repair::transfer::SnapshotKind;
+use crate::replica::Replica;
 
 const PATH: &str = "/v1/operator/raft/recover";
 /// How long a step waits for a busy server, and the recovery for the first leader.
@@ -40,7 +40,7 @@ struct Step {
 }
 
 pub(crate) struct Recoverer {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     repairer: Repairer,
     events: Events,
     /// Held while this server coordinates a recovery.
@@ -50,12 +50,12 @@ pub(crate) struct Recoverer {
 }
 
 /// There is no leader, so the receiving server handles each request.
-pub(crate) fn all(membership: Arc<Membership>, repairer: Repairer, events: Events) -> Vec<Endpoint> {
+pub(crate) fn all(replica: Arc<Replica>, repairer: Repairer, events: Events) -> Vec<Endpoint> {
     let recoverer =
-        Recoverer { membership, repairer, events, running: Mutex::default(), stepping: Mutex::default() };
+        Recoverer { replica, repairer, events, running: Mutex::default(), stepping: Mutex::default() };
     let show = async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &it.plan(&call).await?.1));
     let report =
-        async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &report::own(&it.membership)));
+        async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &report::own(&it.replica)));
     Routes::new(Arc::new(recoverer))
         .route(Method::GET, PATH, Place::Local, Permission::Operate, show)
         .route(Method::POST, PATH, Place::Local, Permission::Operate, |it: Arc<Recoverer>, call| {
@@ -83,8 +83,8 @@ impl Recoverer {
     /// The parameter `lost` names the servers that the operator declares lost.
     async fn plan(&self, call: &Call) -> Result<(Plan, RecoveryPlan), ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
-        let responses = report::collect(&self.membership).await;
-        let plan = plan::decide(&self.membership.id, &responses, &declared_lost)
+        let responses = report::collect(&self.replica).await;
+        let plan = plan::decide(&self.replica.cluster.id, &responses, &declared_lost)
             .map_err(|reason| refused(&reason))?;
         let summary = summary::of(&plan, &responses);
         Ok((plan, summary))
@@ -103,7 +103,7 @@ impl Recoverer {
         if summary.id != confirmed {
             return Err(refused("the plan is no longer the confirmed one; review it again"));
         }
-        let result = self.membership.stopping.run_until_cancelled(self.run(&plan, &by)).await;
+        let result = self.replica.stopping.run_until_cancelled(self.run(&plan, &by)).await;
         result.unwrap_or_else(|| Err("this server is stopping".to_owned())).map_err(|error| {
             ApiError::OutcomeUnknown(format!("the recovery is incomplete, and changes may have been made: {error}; repeat it, which is safe"))
         })?;
@@ -118,7 +118,7 @@ impl Recoverer {
         }
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            let response = report::fetch(&self.membership, &source.id, Some(&source.address)).await;
+            let response = report::fetch(&self.replica, &source.id, Some(&source.address)).await;
             if response.report().is_some_and(|report| report.leader.is_some()) {
                 return Ok(());
             }
@@ -128,19 +128,24 @@ impl Recoverer {
     }
 
     fn peer(&self, id: &ServerId, address: &ServerAddress) -> Result<Peer, String> {
-        report::peer(&self.membership, id, Some(address))
+        report::peer(&self.replica, id, Some(address))
             .ok_or_else(|| format!("the HTTP address of {id} is unknown"))
     }
 
     async fn send_step(&self, survivor: &Report, by: &str, action: Action) -> Result<(), String> {
         let step = Step { id: survivor.id.clone(), expected: survivor.last, by: by.to_owned(), action };
-        let result = if survivor.id == self.membership.id {
+        let result = if survivor.id == self.replica.cluster.id {
             self.take_step(step).await.map_err(|failure| failure.text)
         } else {
             let peer = self.peer(&survivor.id, &survivor.address)?;
-            self.membership.peers.call::<bool>(None, &peer, Method::PUT, report::PATH, &step).await.map(drop)
+            self.replica
+                .cluster
+                .peers
+                .call::<bool>(None, &peer, Method::PUT, report::PATH, &step)
+                .await
+                .map(drop)
         };
-        result.map_err(|error| format!("{}: {error}", self.membership.name(&survivor.id)))
+        result.map_err(|error| format!("{}: {error}", self.replica.cluster.name(&survivor.id)))
     }
 
     async fn serve_step(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -151,16 +156,16 @@ impl Recoverer {
     }
 
     async fn take_step(&self, Step { id, expected, by, action }: Step) -> Result<(), Failure> {
-        let membership = &*self.membership;
+        let replica = &*self.replica;
         let _stepping = self.stepping.try_lock().map_err(|_| "it is still taking a step of a recovery")?;
-        if id != membership.id || membership.raft.current_metrics().leader.is_some() {
+        if id != replica.cluster.id || replica.raft.current_metrics().leader.is_some() {
             return Err("it is not the leaderless server of the plan".into());
         }
         let text = match &action {
             Action::Bootstrap(members) => {
                 self.prepare_bootstrap().await?;
                 let names: Vec<_> =
-                    members.servers().iter().map(|server| membership.name(&server.id)).collect();
+                    members.servers().iter().map(|server| replica.cluster.name(&server.id)).collect();
                 format!(
                     "its log up to index {} is kept, and the members are now {}",
                     expected.index,
@@ -168,8 +173,8 @@ impl Recoverer {
                 )
             }
             Action::Join { source, .. } => {
-                let saved_state = old_state::save(membership).await;
-                format!("it took the recovered state of {}; {saved_state}", membership.name(source))
+                let saved_state = old_state::save(replica).await;
+                format!("it took the recovered state of {}; {saved_state}", replica.cluster.name(source))
             }
         };
         let deadline = Instant::now() + TIMEOUT;
@@ -186,7 +191,7 @@ impl Recoverer {
 
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.
     async fn prepare_bootstrap(&self) -> Result<(), Failure> {
-        let Membership { application, budget, raft, .. } = &*self.membership;
+        let Replica { application, budget, raft, .. } = &*self.replica;
         // A state machine on disk needs a snapshot to return to after a crash. One also makes the estimate exact.
         let is_in_memory = application.is_typed_in_memory() || application.is_builtin_kv_store();
         if budget.make_room_for_own().await.is_err() || !is_in_memory {
@@ -196,7 +201,8 @@ impl Recoverer {
     }
 
     async fn attempt(&self, expected: EntryId, action: &Action) -> Result<Result<(), RepairError>, Failure> {
-        let Membership { raft, peers, budget, .. } = &*self.membership;
+        let Replica { raft, budget, .. } = &*self.replica;
+        let peers = &self.replica.cluster.peers;
         match action {
             Action::Bootstrap(members) => Ok(raft.recover(expected, members.clone()).await),
             Action::Join { source, address, is_initial_member } => {

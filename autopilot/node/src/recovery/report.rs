@@ -11,18 +11,18 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::gossip::Liveness;
-use crate::membership::Membership;
-use crate::peer_client::Peer;
+use crate::peer_client::{Peer, PeerClient};
+use crate::replica::Replica;
 
 pub(super) const PATH: &str = "/v1/agent/recovery";
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn own(membership: &Membership) -> Report {
-    let metrics = membership.raft.current_metrics();
-    let ids = metrics.configuration.all_servers().map(|server| &server.id).chain([&membership.id]);
+pub(super) fn own(replica: &Replica) -> Report {
+    let metrics = replica.raft.current_metrics();
+    let ids = metrics.configuration.all_servers().map(|server| &server.id).chain([&replica.cluster.id]);
     Report {
-        id: membership.id.clone(),
-        address: membership.raft.address().clone(),
+        id: replica.cluster.id.clone(),
+        address: replica.raft.address().clone(),
         last: metrics.last,
         configuration: metrics.configuration.clone(),
         incarnation: metrics.incarnation,
@@ -30,13 +30,14 @@ pub(super) fn own(membership: &Membership) -> Report {
         is_quarantined: metrics.quarantined,
         is_superseded: metrics.superseded_by.is_some(),
         records_ancestor: true,
-        names: ids.map(|id| (id.clone(), membership.name(id))).collect(),
+        names: ids.map(|id| (id.clone(), replica.cluster.name(id))).collect(),
     }
 }
 
 /// Returns a server's last known HTTP endpoint, or else assumes this server's port on its Raft host.
-pub(super) fn peer(membership: &Membership, id: &ServerId, raft: Option<&ServerAddress>) -> Option<Peer> {
-    let Membership { members, addresses, .. } = membership;
+pub(super) fn peer(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Option<Peer> {
+    let members = &replica.cluster.members;
+    let addresses = &replica.addresses;
     let guess = || {
         Some(std::net::SocketAddr::new(
             raft?.as_str().parse::<std::net::SocketAddr>().ok()?.ip(),
@@ -52,12 +53,12 @@ pub(super) fn peer(membership: &Membership, id: &ServerId, raft: Option<&ServerA
 
 /// Asks one server for its report. The request carries no cluster id, because the server may already belong to the
 /// recovered cluster. `raft` is its Raft address, if known.
-pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
-    if *id == membership.id {
-        return Response::Report(own(membership).into());
+pub(super) async fn fetch(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
+    if *id == replica.cluster.id {
+        return Response::Report(own(replica).into());
     }
-    let response = match peer(membership, id, raft) {
-        Some(peer) => fetch_from(membership, &peer).await,
+    let response = match peer(replica, id, raft) {
+        Some(peer) => fetch_from(&replica.cluster.peers, &peer).await,
         None => Response::Unreachable,
     };
     let (Response::Unreachable, Some(raft)) = (&response, raft) else { return response };
@@ -66,7 +67,7 @@ pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&
 }
 
 /// Only a response that shows the peer's id counts, because another server may have taken its address.
-pub(super) async fn fetch_from(Membership { peers, .. }: &Membership, peer: &Peer) -> Response {
+pub(super) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
     let Some((status, body)) = peers.get(None, peer, PATH, TIMEOUT).await else {
         return Response::Unreachable;
     };
@@ -90,10 +91,10 @@ pub(super) async fn fetch_from(Membership { peers, .. }: &Membership, peer: &Pee
 }
 
 /// Asks every server that gossip or the configuration of a survivor lists, unless an operator has removed it.
-pub(super) async fn collect(membership: &Membership) -> BTreeMap<ServerId, Response> {
-    let mut responses = BTreeMap::from([(membership.id.clone(), Response::Report(own(membership).into()))]);
-    let members = membership.members.list();
-    let removed = membership.control.state().kept_out;
+pub(super) async fn collect(replica: &Replica) -> BTreeMap<ServerId, Response> {
+    let mut responses = BTreeMap::from([(replica.cluster.id.clone(), Response::Report(own(replica).into()))]);
+    let members = replica.cluster.members.list();
+    let removed = replica.control.state().kept_out;
     let alive = members
         .iter()
         .filter(|it| it.liveness == Liveness::Alive && removed.get(&it.profile.id) != Some(&it.generation()));
@@ -110,7 +111,7 @@ pub(super) async fn collect(membership: &Membership) -> BTreeMap<ServerId, Respo
             return responses;
         }
         let requests =
-            next.iter().map(async |(id, raft)| (id.clone(), fetch(membership, id, raft.as_ref()).await));
+            next.iter().map(async |(id, raft)| (id.clone(), fetch(replica, id, raft.as_ref()).await));
         responses.extend(join_all(requests).await);
     }
 }

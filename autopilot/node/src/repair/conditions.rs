@@ -8,34 +8,39 @@ use autopilot_operator::api::repair::Backup;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::duration;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::handle::Repairer;
 use crate::backup::schedule::Schedule;
 use crate::backup::status::BackupStatus;
-use crate::membership::Membership;
+use crate::replica::Replica;
 use crate::reports::fetch::fetch;
 
 pub(crate) struct Conditions {
-    pub(crate) membership: Arc<Membership>,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) repairer: Repairer,
     pub(crate) schedule: Arc<Schedule>,
+    /// The warning about running servers from the other side of a recovery.
+    pub(crate) relatives: Arc<Mutex<Option<String>>>,
 }
 
 impl Conditions {
     /// Asks the live members now. Unlike the poll of the reports, this also works on a follower.
     pub(crate) async fn backups_of_others(self: Arc<Self>) -> Vec<BackupStatus> {
-        let (membership, configuration) =
-            (&*self.membership, self.membership.raft.configuration().configuration);
+        let (replica, configuration) = (&*self.replica, self.replica.raft.configuration().configuration);
         let ids = configuration.all_servers().map(|server| &server.id);
-        let live = ids.filter(|id| **id != membership.id && membership.live_peer(id).is_some());
-        let reports = join_all(live.map(|id| fetch(membership, id))).await;
+        let live = ids.filter(|id| **id != replica.cluster.id && replica.cluster.live_peer(id).is_some());
+        let reports = join_all(live.map(|id| fetch(&replica.cluster, id))).await;
         reports.into_iter().flatten().map(|report| report.backup).collect()
     }
 
     /// The status with the latest known backup and the shortest interval of any member.
     fn cluster_backups(&self) -> Option<BackupStatus> {
-        let others =
-            self.membership.reports.select(|it| (it.id != self.membership.id).then(|| it.backup.clone()));
+        let others = self
+            .replica
+            .cluster
+            .reports
+            .select(|it| (it.id != self.replica.cluster.id).then(|| it.backup.clone()));
         let scheduled =
             others.into_iter().chain([self.schedule.status()]).filter(|status| status.interval_ms > 0);
         let strictest = scheduled.min_by_key(|status| (status.interval_ms, status.since_unix_ms))?;
@@ -56,13 +61,13 @@ impl Conditions {
 
     /// Returns the findings about this server's data, apart from its quarantine.
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
-        let Membership { raft, diagnostics, config, .. } = &*self.membership;
+        let Replica { raft, budget, config, .. } = &*self.replica;
         let name = &config.node_name;
         let conflict = raft.current_metrics().conflict.map(|index| format!(
             "acknowledged writes are lost: the leader lacks the committed entry {index} of {name}, which keeps its data; to \
              continue with that, stop the others and run `operator raft recover` on {name}; otherwise move its data directory aside"
         ));
-        let evidence = diagnostics.newest_evidence.lock().clone().map(|path| {
+        let evidence = budget.newest_evidence.lock().clone().map(|path| {
             format!(
                 "{name} keeps data from before a repair, such as {}; check the machine, then delete it",
                 path.display()
@@ -71,7 +76,7 @@ impl Conditions {
         let findings = [
             ("log-conflict", conflict),
             ("old-data", evidence),
-            ("related-cluster", diagnostics.relatives.lock().clone()),
+            ("related-cluster", self.relatives.lock().clone()),
         ];
         findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))
     }
@@ -88,7 +93,7 @@ impl Conditions {
             (
                 "autopilot_log_conflict",
                 "1 if the leader lacks entries that are committed on this server, else 0",
-                self.membership.raft.current_metrics().conflict.is_some().into(),
+                self.replica.raft.current_metrics().conflict.is_some().into(),
             ),
         ];
         if backup.interval_ms > 0 {

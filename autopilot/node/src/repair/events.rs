@@ -12,7 +12,7 @@ use axum::http::Method;
 use raft::{Observation, Role};
 use tokio::sync::mpsc;
 
-use crate::membership::{Membership, readiness};
+use crate::replica::Replica;
 
 const PATH: &str = "/v1/agent/repairs";
 /// The capacity of the queue of events for the leader. While it is full, further events are only logged.
@@ -85,14 +85,14 @@ impl Events {
 
 /// Tells the next leader why this server lost leadership, if Raft gave it up or the server cannot serve. Autopilot then
 /// either made no audit entry, or may have been unable to store it. Runs until the server stops.
-pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Events) {
-    let mut observer = membership.raft.observe(|it| {
+pub(crate) async fn report_step_downs(replica: Arc<Replica>, events: Events) {
+    let mut observer = replica.raft.observe(|it| {
         matches!(
             it,
             Observation::SteppedDown { .. } | Observation::ApplyStalled { .. } | Observation::Role { .. }
         )
     });
-    let (mut leads, mut announced) = (membership.raft.current_metrics().role == Role::Leader, None);
+    let (mut leads, mut announced) = (replica.raft.current_metrics().role == Role::Leader, None);
     while let Some(observation) = observer.next().await {
         match observation {
             Observation::SteppedDown { reason, .. } => announced = Some((reason, Instant::now())),
@@ -101,7 +101,7 @@ pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Event
             }
             Observation::Role { role, .. } => {
                 let recent = announced.take().filter(|(_, at)| at.elapsed() < TRANSFER_TIMEOUT);
-                let cause = recent.map(|(cause, _)| cause).or_else(|| readiness::fault(&membership));
+                let cause = recent.map(|(cause, _)| cause).or_else(|| replica.fault());
                 if let Some(cause) = cause.filter(|_| leads && role != Role::Leader) {
                     events.report(Repair::SteppedDown, cause);
                 }
@@ -113,14 +113,14 @@ pub(crate) async fn report_step_downs(membership: Arc<Membership>, events: Event
 }
 
 /// Runs until the server stops.
-pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Receiver<Event>) {
+pub(crate) async fn deliver(replica: Arc<Replica>, mut events: mpsc::Receiver<Event>) {
     while let Some(Event { repair, by, text }) = events.recv().await {
         let (kind, code) = repair.codes();
-        let [id, by, text] = [membership.id.as_str(), &by, &text].map(|value| encode(value, ""));
+        let [id, by, text] = [replica.cluster.id.as_str(), &by, &text].map(|value| encode(value, ""));
         let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
         // Retry only transient errors. Any other error means that the leader runs an earlier version.
         while let Err(ApiError::NoLeader | ApiError::Unavailable(_) | ApiError::OutcomeUnknown(_)) =
-            membership.leader.call_ok(Method::PUT, PATH, &query).await
+            replica.cluster.leader.call_ok(Method::PUT, PATH, &query).await
         {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

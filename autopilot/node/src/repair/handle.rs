@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{interval, record};
 use crate::backup::archive;
-use crate::membership::Membership;
+use crate::replica::Replica;
 
 pub(super) const VERDICT_PATH: &str = "/v1/agent/rebuild";
 const QUEUED_MAX: usize = 4;
@@ -35,7 +35,7 @@ pub(crate) struct Repairer {
 }
 
 impl Repairer {
-    pub(crate) fn new(Membership { config, raft, .. }: &Membership) -> (Self, Inbox) {
+    pub(crate) fn new(Replica { config, raft, .. }: &Replica) -> (Self, Inbox) {
         let repair = Repair::new(
             interval::long(config),
             record::load(&config.data_dir),

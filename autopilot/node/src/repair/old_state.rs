@@ -6,11 +6,11 @@ use std::sync::Arc;
 use crate::backup::archive;
 use crate::disk::evidence;
 use crate::files;
-use crate::membership::Membership;
+use crate::replica::Replica;
 
 /// Saves this server's state as a backup archive, and returns a message that says where. A failure does not prevent the
 /// repair.
-pub(crate) async fn save(Membership { application, budget, raft, stopping, .. }: &Membership) -> String {
+pub(crate) async fn save(Replica { application, budget, raft, stopping, .. }: &Replica) -> String {
     let (data_dir, application, stopping) = (budget.data_dir.clone(), application.clone(), stopping.clone());
     let path = data_dir.join(format!("state.{}", evidence::replaced_suffix()));
     let description = format!("its old state is in {}", path.display());

@@ -10,19 +10,22 @@ use raft::{LogIndex, ServerId};
 
 use super::download::{Download, within};
 use super::transfer::SnapshotKind;
-use crate::membership::Membership;
+use crate::cluster_client::ClusterClient;
 use crate::peer_client::cluster_of;
+use crate::replica::Replica;
 
 const BARRIER_PATH: &str = "/v1/agent/barrier";
 
 /// Returns the index of the new state.
 pub(super) async fn run(
-    membership: &Membership,
+    replica: &Replica,
     source: &ServerId,
     patience: Duration,
 ) -> Result<LogIndex, Failure> {
-    let Membership { raft, budget, leader, peers, .. } = membership;
-    let from = membership.peer(source).ok_or_else(|| format!("{} is down", membership.name(source)))?;
+    let Replica { raft, budget, .. } = replica;
+    let ClusterClient { leader, peers, .. } = &*replica.cluster;
+    let from =
+        replica.cluster.peer(source).ok_or_else(|| format!("{} is down", replica.cluster.name(source)))?;
     let rebuild = raft.begin_rebuild().await?;
     // The source's snapshot must be newer than this server's own.
     leader.call_ok(Method::PUT, BARRIER_PATH, "").await?;
@@ -41,10 +44,10 @@ pub(super) async fn run(
     download.run(SnapshotKind::Current, store).await
 }
 
-pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
+pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
     let barrier =
-        async |membership: Arc<Membership>, _| Ok(membership.raft.barrier().await.map(|_| Reply::empty())?);
-    Routes::new(Arc::clone(membership))
+        async |replica: Arc<Replica>, _| Ok(replica.raft.barrier().await.map(|_| Reply::empty())?);
+    Routes::new(Arc::clone(replica))
         .route(Method::PUT, BARRIER_PATH, Place::Leader, Permission::Server, barrier)
         .finish()
 }

@@ -19,32 +19,32 @@ use super::interval;
 use super::rejoin::describe;
 use crate::disk::evidence;
 use crate::files;
-use crate::membership::Membership;
 use crate::peer_client::cluster_of;
+use crate::replica::Replica;
 
 const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 /// Runs until the server stops.
 pub(crate) async fn run(
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     scrubber: Scrubber,
     mut identity: IdentityCopy,
     events: Events,
 ) {
-    let pause = interval::short(&membership.config);
+    let pause = interval::short(&replica.config);
     let check_identity = async {
-        let mut metrics = membership.raft.metrics();
+        let mut metrics = replica.raft.metrics();
         loop {
-            identity.cluster = cluster_of(&membership.raft);
-            let (copy, data_dir) = (identity.clone(), membership.config.data_dir.clone());
+            identity.cluster = cluster_of(&replica.raft);
+            let (copy, data_dir) = (identity.clone(), replica.config.data_dir.clone());
             match files::unblock(move || copy.save(&data_dir).and_then(|()| copy.restore(&data_dir, true)))
                 .await
             {
                 Ok(repairs) => repairs.iter().for_each(|text| events.report(Repair::Rewritten, text)),
                 Err(error) => tracing::warn!(%error, "cannot check the identity files"),
             }
-            let data_dir = membership.config.data_dir.clone();
+            let data_dir = replica.config.data_dir.clone();
             let evidence = files::unblock(move || Ok(evidence::list(&data_dir).pop())).await;
-            *membership.diagnostics.newest_evidence.lock() = evidence.unwrap_or_default();
+            *replica.budget.newest_evidence.lock() = evidence.unwrap_or_default();
             let changed = async {
                 if metrics
                     .wait_for(|metrics| metrics.configuration.cluster() != identity.cluster)
@@ -60,12 +60,12 @@ pub(crate) async fn run(
     let check_data = async {
         loop {
             tokio::time::sleep(pause).await;
-            let (scrubber, stopping) = (scrubber.clone(), membership.stopping.clone());
+            let (scrubber, stopping) = (scrubber.clone(), replica.stopping.clone());
             let damaged =
                 files::unblock(move || Ok(find_damage(&scrubber, &stopping))).await.unwrap_or_default();
             for (file, damage) in damaged {
                 let damage = describe(&damage);
-                match repair(&membership, file).await {
+                match repair(&replica, file).await {
                     Ok(action) => events.report(Repair::Rewritten, &format!("{damage}; {action}")),
                     Err(error) => {
                         tracing::error!("{damage}; the repair failed, and will be retried: {error}");
@@ -119,8 +119,8 @@ fn evict(file: &StoredFile) {
 }
 
 /// Rewrites the damaged file, and returns a description of what was done.
-async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result<String> {
-    let (raft, data_dir) = (&membership.raft, membership.config.data_dir.clone());
+async fn repair(replica: &Replica, file: Option<StoredFile>) -> io::Result<String> {
+    let (raft, data_dir) = (&replica.raft, replica.config.data_dir.clone());
     let (name, what) = match file.as_ref().map(|file| file.kind) {
         Some(StoredKind::Snapshot) => ("snapshot", "snapshot"),
         Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
@@ -135,7 +135,7 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
     let (file, saved_path) = files::unblock(link).await?;
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
-            if membership.budget.make_room_for_own().await.is_err() {
+            if replica.budget.make_room_for_own().await.is_err() {
                 // The damaged snapshot is of no use to a restart.
                 let path = path.clone();
                 files::unblock(move || remove_snapshot(&path)).await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::Supervisor;
 use autopilot::overrides::Actor;
 use autopilot_operator::clock::unix_ms;
 use futures_util::FutureExt;
@@ -15,8 +16,9 @@ use super::events::{self, Events};
 use super::handle::{Inbox, Repairer, Request};
 use super::verify::Verifier;
 use super::{old_state, rebuild, record};
+use crate::cluster_client::ClusterClient;
 use crate::files;
-use crate::membership::Membership;
+use crate::replica::Replica;
 
 const TICK: Duration = Duration::from_millis(250);
 
@@ -28,9 +30,10 @@ enum Done {
 }
 
 struct Task {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     verifier: Arc<Verifier>,
     events: Events,
+    supervisor: Arc<Supervisor>,
     work: JoinSet<Option<Done>>,
     /// Says where the diverged state is kept. It is saved once per quarantine.
     evidence: Arc<OnceCell<String>>,
@@ -38,12 +41,14 @@ struct Task {
 
 /// Runs until the server stops.
 pub(crate) async fn run(
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     verifier: Arc<Verifier>,
     events: Events,
+    supervisor: Arc<Supervisor>,
     mut inbox: Inbox,
 ) {
-    let mut task = Task { membership, verifier, events, work: JoinSet::new(), evidence: Arc::default() };
+    let mut task =
+        Task { replica, verifier, events, supervisor, work: JoinSet::new(), evidence: Arc::default() };
     let mut repair = inbox.published.borrow().clone();
     loop {
         let (request, done) = tokio::select! {
@@ -51,7 +56,7 @@ pub(crate) async fn run(
             Some(request) = inbox.requests.recv() => (Some(request), None),
             Some(done) = task.work.join_next() => (None, done.ok().flatten()),
         };
-        let mut effects = observe(&task.membership, &mut repair).await;
+        let mut effects = observe(&task.replica, &mut repair).await;
         match done {
             Some(Done::Verified(succeeded)) => repair.verified(succeeded),
             Some(Done::Rebuilt(result)) => repair
@@ -60,7 +65,7 @@ pub(crate) async fn run(
         }
         let response =
             request.map(|(request, reply)| (task.accept(request, &mut repair, &mut effects), reply));
-        effects.extend(observe(&task.membership, &mut repair).await);
+        effects.extend(observe(&task.replica, &mut repair).await);
         inbox.published.send_replace(repair.clone());
         for effect in effects {
             task.perform(effect).await;
@@ -72,16 +77,17 @@ pub(crate) async fn run(
 }
 
 /// Records the snapshot that a stopping server has taken, so that the next start does not take it for a copy.
-pub(crate) async fn store_final_record(membership: &Membership, repairer: &Repairer) {
+pub(crate) async fn store_final_record(replica: &Replica, repairer: &Repairer) {
     let mut repair = repairer.state.borrow().clone();
-    if let Some(Effect::Store(record)) = observe(membership, &mut repair).await.into_iter().next() {
-        store(membership, record).await;
+    if let Some(Effect::Store(record)) = observe(replica, &mut repair).await.into_iter().next() {
+        store(replica, record).await;
     }
 }
 
-async fn observe(membership: &Membership, repair: &mut Repair) -> Vec<Effect> {
-    let Membership { raft, members, reports, .. } = membership;
-    let build = if repair.quarantine().is_some() { membership.build_id().await } else { 0 };
+async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
+    let raft = &replica.raft;
+    let ClusterClient { members, reports, .. } = &*replica.cluster;
+    let build = if repair.quarantine().is_some() { replica.build_id().await } else { 0 };
     let condition = |id: &ServerId| {
         let (is_quarantined, is_copy) =
             reports.get(id).map_or((false, false), |it| (it.is_quarantined, !it.is_independent));
@@ -97,15 +103,15 @@ async fn observe(membership: &Membership, repair: &mut Repair) -> Vec<Effect> {
         snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
         restored: metrics.restored_index,
         superseded: metrics.configuration.cluster().zip(metrics.superseded_by),
-        digest_pause: membership.progress.pauses.digest.get(),
+        digest_pause: replica.progress.pauses.digest.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);
     effects
 }
 
-async fn store(membership: &Membership, record: Record) {
-    let data_dir = membership.config.data_dir.clone();
+async fn store(replica: &Replica, record: Record) {
+    let data_dir = replica.config.data_dir.clone();
     if let Err(error) = files::unblock(move || record::store(&data_dir, &record)).await {
         tracing::warn!(%error, "cannot store the repair state; after a restart, the next verification decides");
     }
@@ -117,19 +123,19 @@ impl Task {
             repair.recovered(effects);
             return true;
         };
-        let digest = self.membership.raft.digest(verdict.index).now_or_never().and_then(Result::ok);
+        let digest = self.replica.raft.digest(verdict.index).now_or_never().and_then(Result::ok);
         repair.judged(verdict, digest, effects)
     }
 
     async fn perform(&mut self, effect: Effect) {
-        let membership = Arc::clone(&self.membership);
+        let (replica, supervisor) = (Arc::clone(&self.replica), Arc::clone(&self.supervisor));
         match effect {
             Effect::Quarantine(quarantined) => {
                 self.evidence = Arc::default();
-                membership.raft.set_quarantined(quarantined).await;
-                membership.progress.changed.notify_waiters();
+                replica.raft.set_quarantined(quarantined).await;
+                replica.progress.changed.notify_waiters();
             }
-            Effect::Store(record) => store(&membership, record).await,
+            Effect::Store(record) => store(&replica, record).await,
             Effect::Verify => {
                 let verifier = Arc::clone(&self.verifier);
                 self.work.spawn(async move { verifier.run_scheduled().await.map(Done::Verified) });
@@ -137,7 +143,7 @@ impl Task {
             // Autopilot would do this within two rounds, but until then no request is served.
             Effect::TransferLeadership => {
                 self.work.spawn(async move {
-                    let autopilot = membership.supervisor.current()?.acting_as(Actor::named("verification"));
+                    let autopilot = supervisor.current()?.acting_as(Actor::named("verification"));
                     let _ = autopilot.transfer_leadership(None).await;
                     None
                 });
@@ -145,18 +151,18 @@ impl Task {
             Effect::Rebuild { source, patience } => {
                 let evidence = Arc::clone(&self.evidence);
                 self.work.spawn(async move {
-                    let evidence = evidence.get_or_init(|| old_state::save(&membership)).await;
+                    let evidence = evidence.get_or_init(|| old_state::save(&replica)).await;
                     let describe = |index| {
                         format!(
                             "it took the state of {} at index {index}; {evidence}",
-                            membership.name(&source)
+                            replica.cluster.name(&source)
                         )
                     };
-                    Some(Done::Rebuilt(rebuild::run(&membership, &source, patience).await.map(describe)))
+                    Some(Done::Rebuilt(rebuild::run(&replica, &source, patience).await.map(describe)))
                 });
             }
             Effect::Report(Change::Quarantined(verdict)) => {
-                let names: Vec<String> = verdict.sources.iter().map(|id| membership.name(id)).collect();
+                let names: Vec<String> = verdict.sources.iter().map(|id| replica.cluster.name(id)).collect();
                 let text =
                     format!("its state at index {} differs from that of {}", verdict.index, names.join(", "));
                 self.events.report(events::Repair::Quarantined, &text);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::archive;
 use crate::files;
-use crate::membership::Membership;
+use crate::replica::Replica;
 
 pub(super) const PATH: &str = "/v1/agent/state";
 const CHUNK_BYTES: usize = 256 << 10;
@@ -96,14 +96,12 @@ impl Source for SnapshotStream {
     }
 }
 
-pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
-    Routes::new(Arc::clone(membership))
-        .route(Method::GET, PATH, Place::Local, Permission::Server, send)
-        .finish()
+pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
+    Routes::new(Arc::clone(replica)).route(Method::GET, PATH, Place::Local, Permission::Server, send).finish()
 }
 
-async fn send(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (raft, params) = (&membership.raft, &call.params);
+async fn send(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let (raft, params) = (&replica.raft, &call.params);
     let unavailable = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
     if raft.current_metrics().conflict.is_some() {
         return Err(unavailable(&"its log conflicts with the leader's"));

@@ -16,8 +16,9 @@ use raft::{DigestError, LogIndex, Role, ServerId, Term};
 use tokio::time::Instant;
 
 use super::handle::{Repairer, Request, VERDICT_PATH};
-use crate::membership::Membership;
+use crate::cluster_client::ClusterClient;
 use crate::peer_client::cluster_of;
+use crate::replica::Replica;
 use crate::reports::fetch::fetch;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
@@ -29,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     repairer: Repairer,
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
@@ -49,12 +50,12 @@ struct Warnings {
 type Digests = BTreeMap<ServerId, Result<Digest, String>>;
 
 impl Verifier {
-    pub(crate) fn new(membership: Arc<Membership>, repairer: Repairer) -> Self {
-        Self { membership, repairer, requested: tokio::sync::Mutex::default(), warnings: Mutex::default() }
+    pub(crate) fn new(replica: Arc<Replica>, repairer: Repairer) -> Self {
+        Self { replica, repairer, requested: tokio::sync::Mutex::default(), warnings: Mutex::default() }
     }
 
     fn current_warnings(&self) -> Warnings {
-        let metrics = self.membership.raft.current_metrics();
+        let metrics = self.replica.raft.current_metrics();
         Some(self.warnings.lock().clone())
             .filter(|it| metrics.role == Role::Leader && it.term == metrics.term)
             .unwrap_or_default()
@@ -73,7 +74,7 @@ impl Verifier {
     /// Returns whether the verification took place, or `None` if no further one should be scheduled.
     pub(super) async fn run_scheduled(&self) -> Option<bool> {
         // Only a test cluster records commands. There, a rebuild would hide the bug that the test looks for.
-        if self.membership.progress.recording.is_some() {
+        if self.replica.progress.recording.is_some() {
             return None;
         }
         drop(self.requested.lock().await);
@@ -85,7 +86,7 @@ impl Verifier {
 
     /// `keep` is the member whose state an operator has declared sound.
     async fn verify(&self, timeout: Duration, keep: Option<&ServerId>) -> Result<Verification, ApiError> {
-        let raft = &self.membership.raft;
+        let raft = &self.replica.raft;
         let deadline = Instant::now() + timeout;
         let requested = tokio::time::timeout_at(deadline, raft.request_digests()).await;
         // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
@@ -143,12 +144,13 @@ impl Verifier {
     }
 
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
-        let Membership { raft, peers, id: own, .. } = &*self.membership;
+        let raft = &self.replica.raft;
+        let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         if id == own {
             let (build_id, state) = self.own_digest(index).await.map_err(|error| error.to_string())?;
             return Ok(Digest::new(build_id, state).copied(self.repairer.is_copy()));
         }
-        let peer = self.membership.live_peer(id).ok_or("it is down")?;
+        let peer = self.replica.cluster.live_peer(id).ok_or("it is down")?;
         let (responder, (build_id, state)): (ServerId, _) = peers
             .call(cluster_of(raft), &peer, Method::GET, &format!("{DIGEST_PATH}?at={index}"), &())
             .await?;
@@ -156,32 +158,36 @@ impl Verifier {
             return Err("another server has its address".to_owned());
         }
         // The report must be newer than the digest, because the state may just have been copied.
-        let is_independent = fetch(&self.membership, id).await.is_some_and(|report| report.is_independent);
+        let is_independent =
+            fetch(&self.replica.cluster, id).await.is_some_and(|report| report.is_independent);
         Ok(Digest::new(build_id, state).copied(!is_independent))
     }
 
     /// Returns the build id and the hash of the state.
     async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
         let failed = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
-        let state = tokio::time::timeout(TIMEOUT, self.membership.raft.digest(index)).await;
+        let state = tokio::time::timeout(TIMEOUT, self.replica.raft.digest(index)).await;
         let state = state.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        Ok((self.membership.build_id().await.into(), state))
+        Ok((self.replica.build_id().await.into(), state))
     }
 
     async fn deliver(&self, id: ServerId, verdict: repair::Verdict) {
-        let Membership { raft, peers, id: own, .. } = &*self.membership;
+        let raft = &self.replica.raft;
+        let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         if id == *own {
             self.repairer.send(Request::Verdict(verdict)).await;
-        } else if let Some(peer) = self.membership.live_peer(&id) {
+        } else if let Some(peer) = self.replica.cluster.live_peer(&id) {
             let _ = peers.call::<bool>(cluster_of(raft), &peer, Method::PUT, VERDICT_PATH, &verdict).await;
         }
     }
 
     /// Finds a member by its id or name.
     fn member(&self, text: &str) -> Result<ServerId, ApiError> {
-        let configuration = self.membership.raft.configuration().configuration;
+        let configuration = self.replica.raft.configuration().configuration;
         let ids = configuration.all_servers().map(|server| &server.id);
-        match ids.filter(|id| id.as_str() == text || self.membership.name(id) == text).collect::<Vec<_>>()[..]
+        match ids
+            .filter(|id| id.as_str() == text || self.replica.cluster.name(id) == text)
+            .collect::<Vec<_>>()[..]
         {
             [id] => Ok(id.clone()),
             _ => Err(ApiError::BadRequest(format!(
@@ -196,7 +202,7 @@ impl Verifier {
             (BTreeMap::<u64, Vec<String>>::new(), Vec::new(), Vec::new());
         for (id, digest) in digests {
             let mut server = ReplicaDigest::default();
-            (server.id, server.node) = (id.to_string(), self.membership.name(id));
+            (server.id, server.node) = (id.to_string(), self.replica.cluster.name(id));
             server.diverged = matches!(verdict, Verdict::Diverged(ids) if ids.contains(id));
             diverged.extend(server.diverged.then(|| server.node.clone()));
             match digest {
@@ -257,7 +263,10 @@ impl Verifier {
         let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
             let index =
                 call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
-            Ok(Reply::json(&call, &(&verifier.membership.id, verifier.own_digest(LogIndex(index)).await?)))
+            Ok(Reply::json(
+                &call,
+                &(&verifier.replica.cluster.id, verifier.own_digest(LogIndex(index)).await?),
+            ))
         };
         Routes::new(Arc::clone(self))
             .route(Method::POST, PATH, Place::Leader, Permission::OperateOrServer, verify)

@@ -22,7 +22,7 @@ use super::links;
 use super::report::{Problems, Report, TIMEOUT};
 use super::store::RoundTrips;
 use crate::backup::status::BackupStatus;
-use crate::membership::Membership;
+use crate::cluster_client::ClusterClient;
 use crate::peer_client::{Peer, cluster_of};
 use crate::security::certificates::{EXPIRY_WARNING_PERIOD, time_until};
 use crate::security::posture::Posture;
@@ -51,82 +51,76 @@ pub(crate) struct Condition {
 }
 
 /// Assembles the report of a member that has none.
-pub(super) async fn fetch(membership: &Membership, id: &ServerId, peer: &Peer) -> Option<Report> {
+pub(super) async fn fetch(cluster: &ClusterClient, id: &ServerId, peer: &Peer) -> Option<Report> {
     let (description, condition) = tokio::join!(
-        get::<Value>(membership, peer, "/v1/agent/self"),
-        get::<Condition>(membership, peer, CONDITION)
+        get::<Value>(cluster, peer, "/v1/agent/self"),
+        get::<Condition>(cluster, peer, CONDITION)
     );
     let description = description.filter(|it| it["Config"]["NodeID"] == id.as_str())?;
     let text = |path: &str| description.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
     let Condition { quarantine, backup } = condition.unwrap_or_default();
-    let mut member = MemberReport::with_round_trips(round_trips_of(membership, id, peer).await);
+    let mut member = MemberReport::with_round_trips(round_trips_of(cluster, id, peer).await);
     member.format = text("/DebugConfig/Format").and_then(|text| text.parse().ok()).unwrap_or(0);
     member.build = text("/DebugConfig/Build").and_then(|text| text.parse().ok());
-    let quarantined = quarantine.as_ref().map(|_| crate::membership::readiness::QUARANTINED);
+    let quarantined = quarantine.as_ref().map(|_| crate::replica::QUARANTINED);
     member.not_ready = quarantined.or(text("/Stats/application/stalled")).map(str::to_owned);
     member.security = Posture::deserialize(&description["Stats"]["security"]).unwrap_or_default().by_name();
-    let pushed = &membership.reports.pushed;
+    let pushed = &cluster.reports.pushed;
     member.low_disk_space = recent(pushed.low_disk_space.lock().get(id), LOW_DISK_SPACE_TTL);
     let certificate_expiry = recent(pushed.certificate_expiry.lock().get(id), CERTIFICATE_EXPIRY_TTL);
     let snapshot_failure = text("/Stats/raft/snapshot_failure").map(str::to_owned);
     let problems = Problems { quarantine, snapshot_failure, certificate_expiry };
-    Some(Report::new(id.clone(), &membership.name(id), member, backup, problems))
+    Some(Report::new(id.clone(), &cluster.name(id), member, backup, problems))
 }
 
 fn recent<T: Clone>(message: Option<&(Instant, T)>, ttl: Duration) -> Option<T> {
     message.filter(|(received, _)| received.elapsed() < ttl).map(|(_, value)| value.clone())
 }
 
-async fn get<T: DeserializeOwned>(membership: &Membership, peer: &Peer, path: &str) -> Option<T> {
-    serde_json::from_slice(
-        &membership.peers.get_ok(cluster_of(&membership.raft), peer, path, TIMEOUT * 2).await?,
-    )
-    .ok()
+async fn get<T: DeserializeOwned>(cluster: &ClusterClient, peer: &Peer, path: &str) -> Option<T> {
+    serde_json::from_slice(&cluster.peers.get_ok(cluster_of(&cluster.raft), peer, path, TIMEOUT * 2).await?)
+        .ok()
 }
 
 /// Release 0.1.0 measures no round trips. It is asked about the leader, and about the members that the leader misses.
-async fn round_trips_of(membership: &Membership, id: &ServerId, peer: &Peer) -> RoundTrips {
-    if let Some(row) = get::<BTreeMap<ServerId, Option<GoDuration>>>(membership, peer, ROUND_TRIPS).await {
+async fn round_trips_of(cluster: &ClusterClient, id: &ServerId, peer: &Peer) -> RoundTrips {
+    if let Some(row) = get::<BTreeMap<ServerId, Option<GoDuration>>>(cluster, peer, ROUND_TRIPS).await {
         return row.into_iter().map(|(id, time)| (id, time.map(|time| time.0))).collect();
     }
-    let mut subjects = membership.reports.round_trips.lock().clone();
+    let mut subjects = cluster.reports.round_trips.lock().clone();
     subjects.retain(|other, time| other != id && time.is_none());
     let ask = async |other: ServerId| {
         let (path, started) =
             (format!("{HEARS}{}?within=1500ms", encode(other.as_str(), "")), Instant::now());
         // The response takes a round trip to the member, and one from there.
-        Some((other, get::<bool>(membership, peer, &path).await?.then(|| started.elapsed() / 2)))
+        Some((other, get::<bool>(cluster, peer, &path).await?.then(|| started.elapsed() / 2)))
     };
-    join_all(subjects.into_keys().chain([membership.id.clone()]).map(ask))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    join_all(subjects.into_keys().chain([cluster.id.clone()]).map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Returns the term in which this server cannot reach the leader, if it cannot, for `/v1/agent/self`.
-pub(crate) fn leader_unreachable_in_term(membership: &Membership) -> Option<u64> {
-    let metrics = membership.raft.current_metrics();
-    let round_trip = *membership.reports.round_trips.lock().get(&metrics.leader.as_ref()?.id)?;
+pub(crate) fn leader_unreachable_in_term(cluster: &ClusterClient) -> Option<u64> {
+    let metrics = cluster.raft.current_metrics();
+    let round_trip = *cluster.reports.round_trips.lock().get(&metrics.leader.as_ref()?.id)?;
     round_trip.is_none().then_some(metrics.term.0)
 }
 
 /// Tells a leader that does not poll this server of low disk space and of an expiring certificate. Runs until the
 /// server stops.
 pub(crate) async fn push(
-    membership: Arc<Membership>,
+    cluster: Arc<ClusterClient>,
     low_disk_space: impl Fn() -> Option<String>,
     certificate_expiry: impl Fn() -> Option<u64>,
 ) {
-    let (id, mut has_warned) = (encode(membership.id.as_str(), ""), false);
+    let (id, mut has_warned) = (encode(cluster.id.as_str(), ""), false);
     loop {
         tokio::time::sleep(PUSH_INTERVAL).await;
-        let is_polled = membership.reports.polled_at.lock().is_some_and(|at| at.elapsed() < UNPOLLED_AFTER);
-        if is_polled || membership.raft.current_metrics().role == Role::Leader {
+        let is_polled = cluster.reports.polled_at.lock().is_some_and(|at| at.elapsed() < UNPOLLED_AFTER);
+        if is_polled || cluster.raft.current_metrics().role == Role::Leader {
             continue;
         }
         let send =
-            async |path, query: String| membership.leader.call_ok(Method::PUT, path, &query).await.is_ok();
+            async |path, query: String| cluster.leader.call_ok(Method::PUT, path, &query).await.is_ok();
         if let Some(text) = low_disk_space() {
             send(LOW_DISK_SPACE, format!("id={id}&why={}", encode(&text, ""))).await;
         }
@@ -140,7 +134,7 @@ pub(crate) async fn push(
 }
 
 /// Returns the routes that earlier releases call. `condition` describes this server.
-pub(crate) fn endpoints<F>(membership: &Arc<Membership>, condition: F) -> Vec<Endpoint>
+pub(crate) fn endpoints<F>(cluster: &Arc<ClusterClient>, condition: F) -> Vec<Endpoint>
 where
     F: Fn() -> Condition + Send + Sync + 'static,
 {
@@ -152,7 +146,7 @@ where
         Permission::Server,
         describe,
     );
-    let others = Routes::new(Arc::clone(membership))
+    let others = Routes::new(Arc::clone(cluster))
         .route(Method::GET, ROUND_TRIPS, Place::Local, Permission::Server, round_trips)
         .route(Method::GET, "/v1/agent/autopilot/hears/{id}", Place::Local, Permission::Server, hears)
         .route(Method::PUT, LOW_DISK_SPACE, Place::Leader, Permission::Server, record_low_disk_space)
@@ -160,41 +154,41 @@ where
     [own.finish(), others.finish()].concat()
 }
 
-async fn round_trips(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let row = membership.reports.round_trips.lock().clone();
+async fn round_trips(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
+    let row = cluster.reports.round_trips.lock().clone();
     let row: BTreeMap<_, _> = row.into_iter().map(|(id, time)| (id, time.map(GoDuration))).collect();
     Ok(Reply::json(&call, &row))
 }
 
-async fn hears(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+async fn hears(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let id = call.path_after(HEARS)?;
     let timeout = call.params.duration("within")?.unwrap_or(HEARS_TIMEOUT).min(HEARS_TIMEOUT_MAX);
-    if membership.members.member(&id).is_none() {
+    if cluster.members.member(&id).is_none() {
         return Err(ApiError::NotFound(format!("no gossip member has the id {id:?}")));
     }
-    let round_trip = links::measure(&membership, &id.as_str().into(), links::FRAME_BYTES, timeout).await;
+    let round_trip = links::measure(&cluster, &id.as_str().into(), links::FRAME_BYTES, timeout).await;
     Ok(Reply::json(&call, &round_trip.is_some()))
 }
 
-async fn record_low_disk_space(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+async fn record_low_disk_space(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let text = call.params.get("why").ok_or_else(|| missing("why"));
-    record(&membership, &call, &mut membership.reports.pushed.low_disk_space.lock(), text.map(str::to_owned))
+    record(&cluster, &call, &mut cluster.reports.pushed.low_disk_space.lock(), text.map(str::to_owned))
 }
 
-async fn record_certificate_expiry(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+async fn record_certificate_expiry(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let expires = call.params.number("ends")?.ok_or_else(|| missing("ends"));
-    record(&membership, &call, &mut membership.reports.pushed.certificate_expiry.lock(), expires)
+    record(&cluster, &call, &mut cluster.reports.pushed.certificate_expiry.lock(), expires)
 }
 
 fn record<T>(
-    membership: &Membership,
+    cluster: &ClusterClient,
     call: &Call,
     messages: &mut BTreeMap<ServerId, (Instant, T)>,
     value: Result<T, ApiError>,
 ) -> Result<Reply, ApiError> {
     messages.insert(call.params.get("id").ok_or_else(|| missing("id"))?.into(), (Instant::now(), value?));
     // Only members count, which also bounds the map.
-    let configuration = membership.raft.configuration().configuration;
+    let configuration = cluster.raft.configuration().configuration;
     messages.retain(|id, _| configuration.server(id).is_some());
     Ok(Reply::empty())
 }

@@ -8,27 +8,26 @@ use raft::ServerId;
 
 use super::compat;
 use super::report::{PATH, Report, TIMEOUT};
-use crate::membership::Membership;
+use crate::cluster_client::ClusterClient;
 use crate::peer_client::cluster_of;
 use crate::security::posture::Posture;
 
 /// Returns `None` if the server does not respond with a report. It is asked whatever gossip says about its liveness.
-pub(crate) async fn fetch(membership: &Membership, id: &ServerId) -> Option<Report> {
-    let peer = membership.peer(id)?;
-    let report: Report =
-        match membership.peers.get(cluster_of(&membership.raft), &peer, PATH, TIMEOUT).await? {
-            (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
-            // An earlier release passes an unknown path to the application's routes, so any status is possible.
-            _ => compat::fetch(membership, id, &peer).await?,
-        };
+pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Report> {
+    let peer = cluster.peer(id)?;
+    let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, PATH, TIMEOUT).await? {
+        (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
+        // An earlier release passes an unknown path to the application's routes, so any status is possible.
+        _ => compat::fetch(cluster, id, &peer).await?,
+    };
     (report.id == *id).then_some(report)
 }
 
 /// Returns what can be inferred about the security settings of a member that gives no report.
-pub(super) async fn infer_security(membership: &Membership, id: &ServerId) -> BTreeMap<String, Enforcement> {
-    let (Some(peer), peers) = (membership.peer(id), &membership.peers) else { return BTreeMap::new() };
+pub(super) async fn infer_security(cluster: &ClusterClient, id: &ServerId) -> BTreeMap<String, Enforcement> {
+    let (Some(peer), peers) = (cluster.peer(id), &cluster.peers) else { return BTreeMap::new() };
     let mut inferred = Vec::new();
-    let status = match peers.get(cluster_of(&membership.raft), &peer, PATH, TIMEOUT / 4).await {
+    let status = match peers.get(cluster_of(&cluster.raft), &peer, PATH, TIMEOUT / 4).await {
         None if peers.uses_tls() => {
             // A server that requires TLS responds with 400.
             let status =

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::report::TIMEOUT;
+use crate::cluster_client::ClusterClient;
 use crate::gossip::Liveness;
-use crate::membership::Membership;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many members are measured, voters first. As many again are added that gossip does not list as alive, because
@@ -27,23 +27,23 @@ const JUMBO_FRAME_BYTES: usize = 9_300;
 const JUMBO_PERIOD: u64 = 10;
 
 /// Runs until the server stops.
-pub(crate) async fn run(membership: Arc<Membership>) {
+pub(crate) async fn run(cluster: Arc<ClusterClient>) {
     let (mut running, mut pending, mut ticks) =
         (FuturesUnordered::new(), BTreeSet::new(), tokio::time::interval(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (membership, round_trips) = (&*membership, &membership.reports.round_trips);
+    let (cluster, round_trips) = (&*cluster, &cluster.reports.round_trips);
     let mut tick = 0;
     loop {
         tokio::select! {
             _ = ticks.tick() => {
                 tick += 1;
-                let targets = targets(membership);
+                let targets = targets(cluster);
                 round_trips.lock().retain(|id, _| targets.contains(id));
                 let idle = targets.into_iter().filter(|id| pending.insert(id.clone()));
                 running.extend(idle.map(|id| {
                     let has_failed = round_trips.lock().get(&id) == Some(&None);
                     let bytes = if has_failed || tick % JUMBO_PERIOD == 1 { JUMBO_FRAME_BYTES } else { FRAME_BYTES };
-                    async move { (measure(membership, &id, bytes, TIMEOUT).await, id) }
+                    async move { (measure(cluster, &id, bytes, TIMEOUT).await, id) }
                 }));
             }
             Some((round_trip, id)) = running.next() => {
@@ -54,32 +54,32 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     }
 }
 
-fn targets(membership: &Membership) -> BTreeSet<ServerId> {
-    let metrics = membership.raft.current_metrics();
+fn targets(cluster: &ClusterClient) -> BTreeSet<ServerId> {
+    let metrics = cluster.raft.current_metrics();
     let mut servers: Vec<_> = metrics.configuration.servers().iter().collect();
     servers.sort_by_key(|server| server.suffrage != Suffrage::Voter);
     let mut ids = servers.into_iter().map(|server| &server.id);
     let first: Vec<_> = ids.by_ref().take(MEMBERS_MAX).collect();
-    let liveness = |id: &ServerId| membership.members.member(id.as_str()).map(|member| member.liveness);
+    let liveness = |id: &ServerId| cluster.members.member(id.as_str()).map(|member| member.liveness);
     let missing = ids.filter(|id| liveness(id) != Some(Liveness::Alive)).take(MEMBERS_MAX);
-    let is_known = |id: &&ServerId| **id != membership.id && membership.peer(id).is_some();
+    let is_known = |id: &&ServerId| **id != cluster.id && cluster.peer(id).is_some();
     first.into_iter().chain(missing).filter(is_known).cloned().collect()
 }
 
 /// Returns the round trip to the member's Raft port, if its HTTP port takes a request of this size too.
 pub(super) async fn measure(
-    membership: &Membership,
+    cluster: &ClusterClient,
     id: &ServerId,
     bytes: usize,
     limit: Duration,
 ) -> Option<Duration> {
-    let (peer, raft) = (membership.peer(id)?, membership.members.member(id.as_str())?.profile.raft?);
-    if membership.peers.is_partitioned(&peer) {
+    let (peer, raft) = (cluster.peer(id)?, cluster.members.member(id.as_str())?.profile.raft?);
+    if cluster.peers.is_partitioned(&peer) {
         return None;
     }
     let http = async {
         // A server that rejects the request, because its security settings differ, has still been reached.
-        membership.peers.ping(&peer, bytes).await || connect(peer.http).await.is_some()
+        cluster.peers.ping(&peer, bytes).await || connect(peer.http).await.is_some()
     };
     let (round_trip, is_reached) = timeout(limit, async { tokio::join!(connect(raft), http) }).await.ok()?;
     round_trip.filter(|_| is_reached)

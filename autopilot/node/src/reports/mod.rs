@@ -1,5 +1,6 @@
 //! How the leader learns the condition of each member: it polls one report from each, once per second.
 
+pub(crate) mod builds;
 pub(crate) mod compat;
 pub(crate) mod fetch;
 pub(crate) mod links;

@@ -12,17 +12,16 @@ use tokio::time::MissedTickBehavior;
 use super::fetch::{fetch, infer_security};
 use super::report::Report;
 use crate::backup::schedule::Schedule;
-use crate::membership::{Membership, builds};
+use crate::cluster_client::ClusterClient;
+use crate::replica::Replica;
+use crate::reports::builds;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops, and polls while it leads. A member that does not respond delays no other.
-pub(crate) async fn run(
-    membership: Arc<Membership>,
-    schedule: Arc<Schedule>,
-    own_report: impl Fn() -> Report,
-) {
-    let Membership { raft, reports, members, .. } = &*membership;
+pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_report: impl Fn() -> Report) {
+    let raft = &replica.raft;
+    let ClusterClient { reports, members, .. } = &*replica.cluster;
     let (mut leadership, mut gossip, mut ticks) =
         (raft.leadership(), members.watch(), tokio::time::interval(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,8 +40,8 @@ pub(crate) async fn run(
                     let ids: BTreeSet<_> = metrics.configuration.all_servers().map(|server| &server.id).collect();
                     reports.retain(|id| ids.contains(id));
                     reports.record(0, own_report());
-                    let idle = ids.into_iter().filter(|id| **id != membership.id && pending.insert((*id).clone()));
-                    running.extend(idle.map(|id| poll(&membership, &schedule, id.clone())));
+                    let idle = ids.into_iter().filter(|id| **id != replica.cluster.id && pending.insert((*id).clone()));
+                    running.extend(idle.map(|id| poll(&replica, &schedule, id.clone())));
                 }
             }
             Some(id) = running.next() => drop(pending.remove(&id)),
@@ -50,22 +49,27 @@ pub(crate) async fn run(
             () = reports.poll_now.notified() => ticks.reset_immediately(),
             Ok(()) = gossip.changed() => {}
         }
-        builds::update_all_same_build(&membership);
+        builds::update_all_same_build(&replica);
     }
 }
 
-async fn poll(membership: &Membership, schedule: &Schedule, id: ServerId) -> ServerId {
-    let Some(generation) = membership.members.member(id.as_str()).map(|member| member.generation()) else {
+async fn poll(replica: &Replica, schedule: &Schedule, id: ServerId) -> ServerId {
+    let Some(generation) = replica.cluster.members.member(id.as_str()).map(|member| member.generation())
+    else {
         return id;
     };
-    match fetch(membership, &id).await {
+    match fetch(&replica.cluster, &id).await {
         Some(report) => {
             let last_backup = report.backup.last.clone();
-            membership.reports.record(generation, report);
+            replica.cluster.reports.record(generation, report);
             schedule.record_backup(last_backup).await;
         }
         None => {
-            membership.reports.record_failure(id.clone(), generation, infer_security(membership, &id).await);
+            replica.cluster.reports.record_failure(
+                id.clone(),
+                generation,
+                infer_security(&replica.cluster, &id).await,
+            );
         }
     }
     id

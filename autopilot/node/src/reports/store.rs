@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use autopilot::health::{Enforcement, MemberReport};
@@ -22,6 +23,8 @@ pub(crate) struct Reports {
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// When this server was last asked for its report.
     pub(crate) polled_at: Mutex<Option<Instant>>,
+    /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
+    pub(crate) all_same_build: AtomicBool,
     pub(super) pushed: Pushed,
 }
 

@@ -25,7 +25,7 @@ impl Replicated for Empty {
 async fn report_assembled_from_earlier_routes_matches_the_real_one() {
     let cluster = TestCluster::start(2, || Node::builder("empty", Empty)).await;
     let index = cluster.leader().await;
-    let [leader, follower] = [index, 1 - index].map(|index| &cluster.node(index).server.membership);
+    let [leader, follower] = [index, 1 - index].map(|index| &cluster.node(index).server.cluster);
     let peer = leader.peer(&follower.id).expect("a gossip member");
     while !follower.reports.round_trips.lock().contains_key(&leader.id) {
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -13,9 +13,11 @@ use tokio::sync::Semaphore;
 use super::reload::log_refusal;
 use super::running::Server;
 use crate::backup::endpoints::Backups;
+use crate::cluster_client::ClusterClient;
+use crate::membership;
 use crate::membership::endpoints::agent::to_api_member;
-use crate::membership::{self, Membership, readiness};
 use crate::peer_client::cluster_of;
+use crate::replica::Replica;
 use crate::reports::compat;
 
 impl Server {
@@ -28,8 +30,8 @@ impl Server {
             own = own.route(Method::GET, "/", Place::Local, Permission::None, index);
         }
         let backups = Backups {
-            application: self.membership.application.clone(),
-            membership: Arc::clone(&self.membership),
+            application: self.membership.replica.application.clone(),
+            replica: Arc::clone(&self.replica),
             disk: Arc::clone(&self.disk),
             operator: Arc::clone(&self.operator),
             restoring: Arc::new(Semaphore::new(1)),
@@ -48,7 +50,7 @@ impl Server {
 
 /// For a browser, and for load balancers that check the root path.
 async fn index(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
-    let version = &server.membership.application.version;
+    let version = &server.replica.application.version;
     Ok(Reply::text(
         StatusCode::OK,
         format!("This is the HTTP API of an autopilot server, version {version}. The web UI is at ui/.\n"),
@@ -66,7 +68,8 @@ async fn reload(server: Arc<Server>, _: Arc<Call>) -> Result<Reply, ApiError> {
 }
 
 async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let Membership { application, config, addresses, id, members, .. } = &*server.membership;
+    let Replica { application, config, addresses, .. } = &*server.replica;
+    let ClusterClient { id, members, .. } = &*server.cluster;
     let mut body = AgentSelf::default();
     body.debug_config = BTreeMap::from([
         ("Application", application.name.clone()),
@@ -94,12 +97,12 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
 /// Returns statistics in groups, under the names that hashicorp/raft uses.
 fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
     let membership = &server.membership;
-    let metrics = membership.raft.current_metrics();
+    let metrics = membership.cluster.raft.current_metrics();
     let is_leader = metrics.role == raft::core::Role::Leader;
     let contact = match metrics.last_leader_contact {
         _ if is_leader => "0".to_owned(),
         None => "never".to_owned(),
-        Some(at) => duration::format(membership.raft.now().since(at)),
+        Some(at) => duration::format(membership.cluster.raft.now().since(at)),
     };
     let raft = BTreeMap::from([
         ("state", format!("{:?}", metrics.role)),
@@ -120,22 +123,27 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
     let consul = BTreeMap::from([
         ("leader", is_leader.to_string()),
         ("leader_addr", leader),
-        ("bootstrap", (membership.config.bootstrap_expect == 1).to_string()),
-        ("cluster", cluster_of(&membership.raft).map_or_else(String::new, |cluster| cluster.to_string())),
+        ("bootstrap", (membership.replica.config.bootstrap_expect == 1).to_string()),
+        (
+            "cluster",
+            cluster_of(&membership.cluster.raft).map_or_else(String::new, |cluster| cluster.to_string()),
+        ),
         ("removed", membership.diagnostics.removal_reason.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
-    let unreachable = compat::leader_unreachable_in_term(membership);
+    let unreachable = compat::leader_unreachable_in_term(&membership.cluster);
     let application = BTreeMap::from([
-        ("format_in_force", membership.progress.format().to_string()),
-        ("stalled", readiness::fault(membership).unwrap_or_default().to_owned()),
+        ("format_in_force", membership.replica.progress.format().to_string()),
+        ("stalled", membership.replica.fault().unwrap_or_default().to_owned()),
         ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =
         [("raft", raft), ("consul", consul), ("disk", disk), ("security", server.monitor.posture().stats())];
     groups
         .into_iter()
-        .chain((!membership.application.is_builtin_kv_store()).then_some(("application", application)))
+        .chain(
+            (!membership.replica.application.is_builtin_kv_store()).then_some(("application", application)),
+        )
         .collect()
 }

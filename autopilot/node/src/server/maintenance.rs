@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use autopilot::Supervisor;
 use autopilot_operator::Operator;
 use autopilot_operator::http::Endpoint;
 use futures_util::future::BoxFuture;
@@ -11,7 +12,6 @@ use tokio::sync::mpsc;
 
 use crate::backup::schedule::Schedule;
 use crate::config::BackupConfig;
-use crate::membership::Membership;
 use crate::recovery;
 use crate::repair::conditions::Conditions;
 use crate::repair::events::{self, Event, Events};
@@ -19,6 +19,7 @@ use crate::repair::handle::{Inbox, Repairer};
 use crate::repair::identity::IdentityCopy;
 use crate::repair::verify::Verifier;
 use crate::repair::{rebuild, scrub, task, transfer};
+use crate::replica::Replica;
 
 /// What startup hands to these tasks.
 pub(super) struct StartupParts {
@@ -30,7 +31,7 @@ pub(super) struct StartupParts {
 }
 
 pub(super) struct Maintenance {
-    membership: Arc<Membership>,
+    replica: Arc<Replica>,
     pub(super) conditions: Arc<Conditions>,
     pub(super) verifier: Arc<Verifier>,
     events: Events,
@@ -40,17 +41,22 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     pub(super) fn new(
-        membership: &Arc<Membership>,
+        replica: &Arc<Replica>,
         startup_parts: StartupParts,
         backup: Option<BackupConfig>,
     ) -> Self {
-        let (membership, events) = (Arc::clone(membership), startup_parts.events.clone());
-        let (repairer, inbox) = Repairer::new(&membership);
-        let schedule = Arc::new(Schedule::new(Arc::clone(&membership), backup));
-        let conditions = Arc::new(Conditions { membership: Arc::clone(&membership), repairer, schedule });
-        let verifier = Arc::new(Verifier::new(Arc::clone(&membership), conditions.repairer.clone()));
+        let (replica, events) = (Arc::clone(replica), startup_parts.events.clone());
+        let (repairer, inbox) = Repairer::new(&replica);
+        let schedule = Arc::new(Schedule::new(Arc::clone(&replica), backup));
+        let conditions = Arc::new(Conditions {
+            replica: Arc::clone(&replica),
+            repairer,
+            schedule,
+            relatives: Arc::default(),
+        });
+        let verifier = Arc::new(Verifier::new(Arc::clone(&replica), conditions.repairer.clone()));
         Self {
-            membership,
+            replica,
             conditions,
             verifier,
             events,
@@ -61,36 +67,37 @@ impl Maintenance {
     pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
         let repairer = &self.conditions.repairer;
         [
-            transfer::endpoints(&self.membership),
+            transfer::endpoints(&self.replica),
             events::endpoints(operator),
             self.conditions.schedule.endpoints(),
             self.verifier.endpoints(),
             repairer.endpoints(),
-            rebuild::endpoints(&self.membership),
-            recovery::endpoints::all(Arc::clone(&self.membership), repairer.clone(), self.events.clone()),
+            rebuild::endpoints(&self.replica),
+            recovery::endpoints::all(Arc::clone(&self.replica), repairer.clone(), self.events.clone()),
         ]
         .concat()
     }
 
     /// Returns the tasks to run until the server stops.
-    pub(super) fn tasks(&self) -> Vec<BoxFuture<'static, ()>> {
+    pub(super) fn tasks(&self, supervisor: Arc<Supervisor>) -> Vec<BoxFuture<'static, ()>> {
         let Some((StartupParts { scrubber, identity, events, queue }, inbox)) =
             self.startup_parts.lock().take()
         else {
             return Vec::new();
         };
-        let (membership, conditions) = (&self.membership, Arc::clone(&self.conditions));
+        let (replica, conditions) = (&self.replica, Arc::clone(&self.conditions));
         vec![
-            Box::pin(events::deliver(Arc::clone(membership), queue)),
-            Box::pin(scrub::run(Arc::clone(membership), scrubber, identity, events)),
+            Box::pin(events::deliver(Arc::clone(replica), queue)),
+            Box::pin(scrub::run(Arc::clone(replica), scrubber, identity, events)),
             Box::pin(task::run(
-                Arc::clone(membership),
+                Arc::clone(replica),
                 Arc::clone(&self.verifier),
                 self.events.clone(),
+                supervisor,
                 inbox,
             )),
-            Box::pin(recovery::relatives::run(Arc::clone(membership))),
-            Box::pin(events::report_step_downs(Arc::clone(membership), self.events.clone())),
+            Box::pin(recovery::relatives::run(Arc::clone(replica), Arc::clone(&conditions.relatives))),
+            Box::pin(events::report_step_downs(Arc::clone(replica), self.events.clone())),
             Box::pin(
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),
             ),

@@ -7,16 +7,17 @@ use autopilot::health::MemberReport;
 use autopilot_operator::http::{Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 
+use crate::cluster_client::ClusterClient;
 use crate::disk::DiskGuard;
-use crate::membership::{Membership, readiness};
 use crate::monitor::SecurityMonitor;
 use crate::repair::conditions::Conditions;
+use crate::replica::Replica;
 use crate::reports::compat::{self, Condition};
 use crate::reports::report::{PATH, Problems, Report};
 use crate::reports::{links, poll};
 
 pub(super) struct Reporter {
-    pub(super) membership: Arc<Membership>,
+    pub(super) replica: Arc<Replica>,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) conditions: Arc<Conditions>,
@@ -24,9 +25,10 @@ pub(super) struct Reporter {
 
 impl Reporter {
     fn report(&self) -> Report {
-        let Membership { application, config, id, raft, reports, .. } = &*self.membership;
+        let Replica { application, config, raft, .. } = &*self.replica;
+        let ClusterClient { id, reports, .. } = &*self.replica.cluster;
         let mut member = MemberReport::with_round_trips(reports.round_trips.lock().clone());
-        member.not_ready = readiness::fault(&self.membership).map(str::to_owned);
+        member.not_ready = self.replica.fault().map(str::to_owned);
         member.low_disk_space = self.disk.local_shortage();
         member.security = self.monitor.posture().by_name();
         (member.build, member.format) = (Some(application.build_id), application.format);
@@ -37,7 +39,7 @@ impl Reporter {
         let applied_index = Some(raft.current_metrics().applied_index.0);
         let mut report = Report::new(id.clone(), &config.node_name, member, backup, problems);
         report.member.findings.extend(self.conditions.findings());
-        report.member.findings.extend(self.membership.progress.pauses.finding(&config.node_name));
+        report.member.findings.extend(self.replica.progress.pauses.finding(&config.node_name));
         Report { applied_index, is_independent: !self.conditions.repairer.is_copy(), ..report }
     }
 
@@ -50,22 +52,22 @@ impl Reporter {
 
     /// Runs until the server stops.
     pub(super) async fn run(self: Arc<Self>) {
-        let membership = || Arc::clone(&self.membership);
+        let cluster = || Arc::clone(&self.replica.cluster);
         tokio::join!(
-            links::run(membership()),
-            poll::run(membership(), Arc::clone(&self.conditions.schedule), || self.report()),
-            compat::push(membership(), || self.disk.local_shortage(), || self.monitor.security.expires())
+            links::run(cluster()),
+            poll::run(Arc::clone(&self.replica), Arc::clone(&self.conditions.schedule), || self.report()),
+            compat::push(cluster(), || self.disk.local_shortage(), || self.monitor.security.expires())
         );
     }
 
     pub(super) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let report = async |reporter: Arc<Self>, call: Arc<Call>| {
-            *reporter.membership.reports.polled_at.lock() = Some(Instant::now());
+            *reporter.replica.cluster.reports.polled_at.lock() = Some(Instant::now());
             Ok(Reply::json(&call, &reporter.report()))
         };
         let own =
             Routes::new(Arc::clone(self)).route(Method::GET, PATH, Place::Local, Permission::Server, report);
         let reporter = Arc::clone(self);
-        [own.finish(), compat::endpoints(&self.membership, move || reporter.condition())].concat()
+        [own.finish(), compat::endpoints(&self.replica.cluster, move || reporter.condition())].concat()
     }
 }

@@ -18,6 +18,7 @@ use super::reload::Reloader;
 use super::report::Reporter;
 use super::routes;
 use super::runtime::Runtimes;
+use crate::cluster_client::ClusterClient;
 use crate::config::ConfigError;
 use crate::disk::{self, DiskGuard};
 use crate::http::{self, NodeGateway};
@@ -25,6 +26,7 @@ use crate::integration::ledger_age::LedgerArrival;
 use crate::integration::{canary, ignored_settings};
 use crate::membership::{Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog};
 use crate::monitor::{SecurityMonitor, certificates};
+use crate::replica::Replica;
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -38,13 +40,15 @@ struct StopOnDrop(Arc<Server>);
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         let server = Arc::clone(&self.0);
-        if !server.membership.stopping.is_cancelled() {
+        if !server.replica.stopping.is_cancelled() {
             self.0.runtimes.node.handle.spawn(async move { server.stop_immediately().await });
         }
     }
 }
 
 pub(crate) struct Server {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) cluster: Arc<ClusterClient>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) operator: Arc<Operator>,
     pub(crate) metrics: Metrics,
@@ -73,58 +77,56 @@ impl Server {
             self.stop_immediately().await;
             return Err(error);
         }
-        let Self { membership, monitor, tasks, runtimes, .. } = &**self;
+        let Self { replica, cluster, membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
         let guard = StopOnDrop(Arc::clone(self));
         runtimes.application.spawn(async move {
             let guard = guard;
-            guard.0.membership.stopping.cancelled().await;
+            guard.0.replica.stopping.cancelled().await;
         });
         let _entered = runtimes.node.handle.enter();
-        monitor.posture().record(&membership.config.data_dir);
+        monitor.posture().record(&replica.config.data_dir);
         self.warn_if_exposed();
-        membership.leader.set_local(endpoints.clone());
+        cluster.leader.set_local(endpoints.clone());
         let routes = routes.map(|routes| (routes, runtimes.application.clone()));
         let router =
             NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership)).router(endpoints, routes);
-        tasks.spawn(http::serve(
-            listener,
-            router,
-            Arc::clone(&monitor.security),
-            membership.stopping.clone(),
-        ));
+        tasks.spawn(http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()));
         tasks.spawn(Arc::clone(&self.operator).run());
         tasks.spawn(bootstrap::run(Arc::clone(membership)));
         tasks.spawn(leader::run(Arc::clone(membership)));
         tasks.spawn(gossip_sync::run(Arc::clone(membership)));
         tasks.spawn(removed::watch(Arc::clone(membership)));
-        self.spawn(halt_on_failure(Arc::clone(membership)));
-        self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
-        self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
+        self.spawn(halt_on_failure(Arc::clone(replica)));
+        self.spawn(watchdog::run(Arc::clone(replica), runtimes.application.clone()));
+        self.spawn(canary::run(replica.control.clone(), membership.supervisor.changes()));
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(Arc::clone(&self.reporter).run());
-        self.spawn(Arc::clone(&self.ledger_arrival).track(membership.control.clone()));
-        self.maintenance.tasks().into_iter().for_each(|task| self.spawn(task));
+        self.spawn(Arc::clone(&self.ledger_arrival).track(replica.control.clone()));
+        self.maintenance
+            .tasks(Arc::clone(&membership.supervisor))
+            .into_iter()
+            .for_each(|task| self.spawn(task));
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
         }
-        let (name, addresses) = (&membership.config.node_name, membership.addresses);
-        tracing::info!(id = %membership.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = membership.application.version, "started");
+        let (name, addresses) = (&replica.config.node_name, replica.addresses);
+        tracing::info!(id = %cluster.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = replica.application.version, "started");
         Ok(())
     }
 
     /// Runs a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn_on(
-            self.membership.stopping.clone().run_until_cancelled_owned(task),
+            self.replica.stopping.clone().run_until_cancelled_owned(task),
             &self.runtimes.node.handle,
         );
     }
 
     fn warn_if_exposed(&self) {
-        let (addresses, security) = (self.membership.addresses, &self.monitor.security);
+        let (addresses, security) = (self.replica.addresses, &self.monitor.security);
         let tls = security
             .certificates
             .as_ref()
@@ -132,7 +134,7 @@ impl Server {
         for (what, address, safe) in [
             ("HTTP", addresses.http, tls && security.tokens().is_enabled()),
             ("Raft", addresses.raft, tls || security.raft_certificates.is_some()),
-            ("gossip", addresses.gossip, self.membership.members.keyring().is_enabled()),
+            ("gossip", addresses.gossip, self.cluster.members.keyring().is_enabled()),
         ] {
             if !address.ip().is_loopback() && !safe {
                 tracing::warn!(what, %address, "this port is neither authenticated nor encrypted; keep it inside a trusted network");
@@ -146,7 +148,7 @@ impl Server {
     }
 
     async fn stop_immediately(&self) {
-        self.membership.members.stop().await;
+        self.cluster.members.stop().await;
         self.shut_down().await;
     }
 
@@ -158,12 +160,14 @@ impl Server {
         }
         // It still leads if it is the last server, or was not allowed to leave.
         self.transfer_leadership().await;
-        self.membership.members.leave().await;
+        self.cluster.members.leave().await;
         self.shut_down().await;
     }
 
     async fn transfer_leadership(&self) {
-        let Membership { raft, config, supervisor, stopping, .. } = &*self.membership;
+        let raft = &self.cluster.raft;
+        let Replica { config, stopping, .. } = &*self.replica;
+        let supervisor = &self.membership.supervisor;
         let metrics = raft.current_metrics();
         if metrics.role != Role::Leader || metrics.configuration.voters_count() < 2 || stopping.is_cancelled()
         {
@@ -182,24 +186,26 @@ impl Server {
 
     /// Takes a snapshot so that the next start has no commands to replay: a newer version may apply them differently.
     async fn take_last_snapshot(&self) {
-        let Membership { application, raft, diagnostics, .. } = &*self.membership;
+        let Replica { application, progress, .. } = &*self.replica;
+        let raft = &self.cluster.raft;
         if !application.is_typed_in_memory() || raft.current_metrics().storage_failed {
             return;
         }
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable_read()).await;
-        let limit =
-            if diagnostics.stall_reason.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
+        let limit = if progress.stall_reason.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
         // Raft logs a failed snapshot.
         if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
             tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");
         }
         let record =
-            crate::repair::task::store_final_record(&self.membership, &self.maintenance.conditions.repairer);
+            crate::repair::task::store_final_record(&self.replica, &self.maintenance.conditions.repairer);
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, record).await;
     }
 
     async fn shut_down(&self) {
-        let Membership { raft, supervisor, stopping, leader, .. } = &*self.membership;
+        let ClusterClient { raft, leader, .. } = &*self.cluster;
+        let supervisor = &self.membership.supervisor;
+        let stopping = &self.replica.stopping;
         stopping.cancel();
         supervisor.stop().await;
         self.operator.stop();
@@ -216,8 +222,8 @@ impl Server {
 }
 
 /// Cancels `halted` once storage has failed or Raft has stopped.
-async fn halt_on_failure(membership: Arc<Membership>) {
+async fn halt_on_failure(replica: Arc<Replica>) {
     // An error means that Raft has stopped.
-    let _ = membership.raft.metrics().wait_for(|metrics| metrics.storage_failed).await;
-    membership.halted.cancel();
+    let _ = replica.raft.metrics().wait_for(|metrics| metrics.storage_failed).await;
+    replica.halted.cancel();
 }

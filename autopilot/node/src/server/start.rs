@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use raft::transport::TcpTransport;
 use raft::{Raft, StateMachine};
 use tokio::net::TcpListener;
-
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::data_dir;
@@ -30,10 +30,12 @@ use super::start_raft::RaftStart;
 use crate::address::Addresses;
 use crate::application::Application;
 use crate::backup::directory::Directory;
+use crate::cluster_client::ClusterClient;
 use crate::config::{AgentConfig, ExtraConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
 use crate::disk::budget::Budget;
+use crate::formats::Formats;
 use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, peer_file};
 use crate::integration::delegate::Integration;
 use crate::integration::host::NodeHost;
@@ -47,7 +49,7 @@ use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
 use crate::repair::events::{Events, Repair};
 use crate::repair::identity::IdentityCopy;
-use crate::reports::store::Reports;
+use crate::replica::Replica;
 use crate::security::Security;
 
 /// The name of the file in the data directory.
@@ -84,16 +86,12 @@ struct Ports {
 }
 
 /// The parts that exist once Raft and gossip have started.
-struct Replica {
-    control: Control,
-    budget: Arc<Budget>,
+struct Started {
+    replica: Arc<Replica>,
     initial_state: Option<Bytes>,
     security: Arc<Security>,
     transport: Arc<TcpTransport>,
-    addresses: Addresses,
-    members: Members,
     address_provider: GossipAddresses,
-    peers: PeerClient,
     startup_parts: StartupParts,
 }
 
@@ -118,46 +116,30 @@ pub(crate) async fn start<T: Send + 'static>(
         let opened = runtimes.application.spawn_blocking(move || open(&path, &application, progress)).await;
         opened.unwrap_or_else(|panic| Err(panic.into()))
     };
-    let (replica, http, state) =
+    let (started, http, state) =
         runtimes.node.enter(start_replica(&spec, &metrics, &runtimes.raft, open_machine)).await?;
     let node_runtime = runtimes.node.handle.clone();
     let _entered = node_runtime.enter();
-    Ok((assemble(spec, replica, metrics, runtimes), http, state))
+    Ok((assemble(spec, started, metrics, runtimes), http, state))
 }
 
 /// Starts autopilot and builds the server.
-fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
-    let ServerSpec { application, setup, promoter, logger, progress, .. } = spec;
-    let Replica {
-        control,
-        budget,
-        initial_state,
-        security,
-        transport,
-        addresses,
-        members,
-        address_provider,
-        peers,
-        startup_parts,
-    } = replica;
-    let (layers, config) = (setup.layers(), Arc::new(setup.config));
-    let (reports, ledger_arrival, own_promoter) = (Arc::default(), Arc::default(), promoter.clone());
-    let supervisor = start_autopilot(&config, &control, &members, promoter, &reports, &ledger_arrival);
-    let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
-    let membership = Arc::new(Membership {
-        resolver: address_provider,
-        policy: setup.extra.policy,
-        progress,
-        initial_state,
-        reports,
-        budget,
-        ..membership
-    });
-    let (config, disk) = (&membership.config, Arc::new(disk_guard(&membership)));
-    let monitor = Arc::new(monitor(&membership, security));
-    let maintenance = Maintenance::new(&membership, startup_parts, setup.extra.backup);
+fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runtimes) -> Server {
+    let ServerSpec { setup, promoter: own_promoter, logger, .. } = spec;
+    let Started { replica, initial_state, security, transport, address_provider, startup_parts } = started;
+    let Replica { config, raft, budget, cluster, .. } = &*replica;
+    let (layers, ledger_arrival) = (setup.layers(), Arc::default());
+    let supervisor = start_autopilot(&replica, own_promoter.clone(), &ledger_arrival);
+    let formats = Formats::new(Arc::clone(&replica), initial_state);
+    let membership =
+        Arc::new(Membership::new(&replica, formats, supervisor, setup.extra.policy, address_provider));
+    let reports = Arc::clone(&cluster.reports);
+    let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(budget), reports));
+    let (node_name, members) = (config.node_name.clone(), cluster.members.clone());
+    let monitor = Arc::new(SecurityMonitor { node_name, raft: raft.clone(), members, security });
+    let maintenance = Maintenance::new(&replica, startup_parts, setup.extra.backup);
     let reporter = Arc::new(Reporter {
-        membership: Arc::clone(&membership),
+        replica: Arc::clone(&replica),
         disk: Arc::clone(&disk),
         monitor: Arc::clone(&monitor),
         conditions: Arc::clone(&maintenance.conditions),
@@ -182,6 +164,8 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     };
     let operator = Arc::new(Operator::with(Arc::new(host), metrics.clone(), Some(config.data_dir.clone())));
     Server {
+        cluster: Arc::clone(cluster),
+        replica,
         membership,
         operator,
         metrics,
@@ -200,11 +184,13 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
 
 /// Opens the data directory and the ports, and starts Raft and gossip.
 async fn start_replica<T>(
-    ServerSpec { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &ServerSpec,
+    ServerSpec {
+        application, setup: Setup { config, extra, .. }, partition, progress, repair_at_start, ..
+    }: &ServerSpec,
     metrics: &Metrics,
     runtime: &OwnedRuntime,
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
-) -> Result<(Replica, TcpListener, T), StartError> {
+) -> Result<(Started, TcpListener, T), StartError> {
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
     let (events, queue) = Events::new();
     let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
@@ -247,37 +233,26 @@ async fn start_replica<T>(
     let gossip = gossip.with_partition(Arc::clone(partition));
     let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
     address_provider.follow(&members);
-    let control = Control { raft, store, extensions, promoter: config.promoter };
+    let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
     budget.set_server(control.clone(), config.raft.snapshots_retained);
+    let stopping = CancellationToken::new();
+    let replica = Arc::new(Replica {
+        application: application.clone(),
+        config: Arc::new(config.clone()),
+        cluster: Arc::new(ClusterClient::new(raft.clone(), members, peers, addresses.http)),
+        progress: Arc::clone(progress),
+        halted: stopping.child_token(),
+        addresses,
+        raft,
+        control,
+        budget,
+        stopping,
+    });
     Ok((
-        Replica {
-            control,
-            budget,
-            initial_state,
-            security,
-            transport,
-            addresses,
-            members,
-            address_provider,
-            peers,
-            startup_parts,
-        },
+        Started { replica, initial_state, security, transport, address_provider, startup_parts },
         http,
         state,
     ))
-}
-
-fn disk_guard(Membership { config, raft, budget, reports, .. }: &Membership) -> DiskGuard {
-    DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(budget), Arc::clone(reports))
-}
-
-fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor {
-    SecurityMonitor {
-        node_name: membership.config.node_name.clone(),
-        raft: membership.raft.clone(),
-        members: membership.members.clone(),
-        security,
-    }
 }
 
 async fn bind(
@@ -349,23 +324,19 @@ async fn start_gossip(
 }
 
 fn start_autopilot(
-    config: &AgentConfig,
-    control: &Control,
-    members: &Members,
+    Replica { config, raft, control, cluster, .. }: &Replica,
     promoter: Option<Arc<dyn Promoter>>,
-    reports: &Arc<Reports>,
     ledger_arrival: &Arc<LedgerArrival>,
 ) -> Supervisor {
-    let raft = &control.raft;
     let integration = Integration {
         control: control.clone(),
-        members: members.clone(),
+        members: cluster.members.clone(),
         raft: raft.clone(),
         started: Instant::now(),
         data_dir: config.data_dir.clone(),
         promoter,
         ledgers: AtomicU64::new(0),
-        reports: Arc::clone(reports),
+        reports: Arc::clone(&cluster.reports),
         ledger_arrival: Arc::clone(ledger_arrival),
     };
     let intervals = Intervals {

@@ -50,7 +50,7 @@ trait Replay: Sized {
 }
 
 fn capture<S: Comparable>(node: &Node<S>) -> (Vec<u8>, Recording) {
-    let recording = node.server.membership.progress.recording.as_ref().expect("a test cluster records");
+    let recording = node.server.replica.progress.recording.as_ref().expect("a test cluster records");
     node.state.read().capture(recording).expect("the state can be encoded")
 }
 

@@ -11,13 +11,14 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
 
 use crate::address;
+use crate::formats;
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::departure::{LeaveError, Stage};
-use crate::membership::{Membership, earlier_version, format, leave};
+use crate::membership::{Membership, leave, policy_support};
 
 pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     // There is no WAN gossip pool.
-    let list = if call.params.flag("wan") { [].into() } else { membership.members.list() };
+    let list = if call.params.flag("wan") { [].into() } else { membership.cluster.members.list() };
     let members: Vec<Member> = list.iter().map(|member| to_api_member(&membership, member)).collect();
     Ok(Reply::json(&call, &members))
 }
@@ -28,7 +29,7 @@ pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Mem
     let mut tags = BTreeMap::from([
         ("role", "consul".to_owned()),
         ("id", profile.id.clone()),
-        ("dc", membership.config.datacenter.clone()),
+        ("dc", membership.replica.config.datacenter.clone()),
         ("build", format!("{}:", profile.version)),
         ("vsn", "2".to_owned()),
         ("vsn_min", "2".to_owned()),
@@ -38,7 +39,7 @@ pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Mem
         ("zone", profile.zone.clone()),
         ("read_replica", profile.read_replica.to_string()),
     ]);
-    if let Some(cluster) = membership.members.cluster_of(&profile.id) {
+    if let Some(cluster) = membership.cluster.members.cluster_of(&profile.id) {
         tags.insert("cluster", cluster.to_string());
     }
     if profile.bootstrapped {
@@ -52,7 +53,8 @@ pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Mem
         tags.insert("http_addr", http.to_string());
     }
     let tags = tags.into_iter().filter(|(_, value)| !value.is_empty());
-    let leaving = profile.id == membership.id.as_str() && membership.departure.stage() != Stage::Staying;
+    let leaving =
+        profile.id == membership.cluster.id.as_str() && membership.departure.stage() != Stage::Staying;
     let mut entry = Member::default();
     (entry.name, entry.addr, entry.port) =
         (profile.name.clone(), member.gossip.ip().to_string(), member.gossip.port());
@@ -80,7 +82,7 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
     let targets = address::gossip(&text).map_err(|(_, error)| invalid(&error))?;
     let [target] = targets.as_slice() else { return Err(invalid(&"only one server per request")) };
     let failed = |error| ApiError::Failed(format!("Error joining {target}: {error}"));
-    membership.members.join(target).await.map_err(failed)?;
+    membership.cluster.members.join(target).await.map_err(failed)?;
     Ok(Reply::empty())
 }
 
@@ -89,7 +91,7 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     let force = call.params.flag("force");
     // A client disconnect does not cancel the leave.
     let leaving = tokio::spawn(async move {
-        let left = membership.stopping.run_until_cancelled(leave::leave(&membership, force)).await;
+        let left = membership.replica.stopping.run_until_cancelled(leave::leave(&membership, force)).await;
         left.unwrap_or(Err(LeaveError::Stopped))
     });
     match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
@@ -121,14 +123,14 @@ pub(super) async fn force_leave(
         Err(ApiError::NotFound(_)) => return Err(unknown()),
         found => found?,
     };
-    let member = membership.members.member(id.as_str()).ok_or_else(unknown)?;
+    let member = membership.cluster.members.member(id.as_str()).ok_or_else(unknown)?;
     let prune = call.params.flag("prune");
     match member.liveness {
         Liveness::Left if !prune => Ok(Reply::empty()),
         Liveness::Alive => Err(ApiError::Failed(format!(
             "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
         ))),
-        _ if membership.members.mark_left(&member.profile.id, prune) => Ok(Reply::empty()),
+        _ if membership.cluster.members.mark_left(&member.profile.id, prune) => Ok(Reply::empty()),
         _ => Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
     }
 }
@@ -152,7 +154,8 @@ pub(super) async fn readmit(
         }
         found => found?,
     };
-    let member = membership.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive);
+    let member =
+        membership.cluster.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive);
     let address = member.and_then(|member| member.profile.raft).ok_or_else(|| {
         ApiError::Conflict(format!(
             "{id} is not alive; start it: a restarted server is readmitted automatically"
@@ -160,13 +163,13 @@ pub(super) async fn readmit(
     })?;
     // The server must be able to decode the log: both autopilot's entries and the application's data format.
     if let Some(refusal) =
-        earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
+        policy_support::refusal(&membership.replica, &id).or(formats::refusal(&membership.replica, &id).await)
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
     // Generation 0 clears the exclusion.
-    membership.control.exclude_server(id.as_str(), 0).await?;
-    format::compact_log_for(membership, &id).await;
+    membership.replica.control.exclude_server(id.as_str(), 0).await?;
+    membership.formats.compact_log_for(&id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
         AddServerError::Request(error) => error.into(),
         error @ AddServerError::PartlyDone { .. } => ApiError::OutcomeUnknown(error.to_string()),

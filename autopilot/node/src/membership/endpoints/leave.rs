@@ -123,7 +123,7 @@ async fn wait_for_new_servers(
             };
             is_pending && member.liveness == Liveness::Alive && !member.profile.read_replica
         };
-        if !state.voters.contains(leaving) || !membership.members.list().iter().any(is_new) {
+        if !state.voters.contains(leaving) || !membership.cluster.members.list().iter().any(is_new) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -137,16 +137,17 @@ fn raft_refusal(error: &RequestError) -> Reason {
 /// Waits for a fresh response from a quorum of the remaining servers: one that just failed still looks healthy. If
 /// they do not respond, autopilot takes that into account.
 async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
-    let since = membership.raft.now();
+    let since = membership.cluster.raft.now();
     let has_quorum = |metrics: &Arc<Metrics>| {
         let others = || metrics.configuration.voters().filter(|voter| voter.id != *id);
         let responded = |voter: &&Server| {
             let last_contact = metrics.peers.get(&voter.id).and_then(|peer| peer.last_contact);
-            voter.id == membership.id || last_contact.is_some_and(|at| at >= since)
+            voter.id == membership.cluster.id || last_contact.is_some_and(|at| at >= since)
         };
         others().filter(responded).count() * 2 > others().count() || others().next().is_none()
     };
-    let _ = tokio::time::timeout(CONTACT_TIMEOUT, membership.raft.metrics().wait_for(has_quorum)).await;
+    let _ =
+        tokio::time::timeout(CONTACT_TIMEOUT, membership.cluster.raft.metrics().wait_for(has_quorum)).await;
 }
 
 /// Builds a refusal in the format of the `safe-to-stop` endpoint, which says why each other server cannot take over and

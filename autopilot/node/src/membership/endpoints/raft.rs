@@ -20,21 +20,22 @@ const NEW_LEADER_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     if call.params.consistency()? != Consistency::Stale {
-        membership.raft.linearizable_read().await?;
+        membership.cluster.raft.linearizable_read().await?;
     }
-    let metrics = membership.raft.current_metrics();
+    let metrics = membership.cluster.raft.current_metrics();
     let is_leader = metrics.role == Role::Leader;
     let servers = metrics.configuration.servers().iter().map(|server| {
-        let member = membership.members.member(server.id.as_str());
+        let member = membership.cluster.members.member(server.id.as_str());
         let peer = metrics.peers.get(&server.id).filter(|_| is_leader);
-        let last_index = if server.id == membership.id {
+        let last_index = if server.id == membership.cluster.id {
             Some(metrics.last.index.0)
         } else {
             peer.map(|peer| peer.match_id.index.0)
         };
         let mut entry = RaftServer::default();
         (entry.id, entry.address) = (server.id.to_string(), server.address.to_string());
-        entry.node = membership.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
+        entry.node =
+            membership.cluster.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
         entry.leader = metrics.leader.as_ref().is_some_and(|leader| leader.id == server.id);
         entry.protocol_version = String::from(if member.is_some() { PROTOCOL } else { "unknown" });
         entry.voter = server.suffrage == Suffrage::Voter;
@@ -44,12 +45,13 @@ pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) 
     });
     let mut body = RaftConfiguration::default();
     (body.servers, body.index) = (servers.collect(), metrics.configuration_index.0);
-    Ok(with_freshness(&membership.raft, Reply::json(&call, &body)))
+    Ok(with_freshness(&membership.cluster.raft, Reply::json(&call, &body)))
 }
 
 /// Returns the leader's Raft address, or an empty one.
 pub(super) async fn leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let address = membership
+        .cluster
         .raft
         .current_metrics()
         .leader
@@ -60,7 +62,7 @@ pub(super) async fn leader(membership: Arc<Membership>, call: Arc<Call>) -> Resu
 
 /// Returns the Raft addresses of all members.
 pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let state = membership.raft.configuration();
+    let state = membership.cluster.raft.configuration();
     let addresses: Vec<&str> =
         state.configuration.servers().iter().map(|server| server.address.as_str()).collect();
     Ok(Reply::json(&call, &addresses))
@@ -75,7 +77,7 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     if let Some(id) = param("id").filter(|_| call.params.flag("leave")) {
         return remove_when_safe(&membership, &call, id.into()).await;
     }
-    let state = membership.raft.configuration();
+    let state = membership.cluster.raft.configuration();
     let servers = state.configuration.servers();
     let not_found = |what: &str, value: &str| {
         ApiError::Failed(format!("{what} {value:?} was not found in the Raft configuration"))
@@ -110,9 +112,11 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     let autopilot = membership.acting_for(&call)?;
     let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
     autopilot.check_removal(server.id.clone()).await.map_err(removal_error)?;
-    if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
+    if server.id == membership.cluster.id
+        && state.configuration.voters().any(|voter| voter.id != membership.cluster.id)
+    {
         // A leader that removed itself would stop before replicating that record.
-        transfer::to_best_candidate(&membership.raft, Some(&autopilot)).await.map_err(|error| {
+        transfer::to_best_candidate(&membership.cluster.raft, Some(&autopilot)).await.map_err(|error| {
             // A transfer that missed its deadline may still succeed, or succeed at the next attempt.
 ApiError::Unavailable(format!(
 "the server was not removed: it is the leader, and the leadership transfer failed: {error}; try again"
@@ -146,7 +150,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
     let autopilot = membership.acting_for(&call)?;
     let target = call.params.get("id").filter(|id| !id.is_empty());
     if let Some(id) = target {
-        let state = membership.raft.configuration();
+        let state = membership.cluster.raft.configuration();
         let server = state.configuration.server(&ServerId::from(id)).ok_or_else(|| {
             ApiError::NotFound(format!("id {id:?} was not found in the Raft configuration"))
         })?;
@@ -155,7 +159,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
                 "server {id:?} is a non-voter and cannot become leader; wait until it is promoted"
             )));
         }
-        if server.id == membership.id {
+        if server.id == membership.cluster.id {
             return Err(ApiError::Failed(format!(
                 "server {id:?} is already the leader; choose another voter"
             )));
@@ -179,10 +183,11 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
 
 /// Waits until a leader is known. Returns whether it is another server and, if a target was given, that target.
 async fn leadership_moved(membership: &Membership, target: Option<&str>) -> bool {
-    let mut metrics = membership.raft.metrics();
+    let mut metrics = membership.cluster.raft.metrics();
     let known =
         tokio::time::timeout(NEW_LEADER_WAIT, metrics.wait_for(|metrics| metrics.leader.is_some())).await;
     let leader = known.ok().and_then(Result::ok).and_then(|metrics| metrics.leader.clone());
-    leader
-        .is_some_and(|leader| leader.id != membership.id && target.is_none_or(|id| leader.id.as_str() == id))
+    leader.is_some_and(|leader| {
+        leader.id != membership.cluster.id && target.is_none_or(|id| leader.id.as_str() == id)
+    })
 }

@@ -4,15 +4,17 @@ use std::sync::atomic::Ordering;
 
 use raft::{Role, ServerId};
 
-use super::Membership;
+use crate::cluster_client::ClusterClient;
 use crate::gossip::{Liveness, MemberView};
+use crate::replica::Replica;
 
 /// Returns the members that run another build, or have not been polled since their start. One that did not respond to
 /// the latest poll is left out.
-pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView)> {
-    let Membership { raft, members, reports, application, .. } = membership;
+pub(crate) fn other_builds(replica: &Replica) -> Vec<(ServerId, MemberView)> {
+    let Replica { raft, application, .. } = replica;
+    let ClusterClient { members, reports, .. } = &*replica.cluster;
     let metrics = raft.current_metrics();
-    let others = metrics.configuration.all_servers().filter(|server| server.id != membership.id);
+    let others = metrics.configuration.all_servers().filter(|server| server.id != replica.cluster.id);
     let others = others.filter_map(|it| Some((it.id.clone(), members.member(it.id.as_str())?)));
     let differs = |(id, member): &(ServerId, MemberView)| match reports.has_polled(id, member.generation()) {
         true => {
@@ -24,7 +26,11 @@ pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView
 }
 
 /// Must be called after the members or their reports have changed.
-pub(crate) fn update_all_same_build(membership: &Membership) {
-    let leads = membership.raft.current_metrics().role == Role::Leader;
-    membership.statuses.all_same_build.store(leads && other_builds(membership).is_empty(), Ordering::Release);
+pub(crate) fn update_all_same_build(replica: &Replica) {
+    let leads = replica.raft.current_metrics().role == Role::Leader;
+    replica
+        .cluster
+        .reports
+        .all_same_build
+        .store(leads && other_builds(replica).is_empty(), Ordering::Release);
 }

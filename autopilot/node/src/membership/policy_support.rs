@@ -4,17 +4,17 @@
 
 use raft::ServerId;
 
-use super::Membership;
+use crate::replica::Replica;
 
 /// Returns what to do before a policy can be set; `None` if every member can read it.
-pub(crate) fn policy_incompatibility(membership: &Membership) -> Option<String> {
-    let configuration = membership.raft.configuration().configuration;
-    let others = configuration.servers().iter().filter(|server| server.id != membership.id);
+pub(crate) fn policy_incompatibility(replica: &Replica) -> Option<String> {
+    let configuration = replica.raft.configuration().configuration;
+    let others = configuration.servers().iter().filter(|server| server.id != replica.cluster.id);
     let (mut old, mut unknown) = (Vec::new(), Vec::new());
     for server in others {
-        match membership.members.runs_earlier_version(server.id.as_str()) {
+        match replica.cluster.members.runs_earlier_version(server.id.as_str()) {
             Some(false) => {}
-            Some(true) => old.push(membership.members.name(server.id.as_str()).unwrap_or_default()),
+            Some(true) => old.push(replica.cluster.members.name(server.id.as_str()).unwrap_or_default()),
             None => unknown.push(server.id.to_string()),
         }
     }
@@ -27,9 +27,9 @@ pub(crate) fn policy_incompatibility(membership: &Membership) -> Option<String> 
 }
 
 /// Returns why a server cannot join, if it cannot read the log.
-pub(crate) fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
-    let cannot_read = membership.control.state().policy.is_some()
-        && membership.members.runs_earlier_version(id.as_str()) == Some(true);
+pub(crate) fn refusal(replica: &Replica, id: &ServerId) -> Option<&'static str> {
+    let cannot_read = replica.control.state().policy.is_some()
+        && replica.cluster.members.runs_earlier_version(id.as_str()) == Some(true);
     cannot_read
         .then_some("its version cannot read this cluster's policy; upgrade it, keeping its settings and data")
 }
