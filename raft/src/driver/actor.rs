@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::apply::is_from_state_machine;
-use super::metrics::Leadership;
 use super::observe::observers::Observation;
 use super::queues::{Command, Report};
 use super::reads::{Lease, LeaseRead, Reader};
@@ -130,14 +129,13 @@ impl Actor {
             // The state machine has just finished, so run again at once.
             return Time::ZERO;
         }
-        let has_unapplied =
-            self.apply_limit() > self.dispatched_index && !self.apply_busy && !self.core.storage_failed();
-        let apply_due = if has_unapplied { self.apply_due } else { Time::NEVER };
+        let apply_due =
+            if self.core.storage_failed() { Time::NEVER } else { self.feed.next_wake(self.apply_limit()) };
         let latest = self.now() + Duration::from_secs(3600);
         self.core
             .next_wake()
             .min(apply_due)
-            .min(self.metrics_due)
+            .min(self.publisher.next_wake())
             .min(self.foreign_peers.next_wake())
             .min(self.backlog.next_wake())
             .min(latest)
@@ -146,20 +144,20 @@ impl Actor {
     pub(super) fn on_report(&mut self, report: Report) {
         match report {
             Report::Persisted { through } => {
-                self.disk_busy = false;
+                self.disk.batch_persisted();
                 self.step(Input::Persisted { through });
             }
             Report::StorageFailed { error } => self.on_storage_failed(&error),
             // Progress is checked in every iteration.
             Report::Applied => {}
             Report::Restored { last } => {
-                self.apply_busy = false;
+                self.feed.finish();
                 self.step(Input::Applied { index: last.index });
                 self.observers.notify(Observation::SnapshotInstalled { last });
                 self.repair.restored(last);
                 self.serve_reads();
             }
-            Report::SnapshotStarted => self.apply_busy = false,
+            Report::SnapshotStarted => self.feed.finish(),
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
             Report::CheckpointStored { meta, removed_before, stored } => {
                 self.on_checkpoint_stored(meta, removed_before, stored);
@@ -186,7 +184,7 @@ impl Actor {
             let component = if is_from_state_machine(error) { "the state machine" } else { "storage" };
             error!(%error, "{component} failed; this server takes no part in the cluster until it is restarted");
             self.step(Input::StorageFailed);
-            self.metrics_changed = true;
+            self.publisher.mark_changed();
             self.observers.notify(Observation::StorageFailed { reason: error.to_string() });
             // Nothing more will be applied, so fail the requests that wait for it. The state machine may
             // still complete the entries that it has.
@@ -365,7 +363,7 @@ impl Actor {
 
     fn perform_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Persist(write) => self.writes.push(write),
+            Effect::Persist(write) => self.disk.push(write),
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 if !matches!(request, Request::InstallSnapshot { .. }) {
                     self.transport.send(&to, sequence, request, expected_peer);
@@ -394,9 +392,7 @@ impl Actor {
                     // Cancel transfers of older snapshots: the followers need the restored one.
                     self.snapshot_tasks.stop_sending();
                 }
-                // The snapshot may end before the state machine's position.
-                self.dispatched_index = self.dispatched_index.min(meta.last.index);
-                self.restore = Some(meta);
+                self.feed.queue_restore(meta);
             }
             Effect::Resolve { request, outcome } => self.resolve(request, outcome),
             Effect::Abandon { from } => self.pending.abandon_from(from),
@@ -502,22 +498,18 @@ impl Actor {
     }
 
     fn feed_disk(&mut self) {
-        while !self.disk_busy && !self.writes.is_empty() {
-            self.disk_busy = true;
-            if let Some(report) = self.disk.submit(std::mem::take(&mut self.writes)) {
-                self.on_report(report);
-                self.drain_effects();
-            }
+        while let Some(report) = self.disk.submit() {
+            self.on_report(report);
+            self.drain_effects();
         }
         self.begin_rewrite();
     }
 
     async fn stop(mut self) {
-        let metrics = self.current_metrics().stopped();
+        let metrics = self.current_metrics();
         drop(self.lease);
         // Stopping may take a while, so report immediately that this server is neither leader nor follower.
-        self.leadership.notify(Leadership::Follower { leader: None });
-        self.metrics.publish(metrics, true);
+        self.publisher.publish_stopped(&metrics);
         self.deferred.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
         self.transport.shutdown();

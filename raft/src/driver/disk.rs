@@ -33,8 +33,10 @@ enum Job {
 /// Writes one batch at a time. The thread exits when this is dropped.
 pub(super) struct Disk {
     pub(super) store: SharedLog,
-    /// While the thread syncs one batch, the actor gathers the next: that is the group commit.
     thread: Option<mpsc::Sender<Job>>,
+    /// While the thread syncs one batch, the next gathers here: that is the group commit.
+    queued: Vec<Write>,
+    is_busy: bool,
 }
 
 impl Disk {
@@ -46,17 +48,39 @@ impl Disk {
         // Write inline if the store never blocks, except in tests, which may inject a write delay.
         let is_inline = store.never_waits() && !jobs.run_as_test_tasks();
         let store = Arc::new(Mutex::new(store));
-        if is_inline {
-            return Ok(Self { store, thread: None });
+        let mut thread = None;
+        if !is_inline {
+            let (sender, receiver) = mpsc::channel(2);
+            jobs.start("raft-disk", serve(Arc::clone(&store), receiver, reports, jobs.clone()))?;
+            thread = Some(sender);
         }
-        let (thread, receiver) = mpsc::channel(2);
-        jobs.start("raft-disk", serve(Arc::clone(&store), receiver, reports, jobs.clone()))?;
-        Ok(Self { store, thread: Some(thread) })
+        Ok(Self { store, thread, queued: Vec::new(), is_busy: false })
     }
 
-    /// Writes a batch, or passes it to the thread, which reports later. The actor has at most one batch and one rewrite
-    /// outstanding, so the channel is never full.
-    pub(super) fn submit(&self, batch: Vec<Write>) -> Option<Report> {
+    pub(super) fn push(&mut self, write: Write) {
+        self.queued.push(write);
+    }
+
+    pub(super) const fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        !self.is_busy && !self.has_queued()
+    }
+
+    pub(super) const fn batch_persisted(&mut self) {
+        self.is_busy = false;
+    }
+
+    /// Writes the next batch if the last is persisted, or passes it to the thread, which reports later. At most one
+    /// batch and one rewrite are outstanding, so the channel is never full.
+    pub(super) fn submit(&mut self) -> Option<Report> {
+        if self.is_busy || !self.has_queued() {
+            return None;
+        }
+        self.is_busy = true;
+        let batch = std::mem::take(&mut self.queued);
         if let Some(thread) = &self.thread {
             let _ = thread.try_send(Job::Write(batch));
             return None;

@@ -114,9 +114,9 @@ impl Actor {
         if let Some((_, reason)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Err(RepairError::Refused(reason));
         }
-        let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting();
+        let is_writing = !self.disk.is_idle() || self.repair.is_rewriting();
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
-        let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
+        let is_applying = self.feed.is_busy() || self.feed.has_restore_or_replay();
         let needs_snapshot_first = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
         if is_writing || is_storing || is_applying || needs_snapshot_first || core.storage_failed() {
             return Err(RepairError::Busy);
@@ -143,7 +143,8 @@ impl Actor {
         let last = persisted.base;
         self.fail_requests();
         self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
-        (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
+        self.feed.set_dispatched(last.index);
+        self.membership = Membership::Unknown;
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
@@ -157,7 +158,7 @@ impl Actor {
             Source::OwnLog(configuration) => {
                 let id = recovery::recovered_entry(core.last()).map_err(failed)?;
                 let forced = recovery::forced_configuration(core.cluster(), core.last(), &configuration);
-                let tail = core.entries(self.dispatched_index.next(), core.last().index, usize::MAX);
+                let tail = core.entries(self.feed.dispatched().next(), core.last().index, usize::MAX);
                 Box::new(move |machine| {
                     recovery::apply_tail(machine, persistence, &tail, id)
                         .map_err(|error| StorageError::io("apply", "the log", error))?;

@@ -137,7 +137,7 @@ impl Actor {
                 self.snapshot_tasks.is_latest_unusable = self.core.snapshot().is_some();
                 Ok(())
             }
-            Action::Checkpoint if !self.uses_checkpoints() || self.dispatched_index == LogIndex::ZERO => {
+            Action::Checkpoint if !self.uses_checkpoints() || self.feed.dispatched() == LogIndex::ZERO => {
                 Err(NO_CHECKPOINTS)
             }
             Action::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => Err(RepairError::Busy),
@@ -171,7 +171,7 @@ impl Actor {
 
     /// Submits a requested rewrite once no write is waiting and the whole log is in memory.
     pub(super) fn begin_rewrite(&mut self) {
-        let is_submitted = self.writes.is_empty() && self.effects.is_empty() && !self.core.has_evicted();
+        let is_submitted = !self.disk.has_queued() && self.effects.is_empty() && !self.core.has_evicted();
         let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
         let (core, first) = (&self.core, self.core.first_index());
         let state = Recovered {
@@ -198,7 +198,7 @@ impl Actor {
         {
             Err(RepairError::Busy)
         } else if self.repair.is_paused() {
-            self.core.check_replacement(last, self.dispatched_index).map_err(RepairError::Refused)
+            self.core.check_replacement(last, self.feed.dispatched()).map_err(RepairError::Refused)
         } else {
             Err(STALE_SNAPSHOT)
         }
@@ -224,13 +224,13 @@ impl Actor {
     ) {
         self.snapshot_tasks.is_taking = false;
         match result {
-            Ok(meta) if self.core.check_replacement(meta.last, self.dispatched_index).is_ok() => {
+            Ok(meta) if self.core.check_replacement(meta.last, self.feed.dispatched()).is_ok() => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.core.state_replaced(&meta);
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));
-                self.restore = Some(meta);
+                self.feed.queue_restore(meta);
             }
             Ok(_) => drop(reply.send(Err(STALE_SNAPSHOT))),
             Err(error) => drop(reply.send(Err(error.into()))),

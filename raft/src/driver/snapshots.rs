@@ -180,10 +180,10 @@ impl Actor {
         self.apply_now();
         if self.core.storage_failed() {
             let _ = reply.send(Err(SnapshotError::Stopped));
-        } else if self.dispatched_index <= self.snapshot_index() && !self.snapshot_tasks.is_latest_unusable {
+        } else if self.feed.dispatched() <= self.snapshot_index() && !self.snapshot_tasks.is_latest_unusable {
             let _ = reply.send(Err(SnapshotError::NothingNew));
         } else {
-            self.snapshot_tasks.waiters.push(SnapshotWaiter { min_index: self.dispatched_index, reply });
+            self.snapshot_tasks.waiters.push(SnapshotWaiter { min_index: self.feed.dispatched(), reply });
         }
     }
 
@@ -194,7 +194,7 @@ impl Actor {
         let is_blocked =
             self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.
-        let due = if is_blocked || index != self.dispatched_index { None } else { self.compaction_due() };
+        let due = if is_blocked || index != self.feed.dispatched() { None } else { self.compaction_due() };
         let Some((due, term)) = due.and_then(|due| Some((due, self.core.term_at(index)?))) else {
             return false;
         };

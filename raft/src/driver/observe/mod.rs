@@ -3,5 +3,6 @@
 mod events;
 pub(super) mod observers;
 mod publish;
+pub(super) mod publisher;
 pub(super) mod views;
 pub(super) mod watchers;

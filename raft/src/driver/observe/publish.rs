@@ -1,41 +1,15 @@
-//! Publishes the metrics and the leadership state.
+//! Collects the state of the actor for publication.
 
-use std::time::Duration;
-
-use raft_types::Time;
-
-use crate::core::Role;
-use crate::driver::metrics::{Leadership, Metrics, collect_metrics};
+use crate::driver::metrics::{Metrics, collect_metrics};
 use crate::driver::state::Actor;
-use crate::telemetry;
-
-/// The interval at which subscribers get new metrics if nothing notable has changed.
-const METRICS_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
-const POLLED_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Actor {
-    fn record_telemetry(&mut self, now: Time) {
-        let core = &self.core;
-        metrics::gauge!(telemetry::PEERS).set(telemetry::count(core.configuration().all_servers().count()));
-        let first = core.first_index();
-        let age = self.log_age.record(now, first, core.last().index);
-        metrics::gauge!(telemetry::OLDEST_LOG_AGE).set(telemetry::millis(age));
-        if core.role() == Role::Leader {
-            let voters = core.configuration().voters().filter_map(|server| core.follower(&server.id));
-            if let Some(oldest) = voters.map(|voter| voter.contact).min() {
-                let since_contact = telemetry::millis(now.since(oldest));
-                metrics::histogram!(telemetry::LAST_CONTACT).record(since_contact);
-            }
-        }
-    }
-
     fn log_integrity(&mut self) {
         let current = (self.core.superseded_by(), self.core.conflict());
         if std::mem::replace(&mut self.repair.logged, current) == current {
             return;
         }
-        self.metrics_changed = true;
+        self.publisher.mark_changed();
         match current {
             (Some(successor), _) => {
                 tracing::error!(%successor, "the cluster was recovered, so this server no longer takes part in the old one");
@@ -49,7 +23,7 @@ impl Actor {
 
     /// Publishes immediately, so that a caller that is notified of a change finds it in the metrics.
     pub(in crate::driver) fn publish_now(&mut self) {
-        self.metrics_changed = true;
+        self.publisher.mark_changed();
         self.publish();
     }
 
@@ -61,26 +35,8 @@ impl Actor {
     pub(in crate::driver) fn publish(&mut self) {
         self.log_integrity();
         let now = self.now();
-        let is_poll_only = !self.metrics_changed && now < self.metrics_due;
-        if is_poll_only && now < self.polled_metrics_due {
-            return;
+        if self.publisher.is_due(now) {
+            self.publisher.publish(now, &self.core, self.current_metrics());
         }
-        let metrics = self.current_metrics();
-        self.polled_metrics_due = now + POLLED_INTERVAL;
-        if is_poll_only {
-            return self.metrics.replace_without_notifying(metrics);
-        }
-        let changed = std::mem::take(&mut self.metrics_changed);
-        if changed {
-            self.leadership.notify(match self.core.role() {
-                Role::Leader => Leadership::Leader { term: self.core.term() },
-                Role::Follower | Role::Candidate => {
-                    Leadership::Follower { leader: self.core.leader().cloned() }
-                }
-            });
-        }
-        self.record_telemetry(now);
-        self.metrics.publish(metrics, changed);
-        self.metrics_due = now + METRICS_INTERVAL;
     }
 }

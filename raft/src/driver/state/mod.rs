@@ -1,5 +1,6 @@
 //! The state of the actor. The modules that handle its inputs add their methods to [`Actor`].
 
+mod feed;
 pub(super) mod foreign_peers;
 pub(super) mod proposals;
 pub(super) mod repair;
@@ -8,19 +9,20 @@ pub(super) mod snapshots;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_types::{LogIndex, Time};
+use raft_types::Time;
 use tokio::sync::{mpsc, watch};
 
+use self::feed::Feed;
 use self::foreign_peers::ForeignPeers;
 use self::proposals::{Backlog, Deferred};
 use self::repair::Repair;
 use self::snapshots::{PendingRestore, SnapshotTasks, StorageCapabilities};
-use super::apply::{Apply, ReentryGuard, Replay};
+use super::apply::{Apply, ReentryGuard};
 use super::disk::Disk;
 use super::executor::Jobs;
-use super::log_age::LogAge;
 use super::metrics::{LeadershipPublisher, collect_metrics};
 use super::observe::observers::Observers;
+use super::observe::publisher::Publisher;
 use super::observe::views::Views;
 use super::observe::watchers::MetricsPublisher;
 use super::queues::Report;
@@ -30,7 +32,7 @@ use super::requests::waiters::Waiter;
 use super::resume::StorageInfo;
 use super::shared_lease::LeasePublisher;
 use crate::config::{Config, ReloadableConfig};
-use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId, SnapshotMeta, Write};
+use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId};
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::Persistence;
 use crate::storage::{LogStore, SnapshotStore, StorageError};
@@ -51,26 +53,12 @@ pub(super) struct Actor {
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) jobs: Jobs,
     pub(super) disk: Disk,
-    pub(super) disk_busy: bool,
-    /// The writes for the disk's next batch.
-    pub(super) writes: Vec<Write>,
     pub(super) repair: Repair,
     pub(super) apply: Apply,
     pub(super) persistence: Persistence,
-    pub(super) apply_busy: bool,
-    /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
-    pub(super) applying_since: Option<Time>,
-    /// When delayed entries are passed to the state machine; never if there are none.
-    pub(super) apply_due: Time,
-    /// The last entry passed to the state machine, or the end of the snapshot that it is restoring.
-    pub(super) dispatched_index: LogIndex,
-    /// The snapshot that the state machine must restore next.
-    pub(super) restore: Option<SnapshotMeta>,
-    /// The entries up to `dispatched_index` that are still to be applied from the disk.
-    pub(super) replay: Option<Replay>,
+    pub(super) feed: Feed,
     pub(super) capabilities: StorageCapabilities,
     pub(super) snapshot_tasks: SnapshotTasks,
-    pub(super) log_age: LogAge,
     pub(super) membership: Membership,
     next_id: u64,
     /// The incoming RPCs that await a response from the core.
@@ -86,13 +74,7 @@ pub(super) struct Actor {
     pub(super) lease: LeasePublisher,
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
-    pub(super) metrics: MetricsPublisher,
-    /// When subscribers next get a routine metrics update.
-    pub(super) metrics_due: Time,
-    /// When the metrics that callers poll are next refreshed, which happens more often and wakes no subscriber.
-    pub(super) polled_metrics_due: Time,
-    pub(super) metrics_changed: bool,
-    pub(super) leadership: LeadershipPublisher,
+    pub(super) publisher: Publisher,
     pub(super) reloadable: watch::Sender<ReloadableConfig>,
     pub(super) observers: Observers,
 }
@@ -145,21 +127,12 @@ impl Actor {
             effects: Vec::new(),
             spare_effects: Vec::new(),
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
-            disk_busy: false,
-            writes: Vec::new(),
             repair: Repair::default(),
             apply,
             persistence,
-            apply_busy: false,
-            applying_since: None,
-            apply_due: Time::NEVER,
-            // Entries that were evicted from memory are replayed from the disk first.
-            dispatched_index: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
-            restore: None,
-            replay: replay.map(|evicted| Arc::new(evicted.into())),
+            feed: Feed::new(core.applied_index(), replay),
             capabilities: StorageCapabilities::new(loads_log_lazily, persistence),
             snapshot_tasks: SnapshotTasks::new(now, config.snapshot_interval, seed),
-            log_age: LogAge::default(),
             membership: Membership::Unknown,
             next_id: 0,
             replies: BTreeMap::new(),
@@ -173,11 +146,7 @@ impl Actor {
             lease: LeasePublisher::default(),
             reports,
             report_sender,
-            metrics,
-            metrics_due: Time::ZERO,
-            polled_metrics_due: Time::ZERO,
-            metrics_changed: false,
-            leadership,
+            publisher: Publisher::new(metrics, leadership),
             reloadable,
             observers,
             core,
@@ -215,12 +184,8 @@ impl Actor {
         self.next_id
     }
 
-    pub(super) fn allocate_request_id(&mut self) -> RequestId {
-        RequestId(self.allocate_id())
-    }
-
     pub(super) fn add_waiter(&mut self, waiter: Waiter) -> RequestId {
-        let request = self.allocate_request_id();
+        let request = RequestId(self.allocate_id());
         self.waiters.insert(request, waiter);
         request
     }

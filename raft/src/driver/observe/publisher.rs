@@ -1,0 +1,83 @@
+//! Publishes the metrics and the leadership state, at a limited rate unless something notable has changed.
+
+use std::time::Duration;
+
+use raft_types::Time;
+
+use super::watchers::MetricsPublisher;
+use crate::core::{RaftCore, Role};
+use crate::driver::log_age::LogAge;
+use crate::driver::metrics::{Leadership, LeadershipPublisher, Metrics};
+use crate::telemetry;
+
+/// The interval at which subscribers get new metrics if nothing notable has changed.
+const METRICS_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
+const POLLED_INTERVAL: Duration = Duration::from_millis(1);
+
+pub(in crate::driver) struct Publisher {
+    metrics: MetricsPublisher,
+    leadership: LeadershipPublisher,
+    log_age: LogAge,
+    /// When subscribers next get a routine update.
+    due: Time,
+    /// When the metrics that callers poll are next refreshed.
+    polled_due: Time,
+    changed: bool,
+}
+
+impl Publisher {
+    pub(in crate::driver) fn new(metrics: MetricsPublisher, leadership: LeadershipPublisher) -> Self {
+        let log_age = LogAge::default();
+        Self { metrics, leadership, log_age, due: Time::ZERO, polled_due: Time::ZERO, changed: false }
+    }
+
+    /// Makes an update due at once. Subscribers see it before any call on the handle returns.
+    pub(in crate::driver) const fn mark_changed(&mut self) {
+        self.changed = true;
+    }
+
+    pub(in crate::driver) const fn next_wake(&self) -> Time {
+        self.due
+    }
+
+    pub(in crate::driver) fn is_due(&self, now: Time) -> bool {
+        self.changed || now >= self.due.min(self.polled_due)
+    }
+
+    pub(in crate::driver) fn publish(&mut self, now: Time, core: &RaftCore, metrics: Metrics) {
+        self.polled_due = now + POLLED_INTERVAL;
+        if !self.changed && now < self.due {
+            return self.metrics.replace_without_notifying(metrics);
+        }
+        let changed = std::mem::take(&mut self.changed);
+        if changed {
+            self.leadership.notify(match core.role() {
+                Role::Leader => Leadership::Leader { term: core.term() },
+                Role::Follower | Role::Candidate => Leadership::Follower { leader: core.leader().cloned() },
+            });
+        }
+        self.record_telemetry(now, core);
+        self.metrics.publish(metrics, changed);
+        self.due = now + METRICS_INTERVAL;
+    }
+
+    pub(in crate::driver) fn publish_stopped(&self, last: &Metrics) {
+        self.leadership.notify(Leadership::Follower { leader: None });
+        self.metrics.publish(last.stopped(), true);
+    }
+
+    fn record_telemetry(&mut self, now: Time, core: &RaftCore) {
+        metrics::gauge!(telemetry::PEERS).set(telemetry::count(core.configuration().all_servers().count()));
+        let first = core.first_index();
+        let age = self.log_age.record(now, first, core.last().index);
+        metrics::gauge!(telemetry::OLDEST_LOG_AGE).set(telemetry::millis(age));
+        if core.role() == Role::Leader {
+            let voters = core.configuration().voters().filter_map(|server| core.follower(&server.id));
+            if let Some(oldest) = voters.map(|voter| voter.contact).min() {
+                let since_contact = telemetry::millis(now.since(oldest));
+                metrics::histogram!(telemetry::LAST_CONTACT).record(since_contact);
+            }
+        }
+    }
+}
