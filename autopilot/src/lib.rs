@@ -217,6 +217,7 @@
 
 mod deprecated;
 mod model;
+mod notes;
 pub mod promoter;
 
 pub mod core;

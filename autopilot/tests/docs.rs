@@ -3,12 +3,7 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use autopilot::{Config, Reason};
-
-fn reason_table() -> String {
-    let rows = Reason::MEANINGS.iter().map(|(code, meaning)| format!("| `{code}` | {meaning} |\n"));
-    format!("| code | meaning |\n|---|---|\n{}", rows.collect::<String>())
-}
+use autopilot::Config;
 
 /// Descriptions of the top-level settings. The others are in groups.
 const TOP_LEVEL: [(&str, &str); 5] = [
@@ -63,8 +58,7 @@ fn replace_section(text: &str, name: &str, section: &str) -> String {
 }
 
 #[test]
-fn documentation_lists_every_reason_and_default() {
-    check_page("reference/reasons.md", &[("reasons", reason_table())]);
+fn documentation_lists_every_default() {
     check_page("design/autopilot.md", &[("first", top_level_table()), ("others", group_table())]);
 }
 

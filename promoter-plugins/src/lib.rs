@@ -28,6 +28,7 @@
 
 mod deprecated;
 mod leader;
+mod notes;
 mod policies;
 mod read_replica;
 mod upgrade;

@@ -13,7 +13,7 @@ use crate::upgrade::Versions;
 use crate::view::View;
 use crate::zones::{self, Count, tag};
 use crate::{
-    LeaderPreference, Policies, ReadReplicas, Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones,
+    LeaderPreference, Policies, ReadReplicas, Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones, notes,
 };
 
 /// A policy problem that needs an operator's attention.
@@ -68,7 +68,10 @@ impl<'a> Summary<'a> {
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
-        warnings.add("no-voters", "no server is eligible to vote, so the current voters are kept".to_owned());
+        warnings.add(
+            notes::NO_VOTERS,
+            "no server is eligible to vote, so the current voters are kept".to_owned(),
+        );
     }
     policies.target.into_iter().for_each(|target| warnings.target(target));
     policies.zones.iter().for_each(|zones| warnings.zones(zones));
@@ -76,7 +79,7 @@ pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> 
     let unknown = levels.filter(|level| !warnings.is_tag_used(level)).map(String::as_str);
     let unknown: Vec<&str> = unknown.collect();
     if !unknown.is_empty() {
-        warnings.add("spread-unknown", format!("no server has the metadata key {}", unknown.join(", ")));
+        warnings.add(notes::SPREAD_UNKNOWN, format!("no server has the metadata key {}", unknown.join(", ")));
     }
     policies.upgrade.iter().for_each(|upgrade| warnings.upgrade(upgrade));
     policies.leader.iter().for_each(|leader| warnings.leader(leader));
@@ -107,23 +110,26 @@ impl<'a> Warnings<'a> {
         let servers = self.summary.servers.len();
         if target == 0 {
             self.add(
-                "target-zero",
+                notes::TARGET_ZERO,
                 "a voter target of 0 is ignored, so the number of voters is unchanged".to_owned(),
             );
         } else if target > servers {
             let text =
                 format!("the voter target is {target}, but only {servers} servers are eligible to vote");
-            self.add("target-above-servers", text);
+            self.add(notes::TARGET_ABOVE_SERVERS, text);
         } else if target.is_multiple_of(2) {
             let text = format!("{target} voters tolerate no more failures than {}", target - 1);
-            self.add("target-even", format!("{text}, so the target is rounded up to {}", target + 1));
+            self.add(notes::TARGET_EVEN, format!("{text}, so the target is rounded up to {}", target + 1));
         }
     }
 
     fn zones(&mut self, zones: &Zones) {
         let key = &zones.tag;
         if !self.is_tag_used(key) {
-            self.add("zone-unknown", format!("no server has the metadata key {key}, so there are no zones"));
+            self.add(
+                notes::ZONE_UNKNOWN,
+                format!("no server has the metadata key {key}, so there are no zones"),
+            );
             return;
         }
         let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
@@ -137,22 +143,22 @@ impl<'a> Warnings<'a> {
                 "{} missing a zone; each such server counts as its own zone",
                 list_servers(&without_zone)
             );
-            self.add("zone-missing", text);
+            self.add(notes::ZONE_MISSING, text);
         }
         match (self.summary.zones.len() + without_zone.len(), self.summary.zones.keys().next()) {
             (1, Some(zone)) => {
                 self.add(
-                    "zone-single",
+                    notes::ZONE_SINGLE,
                     format!("all servers are in zone {zone}, so a zone outage stops the cluster"),
                 );
             }
             (2, _) => {
                 let text = "with two zones, an outage of the zone with more voters loses quorum";
-                self.add("zone-even", text.to_owned());
+                self.add(notes::ZONE_EVEN, text.to_owned());
             }
             (count, _) if count.is_multiple_of(2) => {
                 self.add(
-                    "zone-even",
+                    notes::ZONE_EVEN,
                     format!("the number of zones is even ({count}), so one zone has two voters"),
                 );
             }
@@ -165,11 +171,11 @@ impl<'a> Warnings<'a> {
         let Some(versions) = versions else { return };
         let halted = self.summary.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
         if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
-            self.add("upgrade-halted", needs);
+            self.add(notes::UPGRADE_HALTED, needs);
         }
         if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.is_tag_used(key)) {
             self.add(
-                "version-unknown",
+                notes::VERSION_UNKNOWN,
                 format!("no server has the metadata key {key}, so no version is known"),
             );
             return;
@@ -180,7 +186,7 @@ impl<'a> Warnings<'a> {
         } else if !invalid.is_empty() {
             let examples: Vec<&str> = invalid.into_iter().take(NAMED_MAX).collect();
             self.add(
-                "version-invalid",
+                notes::VERSION_INVALID,
                 format!(
                     "cannot order {} (expected a version such as 1.4.0); set the target version to upgrade",
                     examples.join(", ")
@@ -193,7 +199,7 @@ impl<'a> Warnings<'a> {
             unversioned.extend(servers.filter(|server| versions.text(server).is_empty()));
         }
         if !unversioned.is_empty() {
-            self.add("version-missing", format!("{} missing a version", list_servers(&unversioned)));
+            self.add(notes::VERSION_MISSING, format!("{} missing a version", list_servers(&unversioned)));
         }
     }
 
@@ -203,10 +209,10 @@ impl<'a> Warnings<'a> {
             let text = format!(
                 "no server runs the target version {target}; start some, or change the target version"
             );
-            self.add("version-target-unknown", text);
+            self.add(notes::VERSION_TARGET_UNKNOWN, text);
         } else if !higher.is_empty() {
             let text = format!("{} newer than the target version {target}", list_servers(&higher));
-            self.add("version-pinned", format!("{text}; clear the target version to upgrade"));
+            self.add(notes::VERSION_PINNED, format!("{text}; clear the target version to upgrade"));
         }
     }
 
@@ -224,7 +230,7 @@ impl<'a> Warnings<'a> {
             let text = format!(
                 "{a} and {b} count as two failure domains; if they are one, spell it the same on all servers"
             );
-            self.add("zone-similar", text);
+            self.add(notes::ZONE_SIMILAR, text);
         }
     }
 
@@ -234,7 +240,7 @@ impl<'a> Warnings<'a> {
             self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
         if !ignored.is_empty() {
             let text = format!("{} tagged read_replica but can be promoted", list_servers(&ignored));
-            self.add("read-replica-ignored", format!("{text}; enable the read replica policy"));
+            self.add(notes::READ_REPLICA_IGNORED, format!("{text}; enable the read replica policy"));
         }
     }
 
@@ -267,7 +273,7 @@ impl<'a> Warnings<'a> {
             let text = format!(
                 "the failure tolerance is {now} and could be {best} with {possible} voters, but {cause}"
             );
-            self.add("policy-limits-tolerance", text);
+            self.add(notes::POLICY_LIMITS_TOLERANCE, text);
         }
     }
 
@@ -328,7 +334,7 @@ impl<'a> Warnings<'a> {
             )
         };
         self.add(
-            "leader-ignored",
+            notes::LEADER_IGNORED,
             format!("{} leads although {} preferred: {why}", leader.id, list_servers(&better)),
         );
     }
@@ -340,7 +346,7 @@ impl<'a> Warnings<'a> {
                 "{} is both preferred and avoided, so both settings are ignored for it",
                 selector.text()
             );
-            self.add("leader-contradiction", text);
+            self.add(notes::LEADER_CONTRADICTION, text);
         }
         let unmatched =
             |selector: &&Selector| !self.summary.servers.iter().any(|server| selector.matches(server));
@@ -348,7 +354,7 @@ impl<'a> Warnings<'a> {
             leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Selector::text);
         if let Some(selector) = unmatched_selector {
             self.add(
-                "leader-unknown",
+                notes::LEADER_UNKNOWN,
                 format!("the leader preference {selector} matches no server that is eligible to vote"),
             );
         }

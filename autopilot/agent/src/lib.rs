@@ -37,6 +37,7 @@ mod cli;
 mod deprecated;
 mod dev;
 mod dispatch;
+mod notes;
 
 #[cfg(test)]
 mod tests;

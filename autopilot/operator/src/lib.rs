@@ -36,6 +36,7 @@ mod history;
 mod host;
 mod journal;
 mod metrics;
+mod notes;
 mod operator;
 
 pub use self::endpoints::ui::web_ui;

@@ -11,6 +11,7 @@ use super::low_tolerance;
 use super::probe::Probe;
 use crate::model::duration_text::short;
 use crate::model::{ClusterView, Config, Finding, HealthReason, Plan, Reason, ServerState, Severity, State};
+use crate::notes;
 
 /// The known alarms and slow disks. The driver updates it in each round and after each probe.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +35,7 @@ impl Conditions {
                 "the membership change at index {index} is unfinished, so writes need a quorum of both the old \
                  and the new voters; bring back any voter that is down"
             );
-            self.alarms.push(Finding::new("joint-configuration", text));
+            self.alarms.push(Finding::new(notes::JOINT_CONFIGURATION, text));
         }
     }
 
@@ -86,7 +87,7 @@ impl Conditions {
         if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_unmeasured)) {
             let text =
                 format!("health is unknown, because this server is a follower; ask the leader, {leader}");
-            findings.push(Finding::new("health-unknown", text));
+            findings.push(Finding::new(notes::HEALTH_UNKNOWN, text));
         }
         let slow = self.slow.iter().filter_map(|id| state.server(id));
         for server in
@@ -95,7 +96,7 @@ impl Conditions {
             let (name, limit) = (server.label(), short(Probe::SLOW));
             let text =
                 format!("{name} is slow: it took more than {limit} to persist an entry; check its disk");
-            findings.push(Finding::new("slow-disk", text).about(server.id.clone()));
+            findings.push(Finding::new(notes::SLOW_DISK, text).about(server.id.clone()));
         }
         findings.extend(state.servers.values().filter_map(too_distant));
         findings.extend(plan.promoter_fault(state).map(|fault| {
@@ -103,7 +104,7 @@ impl Conditions {
                 "promoter {} is faulty, so failed voters may not be replaced: {fault}",
                 state.promoter
             );
-            Finding::new("promoter-fault", text)
+            Finding::new(notes::PROMOTER_FAULT, text)
         }));
         findings.extend(too_few_eligible(state, plan));
         findings
@@ -123,7 +124,7 @@ fn too_few_eligible(state: &State, plan: &Plan) -> Option<Finding> {
         "not demoting {}: {reason}; add eligible servers, relax the rule, or drain these voters",
         names.join(", ")
     );
-    Some(Finding::new(reason.code(), text))
+    Some(Finding::new(notes::TOO_FEW_ELIGIBLE, text))
 }
 
 /// Reports a server that responds steadily, but whose round trip is too long for `last_contact_threshold`.
@@ -140,5 +141,5 @@ fn too_distant(server: &ServerState) -> Option<Finding> {
         "{name} responds, but counts as unhealthy because its round trip is {}; set last_contact_threshold to {needed} or more",
         short(round_trip)
     );
-    Some(Finding::new("distant-server", text).about(server.id.clone()))
+    Some(Finding::new(notes::DISTANT_SERVER, text).about(server.id.clone()))
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
+use crate::notes;
 
 /// A wait that ends within this time is part of normal operation and is not reported.
 const SHORT_WAIT: Duration = Duration::from_secs(15);
@@ -44,7 +45,7 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     let finding = |(server, reason): (&ServerState, Option<&Reason>)| {
         let (actual, cause) = (state.failure_tolerance, cause(server, reason));
         let text = format!("failure tolerance is {actual} and could be {possible}: {cause}");
-        Finding::new("low-tolerance", text).about(server.id.clone())
+        Finding::new(notes::LOW_TOLERANCE, text).about(server.id.clone())
     };
     causes.into_iter().take(CAUSES_MAX).map(finding).collect()
 }

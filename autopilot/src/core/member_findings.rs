@@ -6,6 +6,7 @@ use raft_types::ServerId;
 
 use super::evidence::Evidence;
 use crate::model::{Enforcement, Finding, State};
+use crate::notes;
 
 /// The most findings of one code about links or outliers.
 const REPEATS_MAX: usize = 8;
@@ -24,12 +25,12 @@ impl Evidence {
                  uses, such as the UDP port of gossip",
                 names.join(", ")
             );
-            findings.push(Finding::new("false-failure", text));
+            findings.push(Finding::new(notes::FALSE_FAILURE, text));
         }
         let outliers = self.latencies.iter().filter(|(id, _)| self.is_lasting_outlier(id));
         findings.extend(outliers.take(REPEATS_MAX).filter_map(|(id, stats)| {
             let text = format!("{} is an outlier: {}", label(state, id), stats.outlier_cause.as_ref()?);
-            Some(Finding::new("outlier", text).about(id.clone()))
+            Some(Finding::new(notes::OUTLIER, text).about(id.clone()))
         }));
         findings.extend(self.security_findings(state));
         for (id, report) in &self.reports {
@@ -50,12 +51,12 @@ impl Evidence {
             let remedy = "check firewalls, routes and the MTU between them";
             Some(if leads(to) {
                 let text = format!("{a} cannot reach the leader, {b}, so requests sent to it fail; {remedy}");
-                Finding::new("leader-partly-unreachable", text)
+                Finding::new(notes::LEADER_PARTLY_UNREACHABLE, text)
             } else {
                 let text = format!(
                     "{a} cannot reach {b}, so only one of them counts for the failure tolerance; {remedy}"
                 );
-                Finding::new("broken-link", text)
+                Finding::new(notes::BROKEN_LINK, text)
             })
         })
     }
@@ -74,7 +75,7 @@ impl Evidence {
             let text = format!(
                 "{name} is less secured than other servers: {list}; give it the same security settings"
             );
-            (!weaker.is_empty()).then(|| Finding::new("less-secured", text).about(id.clone()))
+            (!weaker.is_empty()).then(|| Finding::new(notes::LESS_SECURED, text).about(id.clone()))
         });
         findings.collect()
     }

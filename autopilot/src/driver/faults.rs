@@ -6,6 +6,7 @@ use std::fmt::Display;
 use parking_lot::Mutex;
 
 use crate::model::Finding;
+use crate::notes;
 
 /// The current faults, by the name of the call.
 #[derive(Debug, Default)]
@@ -18,7 +19,8 @@ impl Faults {
             Ok(_) => self.clear(call),
             Err(error) => {
                 tracing::warn!(call, %error, "a call to the application failed");
-                self.set(call, "application-error", format!("the application's `{call}` failed: {error}"));
+                let text = format!("the application's `{call}` failed: {error}");
+                self.set(call, notes::APPLICATION_ERROR, text);
             }
         }
         result

@@ -11,6 +11,7 @@ use crate::model::duration_text::short;
 use crate::model::{
     Actor, AuditEntry, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason,
 };
+use crate::notes;
 
 impl Task {
     /// Waits up to `timeout` until this server has applied everything that earlier leaders committed. Before
@@ -159,7 +160,7 @@ impl Task {
         if !is_stored && (!self.overrides.is_empty() || !self.loop_state.promoter_memory.is_empty()) {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`";
-            self.external.faults.set("ledger", "ledger-not-stored", text.to_owned());
+            self.external.faults.set("ledger", notes::LEDGER_NOT_STORED, text.to_owned());
             self.publish_findings();
         }
         Ok(())

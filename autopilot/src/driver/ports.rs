@@ -17,6 +17,7 @@ use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger,
     MemberReport, NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
 };
+use crate::notes;
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
 
@@ -211,7 +212,7 @@ impl ExternalCalls {
         if let Some(Err(error)) = config.as_ref().map(Config::validate) {
             let text =
                 format!("the configuration is invalid, so the previous one, if any, stays in use: {error}");
-            self.faults.set("config", "invalid-config", text);
+            self.faults.set("config", notes::INVALID_CONFIG, text);
             return None;
         }
         Some(config)

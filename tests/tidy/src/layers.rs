@@ -74,7 +74,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "autopilot/src/core",
         crates: &["raft_types", "serde", "serde_json", "humantime"],
-        modules: &["model", "promoter", "config", "core", "Config"],
+        modules: &["model", "promoter", "config", "core", "notes", "Config"],
     },
     Layer {
         path: "autopilot/src/ports.rs",

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod codes;
 mod cycles;
 mod guards;
 mod layers;

@@ -2,7 +2,7 @@
 
 use autopilot::{Finding, NodeStatus, Reason, State};
 
-pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
+use crate::notes::LOW_TOLERANCE;
 
 /// Adapts a finding to etcd. Replaces advice to drain a voter, because etcd cannot demote one, and drops advice about a
 /// standby.

@@ -24,6 +24,7 @@
 mod client;
 mod deprecated;
 mod error;
+mod notes;
 mod options;
 mod wire;
 

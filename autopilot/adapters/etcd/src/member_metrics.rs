@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use autopilot::ServerId;
 
+use crate::notes;
 use crate::versions::Note;
 
 /// The kernel derives a start time from the wall clock, in whole seconds, so it can move by exactly one second
@@ -70,7 +71,7 @@ impl Database {
             "the database of {name} uses over {QUOTA_WARNING_PERCENT}% of its quota of {} MiB; {remedy}",
             quota >> 20
         );
-        Some(Note { code: "near-quota", text })
+        Some(Note { code: notes::NEAR_QUOTA, text })
     }
 }
 

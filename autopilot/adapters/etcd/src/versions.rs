@@ -1,5 +1,7 @@
 //! etcd versions with known bugs in membership changes.
 
+use crate::notes;
+
 /// A warning or advice for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -48,10 +50,10 @@ pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
         ),
     ];
     let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
-    let warnings =
-        warnings.map(|(_, text)| Note { code: "version-warning", text: format!("etcd {version} {text}") });
+    let warnings = warnings
+        .map(|(_, text)| Note { code: notes::VERSION_WARNING, text: format!("etcd {version} {text}") });
     forbids_promotion(version)
-        .map(|text| Note { code: "version-refused", text })
+        .map(|text| Note { code: notes::VERSION_REFUSED, text })
         .into_iter()
         .chain(warnings)
         .collect()

@@ -15,6 +15,7 @@ use crate::application::{Application, LEDGER_KEY};
 use crate::cluster::{EtcdCluster, ZONE};
 use crate::lock::{Holder, Lock};
 use crate::member_metrics::Database;
+use crate::notes;
 use crate::policy::{Policy, has_name_or_id};
 use crate::status::ClusterStatus;
 use crate::versions::Note;
@@ -156,7 +157,7 @@ impl Watcher {
             databases.iter().filter_map(|database| database.note(&state.server(&database.member)?.name)),
         );
         let proposal = proposal.transpose().unwrap_or_else(|error| {
-            notes.push(Note { code: "no-plan", text: format!("no plan is available: {error}") });
+            notes.push(Note { code: notes::NO_PLAN, text: format!("no plan is available: {error}") });
             None
         });
         let mut findings: Vec<_> =
@@ -230,7 +231,7 @@ impl Watcher {
             self.settings.leaders.iter().filter(|name| !servers().any(|server| has_name_or_id(server, name)));
         let mut notes: Vec<Note> = unknown_leaders
             .map(|name| Note {
-                code: "unknown-member",
+                code: notes::UNKNOWN_MEMBER,
                 text: format!("{name} is a preferred leader but not a member"),
             })
             .collect();
@@ -238,8 +239,10 @@ impl Watcher {
             let without_zone =
                 servers().filter(|server| !server.name.is_empty() && !server.meta.contains_key(ZONE));
             notes.extend(
-                without_zone
-                    .map(|server| Note { code: "no-zone", text: format!("{} has no zone", server.name) }),
+                without_zone.map(|server| Note {
+                    code: notes::NO_ZONE,
+                    text: format!("{} has no zone", server.name),
+                }),
             );
         }
         if let Some(voters) = self.settings.voters.filter(|voters| state.voters.len() >= *voters)
@@ -248,14 +251,14 @@ impl Watcher {
             let text = format!(
                 "{voters} voters are enough: learners stand by until a voter has been dead long enough"
             );
-            notes.push(Note { code: "standby", text });
+            notes.push(Note { code: notes::STANDBY, text });
         }
         let unreplaced =
             plan.decisions.iter().any(|decision| matches!(decision.reason, Reason::Floor { .. }));
         if unreplaced && servers().all(|server| server.is_voter()) {
             let text = "a dead voter stays until a learner replaces it; if etcd refuses to add one, \
                         run `etcdctl member remove` first";
-            notes.push(Note { code: "no-standby", text: text.to_owned() });
+            notes.push(Note { code: notes::NO_STANDBY, text: text.to_owned() });
         }
         let blocked_removals = plan.decisions.iter().filter(|decision| {
             decision.action == Action::Remove
@@ -263,7 +266,7 @@ impl Watcher {
         });
         let advice =
             advice::shrink(state.voters.len(), state.healthy_voters_count(), blocked_removals.count());
-        notes.extend(advice.map(|text| Note { code: advice::LOW_TOLERANCE, text }));
+        notes.extend(advice.map(|text| Note { code: notes::LOW_TOLERANCE, text }));
         notes
     }
 }

@@ -17,6 +17,7 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::notes;
 use crate::progress::Progress;
 use crate::raft_api::{Change, RaftApi, RaftStatus, outcome_unknown};
 use crate::watchdog::{self, Watchdog};
@@ -328,7 +329,7 @@ impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
             status.id,
             watchdog::STUCK_TIMEOUT
         );
-        Ok(vec![Finding::new("leader-unconfirmed", text).about(server_id(&status.id))])
+        Ok(vec![Finding::new(notes::LEADER_UNCONFIRMED, text).about(server_id(&status.id))])
     }
 
     /// Voters that are only in the old half stay as learners: the log does not say whether they were to be

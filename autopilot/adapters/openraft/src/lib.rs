@@ -24,6 +24,7 @@
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock and starts tasks")]
 
 mod cluster;
+mod notes;
 mod progress;
 mod raft_api;
 #[cfg(feature = "v0-10")]

@@ -65,7 +65,8 @@ impl Context {
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
         let leader = state.leader.as_ref().map(ToString::to_string).unwrap_or_default();
-        self.events.record_change(state.term.0, kind, &leader, by, Reason::new("requested", &text));
+        let reason = Reason::new(autopilot::Reason::Requested.code(), &text);
+        self.events.record_change(state.term.0, kind, &leader, by, reason);
         if let Ok(autopilot) = self.autopilot()
             && let Err(error) = autopilot.acting_as(by.clone()).add_audit_note(kind, text)
         {

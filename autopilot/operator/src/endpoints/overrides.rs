@@ -18,6 +18,7 @@ use crate::api::autopilot::{Given, Leaving, Maintenance, Ordered, Orders, Paused
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
+use crate::notes;
 
 /// The default length of a pause or maintenance window.
 const DEFAULT_DURATION: Duration = Duration::from_secs(30 * 60);
@@ -172,7 +173,7 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> R
         let text = format!(
             "{prefix}without a write it is not proven that they can persist entries, and no approval is held: {why}"
         );
-        reasons.push(Reason::new("read-only", &text));
+        reasons.push(Reason::new(notes::READ_ONLY, &text));
     }
     let safe = reasons.is_empty();
     let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons };

@@ -18,6 +18,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
 use crate::journal::{self, ClockReading};
+use crate::notes;
 
 /// Explains the status of one server, by id or name, or of all.
 pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
@@ -66,7 +67,7 @@ fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
 fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
-        code: NO_VOTE.to_owned(),
+        code: notes::NO_VOTE.to_owned(),
         text: to_sentence(why),
         earliest_in: None,
     });

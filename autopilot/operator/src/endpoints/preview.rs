@@ -14,6 +14,7 @@ use super::state::{changed_promoter, requested, to_api_configuration, validated}
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
+use crate::notes;
 use crate::settings::{ByRules, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
@@ -39,7 +40,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let (before, after) = (proposal.failure_tolerance, state.failure_tolerance);
     if after < before {
         warnings.push(Reason::new(
-            "tolerance-drops",
+            notes::TOLERANCE_DROPS,
             &format!("the failure tolerance drops from {before} to {after}"),
         ));
     }
@@ -48,17 +49,18 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     for server in state.servers.values().filter(|server| is_healthy_now(&server.id)) {
         if let Some(reason) = server.health.reasons.first() {
             let name = if server.name.is_empty() { server.id.as_str() } else { &server.name };
-            warnings.push(Reason::new("becomes-unhealthy", &format!("{name} would be unhealthy: {reason}")));
+            warnings
+                .push(Reason::new(notes::BECOMES_UNHEALTHY, &format!("{name} would be unhealthy: {reason}")));
         }
     }
     if sets_rules && rules.is_none() {
         warnings.push(Reason::new(
-            "policy-ignored",
+            notes::POLICY_IGNORED,
             &"this program has its own promoter, so policies have no effect",
         ));
     }
     if autopilot.last_overrides().paused.is_some() {
-        warnings.push(Reason::new("paused", &"autopilot is paused, and takes no step until it resumes"));
+        warnings.push(Reason::new(notes::PAUSED, &"autopilot is paused, and takes no step until it resumes"));
     }
     let voters = state.voters.iter().map(ToString::to_string).collect();
     let named = current.servers.values().filter(|server| !server.name.is_empty());

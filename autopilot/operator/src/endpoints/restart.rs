@@ -79,7 +79,10 @@ pub(crate) async fn status(context: Arc<Context>, request: Arc<Call>) -> Result<
     let mut status =
         RestartStatus { generation, leader_index: state.last.index.0, ..RestartStatus::default() };
     match state.server(&id) {
-        None => status.problems.push(Reason::new("not-member", &autopilot::Reason::NotMember)),
+        None => {
+            let reason = autopilot::Reason::NotMember;
+            status.problems.push(Reason::new(reason.code(), &reason));
+        }
         Some(server) => {
             let problems = server.health.reasons.iter().chain(&server.health.doubts);
             status.problems = problems.map(|reason| Reason::new(reason.code(), reason)).collect();

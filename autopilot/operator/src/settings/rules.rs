@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::{Mode, Policy};
 use super::stored::AutopilotSettings;
+use crate::notes;
 
 /// The metadata key that holds a server's zone.
 pub const META_ZONE: &str = "zone";
@@ -116,7 +117,7 @@ impl Rules {
         }
         if self.policy.upgrade.canary.is_some() && policies.upgrade.is_none() {
             let text = "Policy.Upgrade.Canary has no effect; set UpgradeVersionTag or Policy.Upgrade.Mode";
-            warnings.push(("canary-ignored", text.to_owned()));
+            warnings.push((notes::CANARY_IGNORED, text.to_owned()));
         }
         warnings
     }

@@ -16,6 +16,7 @@ use autopilot::{
 };
 
 use crate::client::MemberClient;
+use crate::notes;
 use crate::versions::{self, Note};
 use crate::wire::{MemberInfo, Status};
 pub(crate) use poller::Poller;
@@ -159,36 +160,36 @@ impl ClusterStatus {
                 "etcd reports {} and refuses writes; {remedy}, then run `etcdctl alarm disarm`",
                 alarm.trim()
             );
-            Note { code: "alarm", text }
+            Note { code: notes::ALARM, text }
         });
-        alarms.chain(self.split_brain.clone().map(|text| Note { code: "two-leaders", text }))
+        alarms.chain(self.split_brain.clone().map(|text| Note { code: notes::TWO_LEADERS, text }))
     }
 
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Err(reason) = &self.leader {
-            notes.push(Note { code: "no-quorum", text: format!("changes are suspended: {reason}") });
+            notes.push(Note { code: notes::NO_QUORUM, text: format!("changes are suspended: {reason}") });
         }
         for member in &self.members {
             let (name, Some(reason)) = (member.name(), &member.error) else { continue };
             notes.push(match member.liveness {
                 NodeStatus::Unknown if self.leader.is_ok() => Note {
-                    code: "out-of-reach",
+                    code: notes::OUT_OF_REACH,
                     text: format!(
                         "{name} is not counted as dead, since the leader may still reach it: {reason}"
                     ),
                 },
-                _ => Note { code: "no-answer", text: format!("{name} does not respond: {reason}") },
+                _ => Note { code: notes::NO_ANSWER, text: format!("{name} does not respond: {reason}") },
             });
         }
         if let Some(reason) = &self.metrics_error {
             let text =
                 format!("no member counts as dead while the leader's /metrics are unavailable: {reason}");
-            notes.push(Note { code: "no-metrics", text });
+            notes.push(Note { code: notes::NO_METRICS, text });
         }
         if let Some(reason) = &self.tls_error {
             notes.push(Note {
-                code: "reload-failed",
+                code: notes::RELOAD_FAILED,
                 text: format!("the previous TLS files stay in use: {reason}"),
             });
         }

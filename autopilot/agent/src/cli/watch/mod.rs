@@ -20,6 +20,7 @@ use clap::Subcommand;
 
 use self::backend::ApiBackend;
 use crate::cli::interrupt::Interrupt;
+use crate::notes;
 use args::EtcdArgs;
 use report::PollReport;
 use screen::Screen;
@@ -93,7 +94,9 @@ fn reload(args: &EtcdArgs, watcher: &Watcher, api: Option<&ApiServer>) -> Vec<Re
     let api = api.map_or(Ok(()), ApiServer::reload).map_err(anyhow::Error::from);
     let errors = [zones, api].into_iter().filter_map(Result::err);
     errors
-        .map(|error| Reason::new("reload-failed", &format!("the previous settings stay in use: {error:#}")))
+        .map(|error| {
+            Reason::new(notes::RELOAD_FAILED, &format!("the previous settings stay in use: {error:#}"))
+        })
         .collect()
 }
 

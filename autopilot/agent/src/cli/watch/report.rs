@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::cli::quorum::quorum_at_risk;
 use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
+use crate::notes;
 
 /// The agent's autopilot state, with additional keys.
 #[derive(Serialize)]
@@ -58,7 +59,7 @@ impl PollReport {
             Err(error) => {
                 let state = AutopilotState::new(&State::default(), &Plan::default(), autopilot::Time::ZERO);
                 return Self {
-                    mode: Reason::new("unreachable", error),
+                    mode: Reason::new(notes::UNREACHABLE, error),
                     state,
                     steps: Vec::new(),
                     events: events.collect(),
@@ -69,9 +70,9 @@ impl PollReport {
         state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
         state.notes.extend(report.findings.iter().map(|finding| Reason::new(&finding.code, &finding.text)));
         let mode = match &report.duty {
-            WatcherMode::Watching => Reason::new("watching", &"nothing is changed without --act"),
-            WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
-            WatcherMode::Waiting(reason) => Reason::new("waiting", reason),
+            WatcherMode::Watching => Reason::new(notes::WATCHING, &"nothing is changed without --act"),
+            WatcherMode::Acting => Reason::new(notes::ACTING, &"this watcher holds the lock"),
+            WatcherMode::Waiting(reason) => Reason::new(notes::WAITING, reason),
         };
         let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
             action: step.planned.step.action().to_string(),
@@ -156,7 +157,7 @@ impl PollReport {
                     .map(|it| format!("{name} is not removed: {}", it.reason.text)),
             );
         }
-        let will = if self.mode.code == "acting" { "will" } else { "would" };
+        let will = if self.mode.code == notes::ACTING { "will" } else { "would" };
         for Step { action, server, wait, reason } in &self.steps {
             let action = if action == "transfer" { "transfer leadership to" } else { action };
             let when = if wait.0.is_zero() { "now".to_owned() } else { format!("in {}", short(wait.0)) };

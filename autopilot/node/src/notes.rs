@@ -1,0 +1,97 @@
+//! The codes that this crate reports to operators. `docs/reference/reasons.md` is generated from their comments.
+
+// Table: servers
+
+/// The running voters with enough disk space are not a quorum, so writes that add data are refused.
+/// Remedy: free disk space or delete keys; writes then resume.
+pub(crate) const OUT_OF_SPACE: &str = "out-of-space";
+/// A server cannot take a snapshot, so its log grows.
+/// Remedy: fix the reported error, such as a full disk.
+pub(crate) const SNAPSHOTS_FAIL: &str = "snapshots-fail";
+/// A server cannot serve proposals, for example because `apply` hangs.
+/// Remedy: fix the reported cause, or restart the server.
+pub(crate) const APPLICATION_STALLED: &str = "application-stalled";
+/// The last snapshot or digest kept a server from applying commands for over 1 s.
+/// Remedy: implement `Replicated::read_view`, or keep the state in a database.
+pub(crate) const WRITES_PAUSE: &str = "writes-pause";
+/// A server's last scheduled backup failed.
+/// Remedy: check `backup.dir` and `backup.command`.
+pub(crate) const BACKUP_FAILING: &str = "backup-failing";
+/// A scheduled backup is taking unusually long.
+/// Remedy: check what it waits for; `autopilot reload` starts it again.
+pub(crate) const BACKUP_SLOW: &str = "backup-slow";
+/// No scheduled backup has succeeded for two intervals.
+/// Remedy: look for `backup-failing` and `backup-slow`.
+pub(crate) const BACKUP_OVERDUE: &str = "backup-overdue";
+/// A server's certificate, or a CA in its chain, expires within 30 days.
+/// Remedy: replace the files, for example with those from `autopilot tls init ID`.
+pub(crate) const CERTIFICATE_ENDS: &str = "certificate-ends";
+/// The round trip to a voter exceeds 90 % of the election timeout, so elections may fail.
+/// Remedy: set `raft.election_timeout` to at least twice the round trip on all servers.
+pub(crate) const DISTANT_VOTER: &str = "distant-voter";
+/// More than seven servers vote, which slows down writes.
+/// Remedy: start the extra ones with `--read-replica`, and run `set-config --read-replicas`.
+pub(crate) const MANY_VOTERS: &str = "many-voters";
+/// Dead voters were removed, and have not been replaced.
+/// Remedy: restart them, or add servers.
+pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
+/// Some servers do not support the application's new format, so the old one stays in force.
+/// Remedy: upgrade or remove them.
+pub(crate) const FORMAT_PENDING: &str = "format-pending";
+/// A server's state differs from the majority's, so it is quarantined until it is rebuilt.
+/// Remedy: if it stays quarantined, make `apply` deterministic, or replace the server.
+pub(crate) const STATE_DIVERGED: &str = "state-diverged";
+/// The servers' states differ, and none is rebuilt automatically.
+/// Remedy: run `operator raft verify`, and act on its result.
+pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
+/// A server cannot compute the digest of its state, so it is not compared.
+/// Remedy: fix the reported error.
+pub(crate) const DIGEST_FAILS: &str = "digest-fails";
+/// The leader lacks an entry that a server has committed, so acknowledged writes are lost.
+/// Remedy: to keep that server's data, stop the others and run `operator raft recover` on it; otherwise move its data
+/// directory aside.
+pub(crate) const LOG_CONFLICT: &str = "log-conflict";
+/// A server keeps data from before a repair.
+/// Remedy: check the machine, then delete the named files.
+pub(crate) const OLD_DATA: &str = "old-data";
+/// Servers from the other side of a recovery are running as a separate cluster.
+/// Remedy: shut down the side that you no longer use.
+pub(crate) const RELATED_CLUSTER: &str = "related-cluster";
+
+// Table: policies
+
+/// The program has its own promoter, so the configured policies have no effect.
+/// Remedy: clear them with `set-config`.
+pub(crate) const POLICY_IGNORED: &str = "policy-ignored";
+/// The program's promoter does not accept a stored setting.
+/// Remedy: correct it with `set-config --promoter-settings`.
+pub(crate) const PROMOTER_SETTING_IGNORED: &str = "promoter-setting-ignored";
+
+// Table: verify
+
+/// All members have the same state.
+pub(crate) const AGREE: &str = "agree";
+/// A digest is missing, and the others are equal.
+/// Remedy: verify again when all members respond.
+pub(crate) const INCOMPLETE: &str = "incomplete";
+/// A majority agrees; the servers that differ are quarantined and rebuilt.
+pub(crate) const DIVERGED: &str = "diverged";
+/// The states differ, and a missing digest prevents a decision.
+/// Remedy: bring that member back, and verify again.
+pub(crate) const DIFFER_INCOMPLETE: &str = "differ-incomplete";
+/// The states differ, but so do the executables.
+/// Remedy: run one build on all servers, and verify again.
+pub(crate) const DIFFER_ACROSS_VERSIONS: &str = "differ-across-versions";
+/// The states differ, and no majority agrees.
+/// Remedy: make `apply` deterministic, then name the sound replica with `operator raft verify --keep NAME`.
+pub(crate) const NO_MAJORITY: &str = "no-majority";
+
+// Table: reasons
+
+/// A server repaired or replaced damaged files.
+/// Remedy: check its disk.
+pub(crate) const DATA_DAMAGED: &str = "data-damaged";
+/// A quarantined server agrees with the majority again, without a rebuild.
+pub(crate) const STATE_AGREES: &str = "state-agrees";
+/// An operator recovered the cluster from quorum loss.
+pub(crate) const QUORUM_LOST: &str = "quorum-lost";

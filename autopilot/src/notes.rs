@@ -1,0 +1,52 @@
+//! The codes that this crate reports to operators. `docs/reference/reasons.md` is generated from their comments.
+
+// Table: autopilot
+
+/// Alarm: a membership change is unfinished, so writes need a quorum of both the old and the new voters.
+/// Remedy: bring back any voter that is down.
+pub(crate) const JOINT_CONFIGURATION: &str = "joint-configuration";
+/// The failure tolerance is lower than the running servers could provide.
+/// Remedy: follow the advice in the message, which names the server and the cause.
+pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
+/// Ineligible servers keep their votes, because too few others can take them.
+/// Remedy: add eligible servers, relax the rule, or `drain` these voters.
+pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";
+/// This server is a follower, and does not measure health.
+/// Remedy: ask the leader.
+pub(crate) const HEALTH_UNKNOWN: &str = "health-unknown";
+/// A server took more than 1 s to persist an entry.
+/// Remedy: check its disk.
+pub(crate) const SLOW_DISK: &str = "slow-disk";
+/// A server responds, but its round trip makes it unhealthy.
+/// Remedy: raise `last_contact_threshold` to the value in the message.
+pub(crate) const DISTANT_SERVER: &str = "distant-server";
+/// A server has been an outlier for some time.
+/// Remedy: check its disk and network.
+pub(crate) const OUTLIER: &str = "outlier";
+/// One server cannot reach another, so only one of them counts for the failure tolerance.
+/// Remedy: check firewalls, routes and the MTU between them.
+pub(crate) const BROKEN_LINK: &str = "broken-link";
+/// A server cannot reach the leader, so requests sent to it fail.
+/// Remedy: as for `broken-link`.
+pub(crate) const LEADER_PARTLY_UNREACHABLE: &str = "leader-partly-unreachable";
+/// The leader's failure detector reports servers as failed, although they replicate.
+/// Remedy: check its network path, such as the UDP port of gossip.
+pub(crate) const FALSE_FAILURE: &str = "false-failure";
+/// A server enforces less security than others.
+/// Remedy: give it the same security settings.
+pub(crate) const LESS_SECURED: &str = "less-secured";
+/// The promoter is faulty, so failed voters may not be replaced.
+/// Remedy: fix the promoter.
+pub(crate) const PROMOTER_FAULT: &str = "promoter-fault";
+/// A call to the application failed.
+/// Remedy: fix the method that the message names.
+#[cfg(feature = "tokio")]
+pub(crate) const APPLICATION_ERROR: &str = "application-error";
+/// The application's autopilot configuration is invalid, so the previous one, if any, stays in use.
+/// Remedy: correct the named setting.
+#[cfg(feature = "tokio")]
+pub(crate) const INVALID_CONFIG: &str = "invalid-config";
+/// Overrides and the promoter's memory will not survive a change of leader.
+/// Remedy: implement `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`.
+#[cfg(feature = "tokio")]
+pub(crate) const LEDGER_NOT_STORED: &str = "ledger-not-stored";
