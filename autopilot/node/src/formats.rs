@@ -12,9 +12,10 @@ use autopilot::health::MemberReport;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::{ProposeError, ServerId};
+use raft::{ProposeError, Raft, ServerId};
 use tokio::time::Instant;
 
+use crate::cluster_client::ClusterClient;
 use crate::control::ControlCommand;
 use crate::machine::typed::INITIAL_STATE;
 use crate::replica::Replica;
@@ -28,28 +29,27 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 type Reports = Vec<(String, Option<MemberReport>)>;
 
 /// Returns the name and id of every other member.
-fn others(replica: &Replica) -> Vec<(String, ServerId)> {
-    let configuration = replica.raft.configuration().configuration;
-    let ids =
-        configuration.all_servers().map(|server| server.id.clone()).filter(|id| *id != replica.cluster.id);
-    ids.map(|id| (replica.cluster.name(&id), id)).collect()
+fn others(cluster: &ClusterClient) -> Vec<(String, ServerId)> {
+    let configuration = cluster.raft.configuration().configuration;
+    let ids = configuration.all_servers().map(|server| server.id.clone()).filter(|id| *id != cluster.id);
+    ids.map(|id| (cluster.name(&id), id)).collect()
 }
 
-async fn fetch_reports(replica: &Replica, members: Vec<(String, ServerId)>) -> Reports {
-    join_all(members.into_iter().map(async |(name, id)| (name, fetch_report(replica, &id).await))).await
+async fn fetch_reports(cluster: &ClusterClient, members: Vec<(String, ServerId)>) -> Reports {
+    join_all(members.into_iter().map(async |(name, id)| (name, fetch_report(cluster, &id).await))).await
 }
 
-async fn fetch_report(replica: &Replica, id: &ServerId) -> Option<MemberReport> {
-    fetch(&replica.cluster, id).await.map(|report| report.member)
+async fn fetch_report(cluster: &ClusterClient, id: &ServerId) -> Option<MemberReport> {
+    fetch(cluster, id).await.map(|report| report.member)
 }
 
-async fn fetch_all_reports(replica: &Replica) -> Reports {
-    fetch_reports(replica, others(replica)).await
+async fn fetch_all_reports(cluster: &ClusterClient) -> Reports {
+    fetch_reports(cluster, others(cluster)).await
 }
 
-fn last_reports(replica: &Replica) -> Reports {
-    let report = |id| replica.cluster.reports.get(&id).map(|report| report.member.clone());
-    others(replica).into_iter().map(|(name, id)| (name, report(id))).collect()
+fn last_reports(cluster: &ClusterClient) -> Reports {
+    let report = |id| cluster.reports.get(&id).map(|report| report.member.clone());
+    others(cluster).into_iter().map(|(name, id)| (name, report(id))).collect()
 }
 
 /// Tells the operator what to do about each member whose report is missing or does not satisfy `suffices`.
@@ -68,18 +68,24 @@ pub(crate) async fn incompatibility(replica: &Replica, format: u32) -> Option<St
     if format == 0 {
         return None;
     }
-    let unconfirmed = others(replica).into_iter().filter(|(_, id)| advertised(replica, id) < format);
-    upgrade_hint(&fetch_reports(replica, unconfirmed.collect()).await, |status| status.format >= format)
+    let unconfirmed =
+        others(&replica.cluster).into_iter().filter(|(_, id)| advertised(&replica.cluster, id) < format);
+    upgrade_hint(&fetch_reports(&replica.cluster, unconfirmed.collect()).await, |status| {
+        status.format >= format
+    })
 }
 
 /// The format that a member advertised when gossip last saw it, even in an earlier run of this server; 0 if unknown.
-fn advertised(replica: &Replica, id: &ServerId) -> u32 {
-    replica.cluster.members.known_peer(id.as_str()).and_then(|peer| peer.format).unwrap_or(0)
+fn advertised(cluster: &ClusterClient, id: &ServerId) -> u32 {
+    cluster.members.known_peer(id.as_str()).and_then(|peer| peer.format).unwrap_or(0)
 }
 
 /// The highest format that every member is known to support, without asking any.
 pub(crate) fn highest_advertised(replica: &Replica) -> u32 {
-    others(replica).iter().map(|(_, id)| advertised(replica, id)).fold(replica.application.format, u32::min)
+    others(&replica.cluster)
+        .iter()
+        .map(|(_, id)| advertised(&replica.cluster, id))
+        .fold(replica.application.format, u32::min)
 }
 
 /// Like [`incompatibility`], for a snapshot of a typed state that holds this format.
@@ -87,7 +93,7 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
     if format > replica.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
     }
-    upgrade_hint(&fetch_all_reports(replica).await, |status| {
+    upgrade_hint(&fetch_all_reports(&replica.cluster).await, |status| {
         status.build.is_some() && status.format >= format
     })
 }
@@ -100,17 +106,17 @@ pub(crate) async fn refusal(replica: &Replica, id: &ServerId) -> Option<&'static
     if format == 0 && !has_format_entry {
         return None;
     }
-    match fetch_report(replica, id).await {
+    match fetch_report(&replica.cluster, id).await {
         Some(status) if status.format >= format && (status.build.is_some() || !has_format_entry) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
     }
 }
 
-async fn snapshot_and_compact(replica: &Replica) {
+async fn snapshot_and_compact(raft: &Raft) {
     // A failed snapshot is reported elsewhere, and must not prevent a replacement from joining.
-    let _ = replica.raft.snapshot().await;
-    replica.raft.compact_log().await;
+    let _ = raft.snapshot().await;
+    raft.compact_log().await;
 }
 
 /// The highest format that all members support; `None` if one of them is too old to read the entry that sets it.
@@ -167,9 +173,9 @@ impl Formats {
             compacted_for.insert(id.clone(), member.generation()) != Some(member.generation())
         };
         if is_first_attempt
-            && fetch_report(replica, id).await.and_then(|it| it.build) != Some(application.build_id)
+            && fetch_report(&replica.cluster, id).await.and_then(|it| it.build) != Some(application.build_id)
         {
-            snapshot_and_compact(replica).await;
+            snapshot_and_compact(&replica.raft).await;
         }
     }
 
@@ -187,10 +193,11 @@ impl Formats {
             self.initial_state_proposed.store(true, Ordering::Release);
         }
         let is_higher = |format: &u32| *format > progress.format();
-        let known = last_reports(replica);
+        let known = last_reports(&replica.cluster);
         // A member may have been rolled back since its last report.
         if common_format(replica, &known).is_some_and(|format| is_higher(&format))
-            && let Some(format) = common_format(replica, &fetch_all_reports(replica).await).filter(is_higher)
+            && let Some(format) =
+                common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
             && replica.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
         {
             tracing::info!("format {format} is in force");
@@ -213,10 +220,10 @@ impl Formats {
         }
         let Some(initial) = self.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(()) };
         let (deadline, mut reports) =
-            (Instant::now() + INITIAL_VOTERS_TIMEOUT, fetch_all_reports(replica).await);
+            (Instant::now() + INITIAL_VOTERS_TIMEOUT, fetch_all_reports(&replica.cluster).await);
         while reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
             tokio::time::sleep(RETRY_INTERVAL).await;
-            reports = fetch_all_reports(replica).await;
+            reports = fetch_all_reports(&replica.cluster).await;
         }
         let Some(format) = common_format(replica, &reports) else { return Ok(()) };
         replica
@@ -226,7 +233,7 @@ impl Formats {
             .map_err(|error| error.to_string())?;
         match replica.raft.propose_with(initial, Bytes::from_static(INITIAL_STATE)).await {
             Ok(_) => {}
-            Err(ProposeError::TooLarge { .. }) => snapshot_and_compact(replica).await,
+            Err(ProposeError::TooLarge { .. }) => snapshot_and_compact(&replica.raft).await,
             Err(error) => return Err(error.to_string()),
         }
         Ok(())

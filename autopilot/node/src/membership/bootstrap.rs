@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
-use raft::{Configuration, Server};
+use raft::{Configuration, Raft, Server};
 use tokio::task::JoinSet;
 
 use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
 use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
+use crate::cluster_client::ClusterClient;
 use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
@@ -181,11 +182,11 @@ async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicB
 }
 
 /// Logs what is missing until a cluster exists.
-async fn log_while_waiting(membership: &Membership) {
+async fn log_while_waiting(cluster: &ClusterClient) {
     let mut last_logged: Option<(String, Instant)> = None;
     loop {
         tokio::time::sleep(SETTLE_TIME).await;
-        let message = explain_no_cluster(&membership.cluster.members.list(), membership.cluster.id.as_str());
+        let message = explain_no_cluster(&cluster.members.list(), cluster.id.as_str());
         if last_logged
             .as_ref()
             .is_none_or(|(previous, logged_at)| *previous != message || logged_at.elapsed() >= LOG_INTERVAL)
@@ -204,16 +205,16 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         let initial_voters = tokio::select! {
             ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => ids,
             () = contact_join_addresses(&membership, &all_contacted), if !membership.replica.config.join.is_empty() => None,
-            () = log_while_waiting(&membership), if expect == 0 => None,
-            () = wait_for_membership(&membership) => None,
+            () = log_while_waiting(&membership.cluster), if expect == 0 => None,
+            () = wait_for_membership(&membership.cluster.raft) => None,
             () = membership.replica.stopping.cancelled() => return,
         };
         if let Some(ids) = initial_voters {
-            write_first_configuration(&membership, &ids).await;
+            write_first_configuration(&membership.cluster, &ids).await;
         }
     }
     tokio::select! {
-        () = wait_for_membership(&membership) => {}
+        () = wait_for_membership(&membership.cluster.raft) => {}
         () = membership.replica.stopping.cancelled() => return,
     }
     // Gossip may drop the `bootstrapped` flag under load, so set it until it is visible.
@@ -229,8 +230,8 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     }
 }
 
-async fn wait_for_membership(membership: &Membership) {
-    let mut metrics = membership.cluster.raft.metrics();
+async fn wait_for_membership(raft: &Raft) {
+    let mut metrics = raft.metrics();
     // An error means that Raft has stopped; the caller finds out shortly.
     if metrics.wait_for(|metrics| !metrics.configuration.is_empty()).await.is_err() {
         std::future::pending::<()>().await;
@@ -341,14 +342,14 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     agreed
 }
 
-async fn write_first_configuration(membership: &Membership, ids: &[String]) {
-    let list = membership.cluster.members.list();
+async fn write_first_configuration(cluster: &ClusterClient, ids: &[String]) {
+    let list = cluster.members.list();
     let servers = ids.iter().filter_map(|id| {
         let member = list.iter().find(|member| member.profile.id == *id)?;
         Some(Server::voter(id.as_str(), member.profile.raft?.to_string()))
     });
     let configuration = Configuration::new(servers.collect());
-    match membership.cluster.raft.bootstrap(configuration).await {
+    match cluster.raft.bootstrap(configuration).await {
         Ok(()) => tracing::info!(servers = ?ids, "bootstrapped a new cluster"),
         Err(error) => tracing::error!(%error, "cannot bootstrap a cluster"),
     }

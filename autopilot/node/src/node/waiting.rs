@@ -15,13 +15,8 @@ const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<S> Node<S> {
     async fn unless_halted<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-        let membership = &self.server.membership;
-        membership
-            .replica
-            .halted
-            .run_until_cancelled(wait)
-            .await
-            .unwrap_or_else(|| Err(membership.replica.halted_error()))
+        let replica = &self.server.replica;
+        replica.halted.run_until_cancelled(wait).await.unwrap_or_else(|| Err(replica.halted_error()))
     }
 
     /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with

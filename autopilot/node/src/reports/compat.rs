@@ -13,7 +13,7 @@ use autopilot_operator::http::params::encode;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use futures_util::future::join_all;
-use raft::{Role, ServerId};
+use raft::{Raft, Role, ServerId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -172,23 +172,23 @@ async fn hears(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, Ap
 
 async fn record_low_disk_space(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let text = call.params.get("why").ok_or_else(|| missing("why"));
-    record(&cluster, &call, &mut cluster.reports.pushed.low_disk_space.lock(), text.map(str::to_owned))
+    record(&cluster.raft, &call, &mut cluster.reports.pushed.low_disk_space.lock(), text.map(str::to_owned))
 }
 
 async fn record_certificate_expiry(cluster: Arc<ClusterClient>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let expires = call.params.number("ends")?.ok_or_else(|| missing("ends"));
-    record(&cluster, &call, &mut cluster.reports.pushed.certificate_expiry.lock(), expires)
+    record(&cluster.raft, &call, &mut cluster.reports.pushed.certificate_expiry.lock(), expires)
 }
 
 fn record<T>(
-    cluster: &ClusterClient,
+    raft: &Raft,
     call: &Call,
     messages: &mut BTreeMap<ServerId, (Instant, T)>,
     value: Result<T, ApiError>,
 ) -> Result<Reply, ApiError> {
     messages.insert(call.params.get("id").ok_or_else(|| missing("id"))?.into(), (Instant::now(), value?));
     // Only members count, which also bounds the map.
-    let configuration = cluster.raft.configuration().configuration;
+    let configuration = raft.configuration().configuration;
     messages.retain(|id, _| configuration.server(id).is_some());
     Ok(Reply::empty())
 }

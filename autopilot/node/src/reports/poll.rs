@@ -41,7 +41,7 @@ pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_repo
                     reports.retain(|id| ids.contains(id));
                     reports.record(0, own_report());
                     let idle = ids.into_iter().filter(|id| **id != replica.cluster.id && pending.insert((*id).clone()));
-                    running.extend(idle.map(|id| poll(&replica, &schedule, id.clone())));
+                    running.extend(idle.map(|id| poll(&replica.cluster, &schedule, id.clone())));
                 }
             }
             Some(id) = running.next() => drop(pending.remove(&id)),
@@ -53,23 +53,18 @@ pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_repo
     }
 }
 
-async fn poll(replica: &Replica, schedule: &Schedule, id: ServerId) -> ServerId {
-    let Some(generation) = replica.cluster.members.member(id.as_str()).map(|member| member.generation())
-    else {
+async fn poll(cluster: &ClusterClient, schedule: &Schedule, id: ServerId) -> ServerId {
+    let Some(generation) = cluster.members.member(id.as_str()).map(|member| member.generation()) else {
         return id;
     };
-    match fetch(&replica.cluster, &id).await {
+    match fetch(cluster, &id).await {
         Some(report) => {
             let last_backup = report.backup.last.clone();
-            replica.cluster.reports.record(generation, report);
+            cluster.reports.record(generation, report);
             schedule.record_backup(last_backup).await;
         }
         None => {
-            replica.cluster.reports.record_failure(
-                id.clone(),
-                generation,
-                infer_security(&replica.cluster, &id).await,
-            );
+            cluster.reports.record_failure(id.clone(), generation, infer_security(cluster, &id).await);
         }
     }
     id

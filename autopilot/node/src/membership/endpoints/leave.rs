@@ -11,6 +11,7 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use axum::http::StatusCode;
 use raft::Metrics;
 
+use crate::cluster_client::ClusterClient;
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::Membership;
 use crate::membership::admission::ACTOR;
@@ -34,7 +35,7 @@ pub(super) async fn remove_when_safe(
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
-        wait_for_quorum_contact(membership, &id).await;
+        wait_for_quorum_contact(&membership.cluster, &id).await;
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
                 // Keep the server from being added again before it restarts. If this fails, autopilot's own record of
@@ -136,18 +137,17 @@ fn raft_refusal(error: &RequestError) -> Reason {
 
 /// Waits for a fresh response from a quorum of the remaining servers: one that just failed still looks healthy. If
 /// they do not respond, autopilot takes that into account.
-async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
-    let since = membership.cluster.raft.now();
+async fn wait_for_quorum_contact(cluster: &ClusterClient, id: &ServerId) {
+    let since = cluster.raft.now();
     let has_quorum = |metrics: &Arc<Metrics>| {
         let others = || metrics.configuration.voters().filter(|voter| voter.id != *id);
         let responded = |voter: &&Server| {
             let last_contact = metrics.peers.get(&voter.id).and_then(|peer| peer.last_contact);
-            voter.id == membership.cluster.id || last_contact.is_some_and(|at| at >= since)
+            voter.id == cluster.id || last_contact.is_some_and(|at| at >= since)
         };
         others().filter(responded).count() * 2 > others().count() || others().next().is_none()
     };
-    let _ =
-        tokio::time::timeout(CONTACT_TIMEOUT, membership.cluster.raft.metrics().wait_for(has_quorum)).await;
+    let _ = tokio::time::timeout(CONTACT_TIMEOUT, cluster.raft.metrics().wait_for(has_quorum)).await;
 }
 
 /// Builds a refusal in the format of the `safe-to-stop` endpoint, which says why each other server cannot take over and

@@ -11,6 +11,7 @@ use raft::core::Role;
 use raft::{Server, ServerId, Suffrage};
 
 use super::leave::remove_when_safe;
+use crate::cluster_client::ClusterClient;
 use crate::membership::{Membership, transfer};
 use crate::read::with_freshness;
 
@@ -173,7 +174,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
     // Go through autopilot, which records the actor.
     match autopilot.transfer_leadership(target.map(ServerId::from)).await.map_err(ApiError::from) {
         // A third server may report the new term before the target does.
-        Err(ApiError::OutcomeUnknown(_)) if leadership_moved(&membership, target).await => {}
+        Err(ApiError::OutcomeUnknown(_)) if leadership_moved(&membership.cluster, target).await => {}
         transferred => drop(transferred?),
     }
     let mut body = Transferred::default();
@@ -182,12 +183,10 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
 }
 
 /// Waits until a leader is known. Returns whether it is another server and, if a target was given, that target.
-async fn leadership_moved(membership: &Membership, target: Option<&str>) -> bool {
-    let mut metrics = membership.cluster.raft.metrics();
+async fn leadership_moved(cluster: &ClusterClient, target: Option<&str>) -> bool {
+    let mut metrics = cluster.raft.metrics();
     let known =
         tokio::time::timeout(NEW_LEADER_WAIT, metrics.wait_for(|metrics| metrics.leader.is_some())).await;
     let leader = known.ok().and_then(Result::ok).and_then(|metrics| metrics.leader.clone());
-    leader.is_some_and(|leader| {
-        leader.id != membership.cluster.id && target.is_none_or(|id| leader.id.as_str() == id)
-    })
+    leader.is_some_and(|leader| leader.id != cluster.id && target.is_none_or(|id| leader.id.as_str() == id))
 }
