@@ -237,6 +237,9 @@ pub use driver::{
     Autopilot, Builder, Leadership, LeadershipSource, RequestError, Status, Supervisor, WatchedLeadership,
     supervise,
 };
+// Shared with `promoter-plugins`; not part of the API.
+#[doc(hidden)]
+pub use model::duration_text;
 pub use model::{
     Capabilities, ClusterError, ClusterView, Config, Event, EventKind, Finding, HealthReason, KnownServer,
     NodeStatus, Overrides, PruneReport, Reason, ServerHealth, ServerState, Severity, State, Step,

@@ -39,7 +39,6 @@ mod canary;
 mod changes;
 mod description;
 mod desired_voters;
-mod duration_text;
 mod migration;
 mod progress;
 mod promoter;

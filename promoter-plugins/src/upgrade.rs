@@ -24,7 +24,7 @@ pub struct Upgrade {
     pub tag: Option<String>,
     /// How long the first server on the new version must be healthy before others are promoted. It votes
     /// alongside the old voters meanwhile. Only for [`UpgradeMode::BlueGreen`].
-    #[serde(with = "crate::duration_text::optional")]
+    #[serde(with = "autopilot::duration_text::optional")]
     pub canary: Option<Duration>,
     /// The failure tolerance that must remain while a voter restarts. Only for [`UpgradeMode::Rolling`].
     pub tolerance: usize,

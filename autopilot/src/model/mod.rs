@@ -6,7 +6,8 @@
 //! Read in this order: `config`, `cluster`, `server`, `health`, `reason`, `state`, `decision`, `overrides`, `report`,
 //! `history`, and `ledger`.
 
-pub(crate) mod duration_text;
+#[doc(hidden)]
+pub mod duration_text;
 
 mod audit;
 mod cluster;
