@@ -37,8 +37,8 @@ pub struct Config {
     /// except under [`HealthPolicy::reference`].
     pub max_trailing_logs: u64,
     /// No step reduces the number of voters below this, unless a caller names the server, as in `leave` and
-    /// `remove_server`. Default: 0 (unset), in which case removals must leave the largest number of voters that the
-    /// cluster has had while every voter was stable; see [`RemovalPolicy::floor_from_size`].
+    /// `remove_server`. Default: 0 (unset), in which case removals must leave the stable size; see
+    /// [`RemovalPolicy::floor_from_size`].
     ///
     /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
@@ -82,19 +82,17 @@ impl Config {
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
     pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
 
-    /// Returns how long a server may be behind without persisting anything, which is also how long a test write (a
-    /// no-op entry that shows which servers replicate) waits: [`Config::STALL_TIMEOUT_MIN`], or
-    /// `last_contact_threshold` if that is longer, up to a minute.
+    /// Returns how long a server may be behind without persisting anything, which is also how long a probe waits:
+    /// [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
     ///
-    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor test writes.
+    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor probes.
     #[must_use]
     pub fn stall_timeout(&self) -> Option<Duration> {
         let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));
         (!self.uses_hashicorp_health_rules()).then_some(timeout)
     }
 
-    /// Returns whether health follows hashicorp/raft-autopilot exactly, apart from `witnesses`, the number of other
-    /// servers that must confirm a failure.
+    /// Returns whether health follows hashicorp/raft-autopilot exactly, apart from `witnesses`.
     pub(crate) fn uses_hashicorp_health_rules(&self) -> bool {
         self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
     }

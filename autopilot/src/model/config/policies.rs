@@ -51,8 +51,8 @@ pub struct HealthPolicy {
 
 impl HealthPolicy {
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension or
-    /// protection for joining members. Exactly these values also turn off the detection of stalled replication, and the
-    /// no-op writes that test the members' disks.
+    /// protection for joining members. Exactly these values also turn off the detection of stalled replication, and
+    /// probes.
     #[must_use]
     pub const fn reference() -> Self {
         Self {
@@ -106,9 +106,8 @@ impl Default for HealthPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovalPolicy {
-    /// If `min_quorum` is 0, whether the stable size is the floor (the minimum number of voters that removals must
-    /// leave). The stable size is the most voters that the cluster has had while every voter was stable. A dead voter
-    /// then stays until its replacement is promoted. Default: true.
+    /// If `min_quorum` is 0, whether the stable size is the floor. A dead voter then stays until its replacement is
+    /// promoted. Default: true.
     ///
     /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the policy
     /// demotes one. A leader that has not observed a stable size yet uses the number of configured voters, minus

@@ -20,7 +20,7 @@ use super::{Actor, HealthReason, NodeStatus, NodeType, duration_text};
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Reason {
-    /// The promoter (the policy that selects the voters) proposed the change; the text is its own reason.
+    /// The promoter proposed the change; the text is its own reason.
     Policy { promoter: Arc<str>, text: String },
     /// The server is in the Raft configuration but unknown to the application.
     Stale,
@@ -46,7 +46,7 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// The change is allowed and waits for a later round (iteration) of the control loop.
+    /// The change is allowed and waits for a later round.
     NextRound,
     /// Another change comes first; autopilot makes one at a time.
     OneStepAtATime {
@@ -103,7 +103,7 @@ pub enum Reason {
     /// The server is already a voter.
     AlreadyVoter,
     /// The healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that are
-    /// suspect (failed their latest health check) or approved to stop do not count.
+    /// suspect or approved to stop do not count.
     NoQuorum { healthy: usize, quorum: usize },
     /// The healthy voters would not be a quorum after the change; for a demotion or removal, voters that are
     /// suspect or approved to stop do not count.
@@ -201,14 +201,14 @@ pub enum Reason {
     Floor {
         /// How many voters would be left.
         voters: usize,
-        /// The largest number of voters that the cluster has had while every voter was stable.
+        /// The cluster's stable size.
         size: usize,
     },
     /// `removal.only_when_replaced` is enabled and no replacement has been promoted yet.
     NotReplaced {
         /// How many voters would be left.
         voters: usize,
-        /// The number of voters that the cluster should have: its last size at which every voter was stable.
+        /// The cluster's stable size.
         size: usize,
     },
     /// The server replaces a dead, unhealthy or drained voter in one atomic change.
@@ -254,7 +254,7 @@ pub enum Reason {
         /// The failure count. Each failure adds 1,000, and the count decays over time.
         count: u32,
     },
-    /// The leader restored the health history from a previous leader's ledger (the state that survives a failover).
+    /// The leader restored the health history from a previous leader's ledger.
     LedgerTaken {
         /// The maximum age of the history.
         #[serde(with = "duration_text")]
@@ -277,7 +277,7 @@ pub enum Reason {
     Draining,
     /// The drain is complete: the server is a non-voter and can be stopped.
     DrainDone,
-    /// The result depends on these servers, and they did not persist a test write.
+    /// The result depends on these servers, and they did not persist a probe.
     Unproven { servers: Vec<ServerId> },
     /// Commits would have to wait for one of these servers, which took longer than `limit` to persist an entry.
     SlowDisk {
@@ -292,7 +292,7 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// The cluster cannot take writes; `alarm` is the code of the warning for the operator.
+    /// The cluster cannot take writes; `alarm` is the code of the finding.
     Alarm { alarm: String, text: String },
     /// Leadership is transferred because the leader is `stalled` or `unreachable`.
     LeaderUnhealthy { leader: ServerId, why: String },
@@ -308,8 +308,7 @@ pub enum Reason {
         /// The failure tolerance without the votes of all hung voters.
         after: usize,
     },
-    /// The server is much slower than is typical, or cannot reach a member that others reach. As the reason for a
-    /// step, it is about the leader, which transfers leadership.
+    /// The server is an outlier. As the reason for a step, it is about the leader, which transfers leadership.
     Outlier { leader: ServerId, why: String },
     /// The change was requested with the safety checks off.
     Forced,
