@@ -10,10 +10,9 @@ use raft::transport::tls::rustls::pki_types::ServerName;
 use super::error::ConfigError;
 use super::extra::ExtraFile;
 use super::name::{NAME_BYTES_MAX, check_name};
-use super::settings::{self, AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
+use super::settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
-use crate::gossip::Keyring;
 use crate::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use autopilot_operator::typed;
@@ -152,35 +151,6 @@ impl Default for AgentConfig {
 }
 
 impl AgentConfig {
-    /// Merges the defaults, the file named by `args` and the flags in `args`.
-    ///
-    /// # Errors
-    /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
-    /// file sets a policy, gossip keys, `[backup]`, `cluster_name`, `[tls]` or tokens, which require
-    /// [`Setup`](crate::Setup).
-    pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
-        let (file, extra) = args.config.as_deref().map(settings::read_file).transpose()?.unwrap_or_default();
-        let mut config = Self::default();
-        config.apply(file, &extra, args)?;
-        let (config, extra) = (config.finish()?, extra.validate()?);
-        if !extra.policy.is_default() {
-            let message = "is not supported by AgentConfig; use Setup, or set it over HTTP";
-            invalid("autopilot.policy", message.to_owned())?;
-        }
-        let unsupported = [
-            ("gossip", extra.gossip != Keyring::default()),
-            ("backup", extra.backup.is_some()),
-            ("cluster_name", extra.cluster_name.is_some()),
-        ];
-        if let Some((key, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
-            invalid(key, "is not supported by AgentConfig; use Setup".to_owned())?;
-        }
-        if extra.security.tls.is_some() || extra.security.tokens.is_enabled() {
-            invalid("tls", "and tokens are not supported by AgentConfig; use Setup".to_owned())?;
-        }
-        Ok(config)
-    }
-
     /// Returns whether the settings imply other servers.
     pub(crate) fn expects_peers(&self) -> bool {
         self.bootstrap_expect > 1 || !self.join.is_empty()
@@ -552,7 +522,7 @@ mod tests {
         let path = dir.path().join("agent.toml");
         std::fs::write(&path, file).expect("write the file");
         let setup = crate::Setup::from_file(path).expect("valid");
-        let (config, policy) = (setup.config, setup.extra.policy);
+        let (config, policy) = (setup.config.clone(), setup.resolve().policy);
         assert_eq!((config.autopilot.min_quorum, config.autopilot.redundancy_zone_tag.as_str()), (3, "zone"));
         assert_eq!((policy.target, policy.leader.settle.0), (Some(5), Duration::from_secs(3_600)));
         assert_eq!(policy.leader.preferred, ["zone=a"]);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::agent::AgentConfig;
 use super::error::ConfigError;
-use super::extra::{ExtraArgs, ExtraConfig, ExtraFile};
+use super::extra::{ExtraArgs, ExtraFile};
+use super::server::ServerConfig;
 use super::settings::{self, AgentArgs, Settings};
 
 /// The arguments of `autopilot agent` that are settings.
@@ -28,7 +29,7 @@ pub(crate) enum Layer {
 }
 
 /// Applies the layers to the defaults, from the lowest to the highest. Does not validate the [`AgentConfig`].
-pub(super) fn merge(layers: &[Layer]) -> Result<(AgentConfig, ExtraConfig), ConfigError> {
+pub(super) fn merge(layers: &[Layer]) -> Result<ServerConfig, ConfigError> {
     let (mut config, mut extra, no_arguments) =
         (AgentConfig::default(), ExtraFile::default(), SetupArgs::default());
     for layer in layers {
@@ -46,7 +47,7 @@ pub(super) fn merge(layers: &[Layer]) -> Result<(AgentConfig, ExtraConfig), Conf
         config.apply(file, &file_extra, &args.agent)?;
         extra = extra.overridden_by(file_extra).overridden_by_flags(&args.extra);
     }
-    Ok((config, extra.validate()?))
+    ServerConfig::new(config, extra)
 }
 
 /// Copies each listed field that differs. The pattern is exhaustive, so a new field must be listed.

@@ -14,6 +14,7 @@ mod gossip;
 mod layers;
 mod name;
 mod security;
+mod server;
 mod settings;
 mod setup;
 
@@ -23,10 +24,10 @@ pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
 pub(crate) use backup::BackupConfig;
 pub use error::ConfigError;
-pub(crate) use extra::ExtraConfig;
 pub(crate) use layers::Layer;
 #[cfg(feature = "cli")]
 pub(crate) use layers::SetupArgs;
 pub(crate) use security::SecurityConfig;
+pub(crate) use server::ServerConfig;
 pub use settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 pub use setup::Setup;

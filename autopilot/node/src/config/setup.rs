@@ -7,9 +7,10 @@ use serde::Serialize;
 
 use super::agent::AgentConfig;
 use super::error::ConfigError;
-use super::extra::ExtraConfig;
 use super::layers::{self, Layer, SetupArgs};
+use super::server::ServerConfig;
 use super::settings::{self, AgentArgs};
+use crate::gossip::Keyring;
 use crate::security::certificates;
 
 /// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
@@ -19,11 +20,10 @@ use crate::security::certificates;
 pub struct Setup {
     /// The settings that callers may modify; validated again at startup.
     pub config: AgentConfig,
-    pub(crate) extra: ExtraConfig,
     /// The sources, kept for merges and reloads.
     sources: Vec<Layer>,
-    /// What `config` was before the caller changed it.
-    loaded: Arc<AgentConfig>,
+    /// The settings before the caller changed `config`.
+    loaded: Arc<ServerConfig>,
 }
 
 impl Setup {
@@ -62,14 +62,19 @@ impl Setup {
 
     /// Reads the files of these sources, merges them and validates the result.
     pub(crate) fn load(sources: Vec<Layer>) -> Result<Self, ConfigError> {
-        let (config, extra) = layers::merge(&sources)?;
-        let config = config.finish()?;
-        Ok(Self { loaded: Arc::new(config.clone()), config, extra, sources })
+        let mut loaded = layers::merge(&sources)?;
+        loaded.base = loaded.base.finish()?;
+        Ok(Self { config: loaded.base.clone(), loaded: loaded.into(), sources })
+    }
+
+    /// Returns all settings, with the caller's changes.
+    pub(crate) fn resolve(&self) -> ServerConfig {
+        ServerConfig { base: self.config.clone(), ..(*self.loaded).clone() }
     }
 
     /// Returns the sources in ascending precedence, followed by the caller's changes to `config`.
     pub(crate) fn layers(&self) -> Vec<Layer> {
-        let changes = Layer::Changes(Arc::new(((*self.loaded).clone(), self.config.clone())));
+        let changes = Layer::Changes(Arc::new((self.loaded.base.clone(), self.config.clone())));
         self.sources.iter().cloned().chain([changes]).collect()
     }
 
@@ -77,12 +82,12 @@ impl Setup {
     /// settings may follow.
     pub(crate) fn over(self, lower: &Self) -> Result<Self, ConfigError> {
         // Without anything to merge, no file needs to be read again.
-        if lower.sources.is_empty() && format!("{:?}", lower.config) == format!("{:?}", lower.loaded) {
+        if lower.sources.is_empty() && format!("{:?}", lower.config) == format!("{:?}", lower.loaded.base) {
             return Ok(self);
         }
         let sources = [lower.layers(), self.layers()].concat();
-        let (config, extra) = layers::merge(&sources)?;
-        Ok(Self { loaded: Arc::new(config.clone()), config, extra, sources })
+        let loaded = layers::merge(&sources)?;
+        Ok(Self { config: loaded.base.clone(), loaded: loaded.into(), sources })
     }
 
     /// Runs the startup checks on tokens and certificates. Returns `false` if the certificate could not be checked
@@ -91,25 +96,52 @@ impl Setup {
     /// # Errors
     /// The first failed check.
     pub fn check_security(&self) -> Result<bool, ConfigError> {
-        let Self { config, extra, .. } = self;
-        extra.security.check_server_identity(config.expects_peers())?;
+        let (config, security) = (&self.config, &self.loaded.security);
+        security.check_server_identity(config.expects_peers())?;
         let id = match &config.node_id {
             Some(id) => Ok(Some(id.as_str().into())),
             None => DataDirectory::owner(&config.data_dir),
         };
-        let is_id_unknown = matches!(id, Ok(None)) && extra.security.tls.is_some();
+        let is_id_unknown = matches!(id, Ok(None)) && security.tls.is_some();
         // A user who may not read the data directory can still check the rest.
         let id = id.ok().flatten();
-        for tls in config.raft_tls_config()?.into_iter().chain(extra.security.tls.clone()) {
+        for tls in config.raft_tls_config()?.into_iter().chain(security.tls.clone()) {
             certificates::read(tls, id.as_ref())?;
         }
         Ok(!is_id_unknown)
     }
 }
 
+impl AgentConfig {
+    /// Merges the defaults, the file named by `args` and the flags in `args`.
+    ///
+    /// # Errors
+    /// The file is unreadable, a key is unknown, or a value has the wrong type or is out of bounds. Also fails if the
+    /// file sets a policy, gossip keys, `[backup]`, `cluster_name`, `[tls]` or tokens, which require
+    /// [`Setup`].
+    pub fn load(args: &AgentArgs) -> Result<Self, ConfigError> {
+        let args = SetupArgs { agent: args.clone(), ..SetupArgs::default() };
+        let Setup { config, loaded, .. } = Setup::load(vec![Layer::Arguments(args.into())])?;
+        let unsupported = [
+            ("autopilot.policy", !loaded.policy.is_default()),
+            ("gossip", loaded.gossip != Keyring::default()),
+            ("backup", loaded.backup.is_some()),
+            ("cluster_name", loaded.cluster_name.is_some()),
+            ("tls", loaded.security.tls.is_some() || loaded.security.tokens.is_enabled()),
+        ];
+        let Some((key, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) else { return Ok(config) };
+        let message = match key {
+            "autopilot.policy" => "is not supported by AgentConfig; use Setup, or set it over HTTP",
+            "tls" => "and tokens are not supported by AgentConfig; use Setup",
+            _ => "is not supported by AgentConfig; use Setup",
+        };
+        Err(ConfigError::Value { key, message: message.to_owned() })
+    }
+}
+
 impl From<AgentConfig> for Setup {
     fn from(config: AgentConfig) -> Self {
-        Self { config, extra: ExtraConfig::default(), sources: Vec::new(), loaded: Arc::default() }
+        Self { config, sources: Vec::new(), loaded: Arc::default() }
     }
 }
 
@@ -159,16 +191,16 @@ mod tests {
         }));
         let from_value = from_value.expect("valid");
         assert_eq!(
-            format!("{:?}", (&from_value.config, &from_value.extra)),
-            format!("{:?}", (loaded.config, loaded.extra))
+            format!("{:?}", (&from_value.config, &from_value.loaded)),
+            format!("{:?}", (loaded.config, loaded.loaded))
         );
         assert!(
-            from_value.extra.gossip.is_enabled()
-                && from_value.extra.security.tls.is_some()
-                && from_value.extra.security.tokens.is_enabled()
+            from_value.loaded.gossip.is_enabled()
+                && from_value.loaded.security.tls.is_some()
+                && from_value.loaded.security.tokens.is_enabled()
         );
         assert_eq!(
-            (from_value.extra.policy.target, from_value.extra.security.limits.connections),
+            (from_value.loaded.policy.target, from_value.loaded.security.limits.connections),
             (Some(5), 7)
         );
     }

@@ -239,7 +239,7 @@ impl<S> Node<S> {
     /// # Errors
     /// A setting is invalid, a certificate is unusable, or security would be weaker. Nothing was changed.
     pub async fn reload(&self, setup: Setup) -> Result<(), ReloadError> {
-        self.server.reloader.apply(&setup.config, Some(setup.extra)).await
+        self.server.reloader.apply(&setup.config, Some(setup.resolve())).await
     }
 
     /// Like [`Node::reload`], but leaves tokens, limits, gossip keys and certificates as they are.

@@ -90,7 +90,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let setup = args
             .setup_overriding(self.spec.setup.layers())
             .and_then(|setup| self.check_data_dir(args, setup));
-        let json = setup.as_ref().is_ok_and(|setup| setup.extra.log_json);
+        let json = setup.as_ref().is_ok_and(|setup| setup.resolve().log_json);
         let install = if json { Log::json_to_stderr } else { Log::to_stderr };
         if let Some(log) = setup.as_ref().ok().and_then(|setup| install(setup.config.log_level)) {
             self = self.log(log);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use raft::{ReloadError, ReloadableConfig};
 
 use crate::backup::schedule::Schedule;
-use crate::config::{AgentConfig, ExtraConfig, Layer, RaftTls, Setup};
+use crate::config::{AgentConfig, Layer, RaftTls, ServerConfig, Setup};
 use crate::log::Logger;
 use crate::monitor::SecurityMonitor;
 use crate::security::certificates::{Certificates, LoadedCertificates, TlsConfig};
@@ -27,10 +27,9 @@ pub(crate) fn log_refusal(error: &dyn Display) {
 #[derive(Debug)]
 pub(crate) struct Reloader {
     /// The configuration that the server started with.
-    pub(super) config: Arc<AgentConfig>,
+    pub(super) started: ServerConfig,
     /// The sources of the settings, such as arguments and files, which a reload reads again.
     pub(super) layers: Vec<Layer>,
-    pub(super) cluster_name: Option<String>,
     pub(crate) shutdown_wait: Mutex<Option<Duration>>,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) schedule: Arc<Schedule>,
@@ -45,35 +44,36 @@ impl Reloader {
         }
         let layers = self.layers.clone();
         let loaded = tokio::task::spawn_blocking(move || Setup::load(layers)).await.map_err(refused)?;
-        let Setup { config, extra, .. } = loaded.map_err(refused)?;
-        self.apply(&config, Some(extra)).await
+        let setup = loaded.map_err(refused)?;
+        self.apply(&setup.config, Some(setup.resolve())).await
     }
 
-    /// Checks everything, then applies it. Without `extra`, tokens, keys and certificates stay as they are.
+    /// Checks everything, then applies it. Without `settings`, tokens, keys and certificates stay as they are.
     pub(crate) async fn apply(
         &self,
         config: &AgentConfig,
-        extra: Option<ExtraConfig>,
+        settings: Option<ServerConfig>,
     ) -> Result<(), ReloadError> {
         let monitor = &self.monitor;
         let _reloading = monitor.security.reloading.lock().await;
-        let mut needs_restart = restart_required_for(&self.config, config);
+        let mut needs_restart = restart_required_for(&self.started.base, config);
         let mut certificates = Vec::new();
-        if let Some(extra) = &extra {
+        if let Some(settings) = &settings {
             let identity = |tls: &TlsConfig| (tls.name.clone(), tls.optional);
             let running =
                 monitor.security.certificates.as_ref().map(|running| identity(&running.current().config));
-            if running != extra.security.tls.as_ref().map(identity) {
+            if running != settings.security.tls.as_ref().map(identity) {
                 needs_restart.push("tls");
             }
-            needs_restart.extend((extra.cluster_name != self.cluster_name).then_some("cluster_name"));
-            let (monitor, config, extra) = (Arc::clone(monitor), config.clone(), extra.clone());
-            let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &config, &extra));
+            needs_restart
+                .extend((settings.cluster_name != self.started.cluster_name).then_some("cluster_name"));
+            let (monitor, settings) = (Arc::clone(monitor), settings.clone());
+            let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &settings));
             certificates = checked.await.map_err(refused)??;
         }
         let before = monitor.raft.reloadable_config();
         let mut requested = ReloadableConfig::from(&config.raft);
-        if self.config.raft.lease_reads && requested.election_timeout != before.election_timeout {
+        if self.started.base.raft.lease_reads && requested.election_timeout != before.election_timeout {
             // Leases require the same election timeout on all servers.
             requested.election_timeout = before.election_timeout;
             needs_restart.push("raft.election_timeout, on all servers at once");
@@ -87,7 +87,7 @@ impl Reloader {
             changed.push(format!("the certificate expires on {}", date(loaded.expires)));
             running.replace(loaded);
         }
-        if let Some(ExtraConfig { security, gossip, shutdown_wait, backup, .. }) = extra {
+        if let Some(ServerConfig { security, gossip, shutdown_wait, backup, .. }) = settings {
             let replaced = [
                 (
                     std::mem::replace(&mut *self.shutdown_wait.lock(), shutdown_wait) != shutdown_wait,
@@ -101,7 +101,7 @@ impl Reloader {
             changed.extend(
                 replaced.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.to_owned()),
             );
-            let (posture, data_dir) = (monitor.posture(), self.config.data_dir.clone());
+            let (posture, data_dir) = (monitor.posture(), self.started.base.data_dir.clone());
             tokio::task::spawn_blocking(move || posture.record(&data_dir));
         }
         if self.logger.as_ref().is_some_and(|logger| logger.set_level(config.log_level)) {
@@ -127,8 +127,7 @@ impl Reloader {
 /// Refuses weaker security, and loads the certificates that have changed. Blocks.
 fn check_security(
     monitor: &SecurityMonitor,
-    config: &AgentConfig,
-    ExtraConfig { security, gossip, .. }: &ExtraConfig,
+    ServerConfig { base: config, security, gossip, .. }: &ServerConfig,
 ) -> Result<Vec<(Arc<Certificates>, LoadedCertificates)>, ReloadError> {
     let raft_tls = config.raft_tls_config().map_err(refused)?;
     let requested = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);

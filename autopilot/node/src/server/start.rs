@@ -31,7 +31,7 @@ use crate::address::Addresses;
 use crate::application::Application;
 use crate::backup::directory::Directory;
 use crate::cluster_client::ClusterClient;
-use crate::config::{AgentConfig, ExtraConfig, Setup};
+use crate::config::{ServerConfig, Setup};
 use crate::control::{Control, ControlStore};
 use crate::disk::DiskGuard;
 use crate::disk::budget::Budget;
@@ -128,16 +128,16 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let ServerSpec { setup, promoter: own_promoter, logger, .. } = spec;
     let Started { replica, initial_state, security, transport, address_provider, startup_parts } = started;
     let Replica { config, raft, budget, cluster, .. } = &*replica;
-    let (layers, ledger_arrival) = (setup.layers(), Arc::default());
+    let (settings, layers, ledger_arrival) = (setup.resolve(), setup.layers(), Arc::default());
     let supervisor = start_autopilot(&replica, own_promoter.clone(), &ledger_arrival);
     let formats = Formats::new(Arc::clone(&replica), initial_state);
     let membership =
-        Arc::new(Membership::new(&replica, formats, supervisor, setup.extra.policy, address_provider));
+        Arc::new(Membership::new(&replica, formats, supervisor, settings.policy.clone(), address_provider));
     let reports = Arc::clone(&cluster.reports);
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(budget), reports));
     let (node_name, members) = (config.node_name.clone(), cluster.members.clone());
     let monitor = Arc::new(SecurityMonitor { node_name, raft: raft.clone(), members, security });
-    let maintenance = Maintenance::new(&replica, startup_parts, setup.extra.backup);
+    let maintenance = Maintenance::new(&replica, startup_parts, settings.backup.clone());
     let reporter = Arc::new(Reporter {
         replica: Arc::clone(&replica),
         disk: Arc::clone(&disk),
@@ -146,10 +146,9 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     });
     let reloader = Arc::new(Reloader {
         schedule: Arc::clone(&maintenance.conditions.schedule),
-        config: Arc::clone(config),
         layers,
-        cluster_name: setup.extra.cluster_name,
-        shutdown_wait: Mutex::new(setup.extra.shutdown_wait),
+        shutdown_wait: Mutex::new(settings.shutdown_wait),
+        started: settings,
         monitor: Arc::clone(&monitor),
         logger: logger.clone(),
     });
@@ -184,29 +183,30 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
 
 /// Opens the data directory and the ports, and starts Raft and gossip.
 async fn start_replica<T>(
-    ServerSpec {
-        application, setup: Setup { config, extra, .. }, partition, progress, repair_at_start, ..
-    }: &ServerSpec,
+    ServerSpec { application, setup, partition, progress, repair_at_start, .. }: &ServerSpec,
     metrics: &Metrics,
     runtime: &OwnedRuntime,
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Started, TcpListener, T), StartError> {
-    let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
+    let settings @ ServerConfig { base: config, .. } = &setup.resolve();
+    let may_repair = settings.repair_at_start.or(*repair_at_start).unwrap_or(false);
     let (events, queue) = Events::new();
     let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
     let cluster = identity.as_ref().and_then(|copy| copy.cluster);
-    budget.set_backups(extra.backup.clone().map(|backup| Directory::new(backup, &application.name, cluster)));
+    budget.set_backups(
+        settings.backup.clone().map(|backup| Directory::new(backup, &application.name, cluster)),
+    );
     if let Some(copy) = identity.filter(|_| may_repair) {
         // After a failure, opening the directory reports what is wrong with it.
         let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
         repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
     }
-    let (directory, id, security) = data_dir::open(config, application, extra.security.clone())?;
+    let (directory, id, security) = data_dir::open(config, application, settings.security.clone())?;
     let scrubber = directory.scrubber();
     let peers = PeerClient::new(Arc::clone(&security), Arc::clone(partition));
     let address_provider = GossipAddresses::default();
     let Ports { raft: transport, http, gossip, addresses } =
-        bind(config, &security, extra, runtime, &address_provider).await?;
+        bind(settings, &security, runtime, &address_provider).await?;
     let (Machine { machine, store, extensions, initial_state }, state) =
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
@@ -231,7 +231,7 @@ async fn start_replica<T>(
         raft.compact_log().await;
     }
     let gossip = gossip.with_partition(Arc::clone(partition));
-    let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
+    let members = start_gossip(settings, application, &raft, gossip, addresses).await?;
     address_provider.follow(&members);
     let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
     budget.set_server(control.clone(), config.raft.snapshots_retained);
@@ -256,9 +256,8 @@ async fn start_replica<T>(
 }
 
 async fn bind(
-    config: &AgentConfig,
+    settings @ ServerConfig { base: config, .. }: &ServerConfig,
     security: &Arc<Security>,
-    extra: &ExtraConfig,
     runtime: &OwnedRuntime,
     address_provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
@@ -267,13 +266,13 @@ async fn bind(
         .map_err(port_error("Raft", "raft_addr", config.raft_addr))?
         .with_address_provider(address_provider.clone());
     // If the cluster has a name, a server without data accepts Raft requests only from peers that gossip has admitted.
-    let (address_provider, has_cluster_name) = (address_provider.clone(), extra.cluster_name.is_some());
+    let (address_provider, has_cluster_name) = (address_provider.clone(), settings.cluster_name.is_some());
     let raft = raft.with_sender_filter(move |from| !has_cluster_name || address_provider.accepts(from));
     let http =
         TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));
     let (http_address, http) = http.map_err(port_error("HTTP", "http_addr", config.http_addr))?;
     let gossip =
-        GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(extra.gossip.clone());
+        GossipSocket::bind(config.gossip_addr, config.advertise).await?.with_keyring(settings.gossip.clone());
     let advertised =
         |bound: SocketAddr| SocketAddr::new(config.advertise.unwrap_or(bound.ip()), bound.port());
     let addresses = Addresses {
@@ -286,8 +285,7 @@ async fn bind(
 
 /// Shuts Raft down if gossip does not start.
 async fn start_gossip(
-    config: &AgentConfig,
-    extra: &ExtraConfig,
+    settings @ ServerConfig { base: config, .. }: &ServerConfig,
     application: &Application,
     raft: &Raft,
     socket: GossipSocket,
@@ -308,7 +306,7 @@ async fn start_gossip(
     };
     // For a typed state, the leader polls the format instead.
     let format = if application.is_typed() { 0 } else { application.format };
-    labels::add(&mut profile, extra.cluster_name.as_deref(), format);
+    labels::add(&mut profile, settings.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
         [GENERATION_FILE, peer_file::FILE].map(|name| config.data_dir.join(name));
     let persisted = PersistedState {
