@@ -75,6 +75,7 @@ mod machine;
 mod membership;
 mod monitor;
 mod node;
+mod notes;
 mod partition;
 mod peer_client;
 mod proposer;

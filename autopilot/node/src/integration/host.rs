@@ -21,6 +21,7 @@ use crate::gossip::Liveness;
 use crate::log::Logger;
 use crate::membership::{Membership, many_voters, policy_support};
 use crate::monitor::SecurityMonitor;
+use crate::notes;
 use crate::read;
 use crate::repair::conditions::Conditions;
 use crate::repair::verify::Verifier;
@@ -91,34 +92,34 @@ impl Host for NodeHost {
         let mut warnings = Vec::new();
         let mut warn =
             |code: &str, text: Option<String>| warnings.extend(text.map(|text| Reason::new(code, &text)));
-        warn("out-of-space", self.disk.refusal());
+        warn(notes::OUT_OF_SPACE, self.disk.refusal());
         for (code, text) in self.verifier.warnings() {
             warn(code, Some(text));
         }
-        warn("backup-overdue", self.conditions.overdue_backup());
+        warn(notes::BACKUP_OVERDUE, self.conditions.overdue_backup());
         warn(
-            "distant-voter",
+            notes::DISTANT_VOTER,
             distant_voter(state, self.membership.cluster.raft.reloadable_config().election_timeout),
         );
-        warn("many-voters", many_voters::warning(state.voters.len()));
-        warn("fewer-voters", self.membership.diagnostics.missing_voters.lock().clone());
+        warn(notes::MANY_VOTERS, many_voters::warning(state.voters.len()));
+        warn(notes::FEWER_VOTERS, self.membership.diagnostics.missing_voters.lock().clone());
         let mut rules = self.membership.replica.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
             let text =
                 format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
-            warn("promoter-setting-ignored", Some(text));
+            warn(notes::PROMOTER_SETTING_IGNORED, Some(text));
         }
         if self.own_promoter.is_some() && rules != Rules::default() {
             warn(
-                "policy-ignored",
+                notes::POLICY_IGNORED,
                 Some(
                     "this application has its own promoter, so the configured policies have no effect"
                         .to_owned(),
                 ),
             );
         }
-        warn("format-pending", self.membership.formats.pending_warning.lock().clone());
+        warn(notes::FORMAT_PENDING, self.membership.formats.pending_warning.lock().clone());
         warnings
     }
 

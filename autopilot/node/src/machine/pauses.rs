@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use autopilot::Finding;
 use parking_lot::Mutex;
 
+use crate::notes;
+
 const REPORTED_ABOVE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -37,7 +39,7 @@ impl Pauses {
                 "{server} applied no commands for {pause:.1?} during its last {cause}; give the state a cheap view with \
                  Replicated::read_view, or keep it in a database"
             );
-            Finding::new("writes-pause", text)
+            Finding::new(notes::WRITES_PAUSE, text)
         })
     }
 }

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use super::handle::Repairer;
 use crate::backup::schedule::Schedule;
 use crate::backup::status::BackupStatus;
+use crate::notes;
 use crate::replica::Replica;
 use crate::reports::fetch::fetch;
 
@@ -74,9 +75,9 @@ impl Conditions {
             )
         });
         let findings = [
-            ("log-conflict", conflict),
-            ("old-data", evidence),
-            ("related-cluster", self.relatives.lock().clone()),
+            (notes::LOG_CONFLICT, conflict),
+            (notes::OLD_DATA, evidence),
+            (notes::RELATED_CLUSTER, self.relatives.lock().clone()),
         ];
         findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))
     }

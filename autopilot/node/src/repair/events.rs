@@ -12,6 +12,7 @@ use axum::http::Method;
 use raft::{Observation, Role};
 use tokio::sync::mpsc;
 
+use crate::notes;
 use crate::replica::Replica;
 
 const PATH: &str = "/v1/agent/repairs";
@@ -42,12 +43,12 @@ impl Repair {
     /// The kind of the event and the code of its reason.
     const fn codes(self) -> (&'static str, &'static str) {
         match self {
-            Self::Rejoined => ("rebuilt", "data-damaged"),
-            Self::Rewritten => ("repaired", "data-damaged"),
-            Self::Quarantined => ("quarantined", "state-diverged"),
-            Self::Rebuilt => ("rebuilt", "state-diverged"),
-            Self::Released => ("released", "state-agrees"),
-            Self::Recovered => ("recovered", "quorum-lost"),
+            Self::Rejoined => ("rebuilt", notes::DATA_DAMAGED),
+            Self::Rewritten => ("repaired", notes::DATA_DAMAGED),
+            Self::Quarantined => ("quarantined", notes::STATE_DIVERGED),
+            Self::Rebuilt => ("rebuilt", notes::STATE_DIVERGED),
+            Self::Released => ("released", notes::STATE_AGREES),
+            Self::Recovered => ("recovered", notes::QUORUM_LOST),
             Self::SteppedDown => ("stepped-down", "leader-unhealthy"),
         }
     }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::handle::{Repairer, Request, VERDICT_PATH};
 use crate::cluster_client::ClusterClient;
+use crate::notes;
 use crate::peer_client::cluster_of;
 use crate::replica::Replica;
 use crate::reports::fetch::fetch;
@@ -63,8 +64,8 @@ impl Verifier {
 
     pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
         let Warnings { difference, failures, .. } = self.current_warnings();
-        let failures = failures.into_iter().map(|text| ("digest-fails", text));
-        difference.map(|text| ("replicas-differ", text)).into_iter().chain(failures).collect()
+        let failures = failures.into_iter().map(|text| (notes::DIGEST_FAILS, text));
+        difference.map(|text| (notes::REPLICAS_DIFFER, text)).into_iter().chain(failures).collect()
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {
@@ -224,26 +225,26 @@ impl Verifier {
             format!("the states at index {index} differ ({}), and no server is rebuilt", groups.join(" / "));
         let (missing, diverged) = (missing.join(", "), diverged.join(", "));
         let (code, text) = match verdict {
-            Verdict::Agree => ("agree", format!("all members have the same state at index {index}")),
+            Verdict::Agree => (notes::AGREE, format!("all members have the same state at index {index}")),
             Verdict::Incomplete => (
-                "incomplete",
+                notes::INCOMPLETE,
                 format!("the digests at index {index} show no difference, but there is none from {missing}"),
             ),
             Verdict::Diverged(_) => (
-                "diverged",
+                notes::DIVERGED,
                 format!(
                     "quarantined until they are rebuilt, for a state that differs from the sound one at index {index}: {diverged}"
                 ),
             ),
             Verdict::DifferIncomplete => {
-                ("differ-incomplete", format!("{differ} without a digest from {missing}"))
+                (notes::DIFFER_INCOMPLETE, format!("{differ} without a digest from {missing}"))
             }
             Verdict::DifferAcrossPrograms => (
-                "differ-across-versions",
+                notes::DIFFER_ACROSS_VERSIONS,
                 format!("{differ} until all run the same build; a new field also changes the digest"),
             ),
             _ => (
-                "no-majority",
+                notes::NO_MAJORITY,
                 format!(
                     "{differ}, because no majority agrees, not counting fresh copies; fix apply if it is not deterministic, then name the sound replica: autopilot operator raft verify --keep NAME"
                 ),

@@ -9,6 +9,7 @@ use raft::ServerId;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::status::BackupStatus;
+use crate::notes;
 use crate::security::certificates::{EXPIRY_WARNING_PERIOD, expiry_warning, time_until};
 
 pub(crate) const PATH: &str = "/v1/agent/report";
@@ -55,19 +56,19 @@ impl Report {
         let is_quarantined = quarantine.is_some();
         let expiry = certificate_expiry.filter(|expires| time_until(*expires) < EXPIRY_WARNING_PERIOD);
         let findings = [
-            ("state-diverged", quarantine.map(|text| format!("{name} {text}"))),
+            (notes::STATE_DIVERGED, quarantine.map(|text| format!("{name} {text}"))),
             (
-                "application-stalled",
+                notes::APPLICATION_STALLED,
                 member.not_ready.as_ref().map(|why| format!("{name} cannot serve proposals: {why}")),
             ),
             (
-                "backup-failing",
+                notes::BACKUP_FAILING,
                 backup
                     .recent_failure(unix_ms())
                     .map(|error| format!("the last backup on {name} failed: {error}")),
             ),
             (
-                "backup-slow",
+                notes::BACKUP_SLOW,
                 backup.is_slow.then(|| {
                     format!(
                         "the backup on {name} is still waiting for {}; a reload starts it again",
@@ -76,11 +77,11 @@ impl Report {
                 }),
             ),
             (
-                "snapshots-fail",
+                notes::SNAPSHOTS_FAIL,
                 snapshot_failure
                     .map(|error| format!("{name} cannot take a snapshot, so its log grows: {error}")),
             ),
-            ("certificate-ends", expiry.map(|expires| expiry_warning(name, id.as_str(), expires))),
+            (notes::CERTIFICATE_ENDS, expiry.map(|expires| expiry_warning(name, id.as_str(), expires))),
         ];
         member.findings =
             findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?))).collect();
