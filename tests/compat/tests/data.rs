@@ -8,12 +8,12 @@ use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
+use autopilot_node::Node;
+use flate2::read::GzDecoder;
 use live_tests::http::{get, put};
 use live_tests::{Agent, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
-use flate2::read::GzDecoder;
-use autopilot_node::Node;
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
@@ -22,7 +22,9 @@ const LOCK_PORT: u16 = 11870;
 fn unpack(name: &str) -> TempDir {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{name}.tar.gz"));
     let dir = TempDir::new().expect("a temporary directory");
-    tar::Archive::new(GzDecoder::new(File::open(path).expect("the archive"))).unpack(&dir).expect("its files");
+    tar::Archive::new(GzDecoder::new(File::open(path).expect("the archive")))
+        .unpack(&dir)
+        .expect("its files");
     dir
 }
 
@@ -64,8 +66,8 @@ fn check_agent_data(name: &str) {
         ("tombstones", "/v1/operator/autopilot/tombstones"),
         ("members", "/v1/operator/raft/configuration"),
     ] {
-        let text =
-            std::fs::read_to_string(dir.path().join(name).with_extension("json")).expect("a recorded response");
+        let text = std::fs::read_to_string(dir.path().join(name).with_extension("json"))
+            .expect("a recorded response");
         let mut old: Value = serde_json::from_str(&text).expect("JSON");
         if name == "members" {
             // The leader may differ, and has appended entries since.
@@ -127,7 +129,8 @@ fn durable_data_and_backup_open() {
         (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
     });
     let node = runtime.block_on(builder.start()).expect("the start");
-    let append = || wait_for("a write", || runtime.block_on(node.propose("key=x")).map_err(|error| error.to_string()));
+    let append =
+        || wait_for("a write", || runtime.block_on(node.propose("key=x")).map_err(|error| error.to_string()));
     assert_eq!(append(), "101");
     let backup = std::fs::read(dir.path().join("backup.snap")).expect("the backup");
     wait_for("the restore", || put(&format!("http://{}/v1/snapshot", node.addresses().http), &backup)?.ok());

@@ -50,13 +50,27 @@ pub(super) struct TopLevelKeys {
     /// Replace a damaged log or snapshot with the cluster's data, instead of failing to start [default: true]
     #[cfg_attr(feature = "cli", arg(long, value_name = "BOOL"))]
     pub(super) repair_at_start: Option<bool>,
+    /// Replace a failed voter with a standby without waiting for the reconcile interval [default: true]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "BOOL"))]
+    pub(super) fast_repair: Option<bool>,
+    /// Pause between checks of the files on disk; replicas are compared every ten such intervals [default: 30s]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
+    pub(super) check_interval: Option<Span>,
     #[cfg_attr(feature = "cli", command(flatten))]
     #[serde(default)]
     pub(super) backup: BackupSection,
 }
 
 impl TopLevelKeys {
-    const KEYS: [&str; 5] = ["log_json", "cluster_name", "shutdown_wait", "repair_at_start", "backup"];
+    const KEYS: [&str; 7] = [
+        "log_json",
+        "cluster_name",
+        "shutdown_wait",
+        "repair_at_start",
+        "fast_repair",
+        "check_interval",
+        "backup",
+    ];
 
     fn overridden_by(self, higher: Self) -> Self {
         Self {
@@ -64,6 +78,8 @@ impl TopLevelKeys {
             cluster_name: higher.cluster_name.or(self.cluster_name),
             shutdown_wait: higher.shutdown_wait.or(self.shutdown_wait),
             repair_at_start: higher.repair_at_start.or(self.repair_at_start),
+            fast_repair: higher.fast_repair.or(self.fast_repair),
+            check_interval: higher.check_interval.or(self.check_interval),
             backup: self.backup.overridden_by(higher.backup),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use autopilot::config::Intervals;
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::Policy;
 
@@ -12,6 +13,10 @@ use super::extra::ExtraFile;
 use super::name::check_name;
 use super::security::SecurityConfig;
 use crate::gossip::Keyring;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1500);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A new setting goes here: [`AgentConfig`] is public and exhaustive, so it cannot grow.
 #[derive(Clone, Debug, Default)]
@@ -29,12 +34,23 @@ pub(crate) struct ServerConfig {
     /// Whether damaged data is replaced at the start; `None` leaves it to the program.
     pub(crate) repair_at_start: Option<bool>,
     pub(crate) backup: Option<BackupConfig>,
+    pub(super) fast_repair: Option<bool>,
+    pub(super) check_interval: Option<Duration>,
 }
 
 impl ServerConfig {
     /// Reads the files that the settings name.
     pub(super) fn new(base: AgentConfig, file: ExtraFile) -> Result<Self, ConfigError> {
         file.keys.cluster_name.iter().try_for_each(|name| check_name("cluster_name", name))?;
+        let check_interval = file.keys.check_interval.map(|Span(interval)| interval);
+        if check_interval
+            .is_some_and(|interval| !(CHECK_INTERVAL_MIN..=CHECK_INTERVAL_MAX).contains(&interval))
+        {
+            return Err(ConfigError::Value {
+                key: "check_interval",
+                message: "must be from 1.5s to 24h".to_owned(),
+            });
+        }
         Ok(Self {
             base,
             policy: file.policy.policy,
@@ -44,7 +60,66 @@ impl ServerConfig {
             cluster_name: file.keys.cluster_name,
             shutdown_wait: file.keys.shutdown_wait.map(|Span(wait)| wait),
             repair_at_start: file.keys.repair_at_start,
+            fast_repair: file.keys.fast_repair,
+            check_interval,
             backup: file.keys.backup.validate()?,
         })
+    }
+
+    /// Up to 0.1.1, `reconcile_interval` decided this and [`Self::check_interval`]. It still does where they are not set.
+    pub(crate) fn fast_repair(&self) -> bool {
+        self.fast_repair.unwrap_or(self.base.reconcile_interval == Intervals::default().reconcile)
+    }
+
+    pub(crate) fn check_interval(&self) -> Duration {
+        let implied =
+            self.base.reconcile_interval.saturating_mul(3).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
+        self.check_interval.unwrap_or(implied)
+    }
+
+    /// Returns the settings that `reconcile_interval` has moved from their defaults.
+    pub(crate) fn implied(&self) -> Vec<String> {
+        let mut implied = Vec::new();
+        if self.fast_repair.is_none() && !self.fast_repair() {
+            implied.push("fast_repair = false".to_owned());
+        }
+        if self.check_interval.is_none() && self.check_interval() != CHECK_INTERVAL {
+            implied.push(format!("check_interval = {:?}", self.check_interval()));
+        }
+        implied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::Setup;
+
+    fn effective(settings: &Value) -> (bool, u64, usize) {
+        let config = Setup::from_settings(settings).expect("valid").resolve();
+        (config.fast_repair(), config.check_interval().as_secs(), config.implied().len())
+    }
+
+    #[test]
+    fn reconcile_interval_decides_only_what_is_not_set() {
+        assert_eq!(effective(&json!({})), (true, 30, 0));
+        let [short, long] = ["2s", "1h"].map(|interval| json!({ "reconcile_interval": interval }));
+        assert_eq!(effective(&json!({ "autopilot": short })), (false, 6, 2));
+        assert_eq!(effective(&json!({ "autopilot": long })), (false, 30, 1));
+        assert_eq!(
+            effective(&json!({ "autopilot": short, "fast_repair": true, "check_interval": "1m" })),
+            (true, 60, 0)
+        );
+        assert_eq!(effective(&json!({ "fast_repair": false })), (false, 30, 0));
+    }
+
+    #[test]
+    fn check_interval_is_bounded() {
+        for interval in ["0s", "25h"] {
+            let error =
+                Setup::from_settings(&json!({ "check_interval": interval })).expect_err("out of bounds");
+            assert!(error.to_string().contains("from 1.5s to 24h"), "{error}");
+        }
     }
 }

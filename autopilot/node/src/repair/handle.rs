@@ -1,6 +1,7 @@
 //! The handle of the task that owns the repair state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
@@ -8,12 +9,13 @@ use raft::Raft;
 use raft::repair::{Repair, Verdict};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{interval, record};
+use super::record;
 use crate::backup::archive;
 use crate::replica::Replica;
 
 pub(super) const VERDICT_PATH: &str = "/v1/agent/rebuild";
 const QUEUED_MAX: usize = 4;
+const CHECKS_PER_COMPARISON: u32 = 10;
 
 pub(crate) enum Request {
     Verdict(Verdict),
@@ -35,9 +37,9 @@ pub(crate) struct Repairer {
 }
 
 impl Repairer {
-    pub(crate) fn new(Replica { config, raft, .. }: &Replica) -> (Self, Inbox) {
+    pub(crate) fn new(Replica { config, raft, .. }: &Replica, check_interval: Duration) -> (Self, Inbox) {
         let repair = Repair::new(
-            interval::long(config),
+            check_interval * CHECKS_PER_COMPARISON,
             record::load(&config.data_dir),
             archive::newest_snapshot(raft),
         );

@@ -13,5 +13,3 @@ pub(crate) mod scrub;
 pub(crate) mod task;
 pub(crate) mod transfer;
 pub(crate) mod verify;
-
-mod interval;

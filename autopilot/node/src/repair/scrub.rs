@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::events::{Events, Repair};
 use super::identity::IdentityCopy;
-use super::interval;
 use super::rejoin::describe;
 use crate::disk::evidence;
 use crate::files;
@@ -29,8 +28,8 @@ pub(crate) async fn run(
     scrubber: Scrubber,
     mut identity: IdentityCopy,
     events: Events,
+    pause: Duration,
 ) {
-    let pause = interval::short(&replica.config);
     let check_identity = async {
         let mut metrics = replica.raft.metrics();
         loop {

@@ -1,6 +1,7 @@
 //! The background tasks and HTTP endpoints that repair a running server and take its backups.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use autopilot::Supervisor;
 use autopilot_operator::Operator;
@@ -11,7 +12,7 @@ use raft::storage::Scrubber;
 use tokio::sync::mpsc;
 
 use crate::backup::schedule::Schedule;
-use crate::config::BackupConfig;
+use crate::config::ServerConfig;
 use crate::recovery;
 use crate::repair::conditions::Conditions;
 use crate::repair::events::{self, Event, Events};
@@ -35,19 +36,17 @@ pub(super) struct Maintenance {
     pub(super) conditions: Arc<Conditions>,
     pub(super) verifier: Arc<Verifier>,
     events: Events,
+    check_interval: Duration,
     /// Consumed by [`Maintenance::tasks`].
     startup_parts: Mutex<Option<(StartupParts, Inbox)>>,
 }
 
 impl Maintenance {
-    pub(super) fn new(
-        replica: &Arc<Replica>,
-        startup_parts: StartupParts,
-        backup: Option<BackupConfig>,
-    ) -> Self {
+    pub(super) fn new(replica: &Arc<Replica>, startup_parts: StartupParts, settings: &ServerConfig) -> Self {
         let (replica, events) = (Arc::clone(replica), startup_parts.events.clone());
-        let (repairer, inbox) = Repairer::new(&replica);
-        let schedule = Arc::new(Schedule::new(Arc::clone(&replica), backup));
+        let check_interval = settings.check_interval();
+        let (repairer, inbox) = Repairer::new(&replica, check_interval);
+        let schedule = Arc::new(Schedule::new(Arc::clone(&replica), settings.backup.clone()));
         let conditions = Arc::new(Conditions {
             replica: Arc::clone(&replica),
             repairer,
@@ -60,6 +59,7 @@ impl Maintenance {
             conditions,
             verifier,
             events,
+            check_interval,
             startup_parts: Mutex::new(Some((startup_parts, inbox))),
         }
     }
@@ -88,7 +88,7 @@ impl Maintenance {
         let (replica, conditions) = (&self.replica, Arc::clone(&self.conditions));
         vec![
             Box::pin(events::deliver(Arc::clone(replica), queue)),
-            Box::pin(scrub::run(Arc::clone(replica), scrubber, identity, events)),
+            Box::pin(scrub::run(Arc::clone(replica), scrubber, identity, events, self.check_interval)),
             Box::pin(task::run(
                 Arc::clone(replica),
                 Arc::clone(&self.verifier),

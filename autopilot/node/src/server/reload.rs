@@ -48,6 +48,16 @@ impl Reloader {
         self.apply(&setup.config, Some(setup.resolve())).await
     }
 
+    fn fixed_settings_changed(&self, new: &ServerConfig) -> impl Iterator<Item = &'static str> {
+        let changes = [
+            ("cluster_name", new.cluster_name != self.started.cluster_name),
+            ("log_json", new.log_json != self.started.log_json),
+            ("fast_repair", new.fast_repair() != self.started.fast_repair()),
+            ("check_interval", new.check_interval() != self.started.check_interval()),
+        ];
+        changes.into_iter().filter_map(|(key, differs)| differs.then_some(key))
+    }
+
     /// Checks everything, then applies it. Without `settings`, tokens, keys and certificates stay as they are.
     pub(crate) async fn apply(
         &self,
@@ -65,8 +75,7 @@ impl Reloader {
             if running != settings.security.tls.as_ref().map(identity) {
                 needs_restart.push("tls");
             }
-            needs_restart
-                .extend((settings.cluster_name != self.started.cluster_name).then_some("cluster_name"));
+            needs_restart.extend(self.fixed_settings_changed(settings));
             let (monitor, settings) = (Arc::clone(monitor), settings.clone());
             let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &settings));
             certificates = checked.await.map_err(refused)??;

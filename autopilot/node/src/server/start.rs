@@ -129,7 +129,10 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let Started { replica, initial_state, security, transport, address_provider, startup_parts } = started;
     let Replica { config, raft, budget, cluster, .. } = &*replica;
     let (settings, layers, ledger_arrival) = (setup.resolve(), setup.layers(), Arc::default());
-    let supervisor = start_autopilot(&replica, own_promoter.clone(), &ledger_arrival);
+    for setting in settings.implied() {
+        tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
+    }
+    let supervisor = start_autopilot(&replica, settings.fast_repair(), own_promoter.clone(), &ledger_arrival);
     let formats = Formats::new(Arc::clone(&replica), initial_state);
     let membership =
         Arc::new(Membership::new(&replica, formats, supervisor, settings.policy.clone(), address_provider));
@@ -137,7 +140,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), Arc::clone(budget), reports));
     let (node_name, members) = (config.node_name.clone(), cluster.members.clone());
     let monitor = Arc::new(SecurityMonitor { node_name, raft: raft.clone(), members, security });
-    let maintenance = Maintenance::new(&replica, startup_parts, settings.backup.clone());
+    let maintenance = Maintenance::new(&replica, startup_parts, &settings);
     let reporter = Arc::new(Reporter {
         replica: Arc::clone(&replica),
         disk: Arc::clone(&disk),
@@ -323,6 +326,7 @@ async fn start_gossip(
 
 fn start_autopilot(
     Replica { config, raft, control, cluster, .. }: &Replica,
+    fast_repair: bool,
     promoter: Option<Arc<dyn Promoter>>,
     ledger_arrival: &Arc<LedgerArrival>,
 ) -> Supervisor {
@@ -343,6 +347,6 @@ fn start_autopilot(
         query: config.update_interval / 2,
         ..Intervals::default()
     };
-    let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals);
+    let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals).fast_repair(fast_repair);
     autopilot::supervise(raft.leadership(), builder)
 }
