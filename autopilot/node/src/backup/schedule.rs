@@ -232,7 +232,7 @@ impl Schedule {
     async fn deadline(&self, interval: Duration) -> String {
         let (started, budget) = (Instant::now(), Arc::clone(&self.replica.budget));
         sleep(MINUTE).await;
-        let bytes = files::unblock(move || budget.own_snapshot()).await.unwrap_or(0);
+        let bytes = files::unblock(move || budget.next_snapshot_bytes()).await.unwrap_or(0);
         sleep(Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).await;
         self.status.lock().is_slow = true;
         sleep(interval.saturating_sub(started.elapsed())).await;

@@ -140,29 +140,29 @@ impl Budget {
 
     /// Makes room for the log, the next snapshot and the next backup.
     pub(super) fn enforce(&self) -> io::Result<Usage> {
-        self.relieve(0)
+        self.delete_if_crowded(0)
     }
 
     /// Soon after a deletion, it deletes more only if there is little headroom beyond `urgent_bytes`.
-    fn relieve(&self, urgent_bytes: u64) -> io::Result<Usage> {
+    fn delete_if_crowded(&self, urgent_bytes: u64) -> io::Result<Usage> {
         let is_settled = self.last_eviction.lock().is_none_or(|at| at.elapsed() > FREEING_DELAY);
-        let is_urgent = |usage: &Usage| usage.headroom() < urgent_bytes + 3 * usage.reserve();
+        let is_urgent = |usage: &Usage| usage.headroom() < urgent_bytes + 3 * usage.reserve_target();
         let begun = || self.backups().map_or(0, |directory| total(&directory.in_progress()));
         let is_short = |usage: &Usage| {
             (is_settled || is_urgent(usage)) && usage.is_crowded(0) && usage.is_crowded(begun())
         };
-        self.evict(|usage| usage.reserve() / 2, is_short)
+        self.evict(|usage| usage.reserve_target() / 2, is_short)
     }
 
     /// Returns the space that a new backup of about this size may take.
     pub(crate) fn for_backup(&self, bytes: u64) -> io::Result<u64> {
-        let usage = self.relieve(bytes)?;
-        Ok(usage.headroom().saturating_sub(usage.reserve() / 2))
+        let usage = self.delete_if_crowded(bytes)?;
+        Ok(usage.headroom().saturating_sub(usage.reserve_target() / 2))
     }
 
     /// Whether a snapshot, its archive and its replacement fit beside the next snapshot without displacing anything.
     pub(crate) fn has_room_for_evidence(&self) -> io::Result<bool> {
-        Ok(self.measure()?.free >= 4 * self.own_snapshot()? + MARGIN_BYTES)
+        Ok(self.measure()?.free >= 4 * self.next_snapshot_bytes()? + MARGIN_BYTES)
     }
 
     /// Makes room for a repair or a restore. If that is impossible, it fails and deletes nothing.
@@ -181,12 +181,12 @@ impl Budget {
     /// Like [`Self::make_room`], for a snapshot of this server's state.
     pub(crate) async fn make_room_for_own(self: &Arc<Self>) -> io::Result<()> {
         let budget = Arc::clone(self);
-        self.make_room(files::unblock(move || budget.own_snapshot()).await?).await
+        self.make_room(files::unblock(move || budget.next_snapshot_bytes()).await?).await
     }
 
     /// Estimates the size of the next snapshot. A state machine on disk may have taken none, so its files count
     /// instead.
-    pub(crate) fn own_snapshot(&self) -> io::Result<u64> {
+    pub(crate) fn next_snapshot_bytes(&self) -> io::Result<u64> {
         let usage = self.measure()?;
         if !usage.demand.has_checkpoint {
             return Ok(usage.next_snapshot());

@@ -47,13 +47,13 @@ impl Usage {
     }
 
     /// The target size of the reserve, which is also the unit of all margins.
-    pub(super) fn reserve(&self) -> u64 {
+    pub(super) fn reserve_target(&self) -> u64 {
         (self.size / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
     }
 
     /// The log takes space a segment at a time, and that step must fit within the margins.
     pub(super) fn segment_bytes(&self) -> u64 {
-        (self.reserve() / 2).max(1 << 20)
+        (self.reserve_target() / 2).max(1 << 20)
     }
 
     /// If the size of the state is unknown, every logged byte may have added to it.
@@ -69,7 +69,7 @@ impl Usage {
     /// The space that must stay available, so that the next snapshot and all later ones fit.
     fn needed(&self) -> u64 {
         let growth = self.stored_and_compacted().map_or(0, |(now, later)| later.saturating_sub(now));
-        (self.next_snapshot() + growth).saturating_sub(self.written) + self.reserve() * 3 / 2
+        (self.next_snapshot() + growth).saturating_sub(self.written) + self.reserve_target() * 3 / 2
     }
 
     /// How much of the space of the snapshot that was being written `before` has yet to come back. The oldest snapshot
@@ -85,21 +85,21 @@ impl Usage {
 
     /// Whether to refuse new data. Recovery needs a margin, so that one write cannot flip the result.
     pub(super) fn is_low(&self, was_low: bool) -> bool {
-        self.available() < self.needed() + if was_low { self.reserve() / 2 } else { 0 }
+        self.available() < self.needed() + if was_low { self.reserve_target() / 2 } else { 0 }
     }
 
     /// Whether old backups and evidence take space from the log or from the next backup, of which `begun` bytes exist.
     pub(super) fn is_crowded(&self, begun: u64) -> bool {
-        self.headroom() < self.next_snapshot().saturating_sub(begun) + 4 * self.reserve()
+        self.headroom() < self.next_snapshot().saturating_sub(begun) + 4 * self.reserve_target()
     }
 
     /// Whether to take a snapshot early, because as much log again would cause a shortage.
     pub(super) fn is_log_too_long(&self, threshold: u64) -> bool {
         let Demand { log, state, .. } = self.demand;
         let cost = if state.is_some() { log } else { 2 * log };
-        log >= threshold.min(2 * self.reserve())
+        log >= threshold.min(2 * self.reserve_target())
             && self.written == 0
-            && self.headroom() < cost + self.reserve() / 2
+            && self.headroom() < cost + self.reserve_target() / 2
     }
 
     /// Whether a snapshot may fit and free some space.
@@ -110,7 +110,7 @@ impl Usage {
     }
 
     pub(super) fn reserve_action(&self, low: bool) -> ReserveAction {
-        let reserve = self.reserve();
+        let reserve = self.reserve_target();
         if self.reserved > 0 && self.free < reserve / 16 {
             ReserveAction::Release
         } else if self.reserved == 0 && !low {

@@ -91,7 +91,7 @@ impl Write for SpaceCheckedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.allowance == 0 {
             if let Ok((size @ 1.., free)) = size_and_free(self.data_dir)
-                && free < (Usage { size, ..Usage::default() }).reserve() + Self::CHECK_BYTES as u64
+                && free < (Usage { size, ..Usage::default() }).reserve_target() + Self::CHECK_BYTES as u64
             {
                 let text = format!(
                     "the database needs the remaining space in {}: free some disk space",

@@ -114,10 +114,10 @@ pub(super) struct Gossip {
     /// The latest `RemoveDown` timer for each address; earlier ones are obsolete.
     removal_timers: BTreeMap<SocketAddr, (Instant, u64)>,
     /// The configured join addresses, which are retried for as long as no peer is alive.
-    join: Vec<SocketAddr>,
+    join_addresses: Vec<SocketAddr>,
     join_attempts: u32,
     /// The one-off joins (`Request::Announce`) in progress: each target, and the channel that reports its refusal.
-    joining: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
+    pending_joins: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
     foreign_peers: ForeignPeers,
@@ -125,11 +125,11 @@ pub(super) struct Gossip {
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
     /// The ids and Raft addresses of the members of the Raft configuration.
-    raft: BTreeMap<String, SocketAddr>,
-    book: AddressBook,
+    raft_members: BTreeMap<String, SocketAddr>,
+    address_book: AddressBook,
     announcer: Announcer,
-    /// The sending halves of [`Subscriptions`]; `publish` carries the member list.
-    publish: watch::Sender<MemberList>,
+    /// The sending halves of [`Subscriptions`].
+    member_list: watch::Sender<MemberList>,
     clusters: watch::Sender<Arc<Clusters>>,
     duplicate: watch::Sender<Option<MemberView>>,
     peers: watch::Sender<Arc<[KnownPeer]>>,
@@ -159,9 +159,9 @@ impl Gossip {
     ) -> Self {
         cluster::advertise(&mut identity, cluster);
         let list: MemberList = Arc::new([own_view(now, &identity)]);
-        let (publish, _) = watch::channel(list);
+        let (member_list, _) = watch::channel(list);
         let (clusters, _) = watch::channel(Arc::new(clusters_of([&identity])));
-        let book = AddressBook::new(identity.address, &peers, FORGET_AFTER, now);
+        let address_book = AddressBook::new(identity.address, &peers, FORGET_AFTER, now);
         let seed = identity.generation() ^ u64::from(identity.address.port());
         let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         Self {
@@ -170,17 +170,17 @@ impl Gossip {
             timers: BTreeMap::new(),
             timer_sequence: 0,
             removal_timers: BTreeMap::new(),
-            join: Vec::new(),
+            join_addresses: Vec::new(),
             join_attempts: 0,
-            joining: Vec::new(),
+            pending_joins: Vec::new(),
             cluster,
             foreign_peers: ForeignPeers::default(),
             relatives: Arc::default(),
             logged_addresses: BTreeSet::new(),
-            raft: BTreeMap::new(),
-            book,
+            raft_members: BTreeMap::new(),
+            address_book,
             announcer: Announcer::default(),
-            publish,
+            member_list,
             clusters,
             duplicate: watch::channel(None).0,
             peers: watch::channel(peers.into()).0,
@@ -190,7 +190,7 @@ impl Gossip {
     pub(super) fn published(&self) -> Subscriptions {
         Subscriptions {
             relatives: Arc::clone(&self.relatives),
-            list: self.publish.subscribe(),
+            list: self.member_list.subscribe(),
             clusters: self.clusters.subscribe(),
             duplicate: self.duplicate.subscribe(),
             peers: self.peers.subscribe(),
@@ -239,12 +239,12 @@ impl Gossip {
 
     /// Announces to silent peers, to members that may not know this server, and to the join addresses.
     pub(super) fn send_announcements(&mut self, now: Instant) {
-        let (due, forgotten) = self.book.due(now);
+        let (due, forgotten) = self.address_book.due(now);
         for address in due {
             self.reconnect(address);
         }
         if forgotten {
-            self.peers.send_replace(self.book.peers().into());
+            self.peers.send_replace(self.address_book.peers().into());
         }
         let members = self.foca.iter_members().map(Member::id).filter(|member| !member.left);
         for member in self.announcer.due(now, self.foca.identity(), members) {
@@ -255,14 +255,14 @@ impl Gossip {
 
     /// Announces to the join addresses while there are no live peers.
     fn announce_to_join_addresses(&mut self) {
-        if self.foca.num_members() > 0 || self.join.is_empty() {
+        if self.foca.num_members() > 0 || self.join_addresses.is_empty() {
             self.join_attempts = 0;
             return;
         }
         self.join_attempts += 1;
         // A server of another cluster may move to this one, so retry it occasionally.
         let (foreign_peers, silent): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            self.join.iter().partition(|address| self.foreign_peers.contains(**address));
+            self.join_addresses.iter().partition(|address| self.foreign_peers.contains(**address));
         let is_periodic_retry = self.join_attempts.is_multiple_of(ANNOUNCES_PER_WARNING);
         if is_periodic_retry && !silent.is_empty() {
             tracing::warn!(addresses = ?silent, "no server responds at the join addresses; still trying");
@@ -283,14 +283,14 @@ impl Gossip {
     pub(super) fn handle(&mut self, now: Instant, request: Request) {
         match request {
             Request::Announce { to, refused } => {
-                self.joining.retain(|(_, waiting)| !waiting.is_closed());
-                if self.joining.len() < JOINING_MAX {
-                    self.joining.push((to, refused));
+                self.pending_joins.retain(|(_, waiting)| !waiting.is_closed());
+                if self.pending_joins.len() < JOINING_MAX {
+                    self.pending_joins.push((to, refused));
                 }
                 self.announce(Identity::at(to, 0, 0));
             }
             Request::Join(targets) => {
-                self.join = targets;
+                self.join_addresses = targets;
                 self.announce_to_join_addresses();
             }
             Request::Bootstrapped => {
@@ -300,13 +300,13 @@ impl Gossip {
                 }
             }
             Request::FollowRaft { cluster, servers } => {
-                self.book.follow_raft(now, &servers);
-                self.raft = servers.into_iter().collect();
+                self.address_book.follow_raft(now, &servers);
+                self.raft_members = servers.into_iter().collect();
                 // Members removed from Raft may now be pruned.
                 self.outbox.changed = true;
                 self.set_cluster(cluster);
             }
-            Request::Find(id) => self.book.expedite(now, &id),
+            Request::Find(id) => self.address_book.expedite(now, &id),
             Request::ForceLeave { id, forget } => self.force_leave(&id, forget),
             Request::Stop { .. } => unreachable!("handled by the task, which ends with it"),
         }
@@ -390,7 +390,7 @@ impl Gossip {
     fn publish_list(&mut self, now: Instant) {
         let own = self.foca.identity();
         let mut members: BTreeMap<&str, (&Identity, MemberView)> = BTreeMap::new();
-        let previous_list = Arc::clone(&self.publish.borrow());
+        let previous_list = Arc::clone(&self.member_list.borrow());
         let before: BTreeMap<&str, &MemberView> =
             previous_list.iter().map(|member| (member.profile.id.as_str(), member)).collect();
         let (mut duplicate, mut forgotten) = (None, BTreeSet::new());
@@ -407,7 +407,7 @@ impl Gossip {
                 continue;
             }
             // While it is a Raft member, autopilot still needs to see that it left.
-            if forgotten::is_forgotten(identity) && !self.raft.contains_key(&profile.id) {
+            if forgotten::is_forgotten(identity) && !self.raft_members.contains_key(&profile.id) {
                 forgotten.insert(profile.id.clone());
                 continue;
             }
@@ -417,7 +417,7 @@ impl Gossip {
             let precedence = |identity: &Identity, candidate: &MemberView| {
                 let alive = candidate.liveness == Liveness::Alive;
                 let at_raft_address =
-                    self.raft.get(&profile.id).is_some_and(|at| identity.profile.raft == Some(*at));
+                    self.raft_members.get(&profile.id).is_some_and(|at| identity.profile.raft == Some(*at));
                 (alive, alive && at_raft_address, identity.precedence_key())
             };
             let known =
@@ -434,15 +434,16 @@ impl Gossip {
         let mut list: Vec<MemberView> = members.into_values().map(|(_, member)| member).collect();
         list.sort_by(|a, b| (&a.profile.name, &a.profile.id).cmp(&(&b.profile.name, &b.profile.id)));
         log_changes(&before, &list);
-        forgotten.retain(|id| list.iter().all(|member| member.profile.id != *id) && self.book.forget(id));
-        let mut changed = self.book.update(now, &list) || !forgotten.is_empty();
+        forgotten
+            .retain(|id| list.iter().all(|member| member.profile.id != *id) && self.address_book.forget(id));
+        let mut changed = self.address_book.update(now, &list) || !forgotten.is_empty();
         for (id, format) in formats {
-            changed |= self.book.set_format(id, format);
+            changed |= self.address_book.set_format(id, format);
         }
         if changed {
-            self.peers.send_replace(self.book.peers().into());
+            self.peers.send_replace(self.address_book.peers().into());
         }
-        self.publish.send_replace(list.into());
+        self.member_list.send_replace(list.into());
     }
 }
 

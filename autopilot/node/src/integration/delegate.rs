@@ -43,7 +43,7 @@ pub(crate) struct Integration {
     /// The application's own promoter, which takes the place of the configured policies.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     /// How many ledgers this process has written, which orders the ledgers of one term.
-    pub(crate) ledgers: AtomicU64,
+    pub(crate) ledger_sequence: AtomicU64,
     pub(crate) reports: Arc<Reports>,
     pub(crate) ledger_arrival: Arc<LedgerArrival>,
 }
@@ -154,7 +154,7 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        let sequence = self.ledgers.fetch_add(1, Ordering::Relaxed);
+        let sequence = self.ledger_sequence.fetch_add(1, Ordering::Relaxed);
         Ok(replicate_ledger(&self.control, ledger, LedgerVersion { term: ledger.term().0, sequence }).await?)
     }
 

@@ -337,7 +337,7 @@ fn start_autopilot(
         started: Instant::now(),
         data_dir: config.data_dir.clone(),
         promoter,
-        ledgers: AtomicU64::new(0),
+        ledger_sequence: AtomicU64::new(0),
         reports: Arc::clone(&cluster.reports),
         ledger_arrival: Arc::clone(ledger_arrival),
     };
