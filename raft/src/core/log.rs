@@ -1,6 +1,6 @@
 //! The core's copy of the log: everything after the last compaction, in memory.
 //!
-//! Entries are dropped only behind a durable snapshot, so the core never waits for the disk to read.
+//! Only applied entries are dropped. A follower that needs one gets a snapshot, so the core never reads from the disk.
 //! Durability is tracked in [`super::writes`].
 
 use raft_types::{EntryId, LogIndex, Term};
