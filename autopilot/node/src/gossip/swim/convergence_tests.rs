@@ -37,7 +37,7 @@ impl Server {
 
     /// Counts the members it sees alive, including itself.
     fn alive_count(&self) -> usize {
-        let list = self.gossip.publish.borrow();
+        let list = self.gossip.member_list.borrow();
         list.iter().filter(|member| member.liveness == Liveness::Alive).count()
     }
 }

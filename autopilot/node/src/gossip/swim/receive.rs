@@ -84,10 +84,10 @@ impl Gossip {
     /// Notifies a server of another cluster of the mismatch, and removes it.
     fn reject_foreign(&mut self, header: &Header<Identity>, from: SocketAddr, mismatch: ClusterMismatch) {
         let address = header.src.address;
-        for index in (0..self.joining.len()).rev() {
-            if [from, address].contains(&self.joining[index].0) {
+        for index in (0..self.pending_joins.len()).rev() {
+            if [from, address].contains(&self.pending_joins[index].0) {
                 // The caller may have gone.
-                let _ = self.joining.swap_remove(index).1.send(mismatch);
+                let _ = self.pending_joins.swap_remove(index).1.send(mismatch);
             }
         }
         self.log_foreign(&header.src, from, mismatch);
@@ -122,8 +122,8 @@ impl Gossip {
     }
 
     fn record_relative(&self, Identity { address, profile, .. }: &Identity) {
-        let is_at_known_address =
-            self.join.contains(address) || self.book.expects(*address, &profile.id, &profile.name);
+        let is_at_known_address = self.join_addresses.contains(address)
+            || self.address_book.expects(*address, &profile.id, &profile.name);
         let mut relatives = self.relatives.lock();
         if let Some(http) = profile.http.filter(|_| relatives.len() < cluster::RELATIVES_MAX) {
             relatives.insert(profile.id.clone(), cluster::Relative { http, is_at_known_address });

@@ -41,7 +41,9 @@ impl Gossip {
             return false;
         }
         if *message == IDENTIFY {
-            if names.0 == names.1 && self.book.expects(src.address, &src.profile.id, &src.profile.name) {
+            if names.0 == names.1
+                && self.address_book.expects(src.address, &src.profile.id, &src.profile.name)
+            {
                 self.announce(src.clone());
             } else {
                 self.log_ignored(src, "it has the address of a former member; to add it, start it with join");
@@ -49,8 +51,11 @@ impl Gossip {
             return false;
         }
         let is_known = self.known(src.address).is_some_and(|known| known.profile.id == src.profile.id);
-        let is_join_target = self.join.contains(&src.address)
-            || self.joining.iter().any(|(target, waiting)| *target == src.address && !waiting.is_closed());
+        let is_join_target = self.join_addresses.contains(&src.address)
+            || self
+                .pending_joins
+                .iter()
+                .any(|(target, waiting)| *target == src.address && !waiting.is_closed());
         if is_known || is_join_target || dst.generation() == own.generation() {
             return true;
         }
