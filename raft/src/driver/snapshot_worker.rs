@@ -35,7 +35,14 @@ impl SnapshotWorker {
         let (sender, mut queue) = mpsc::channel::<SnapshotJob>(1);
         let delays = jobs.clone();
         jobs.start("raft-snapshot", async move {
-            while let Some(job) = queue.recv().await {
+            loop {
+                // A hung state machine never drops the sender, so the end of the actor ends this thread too.
+                let job = tokio::select! {
+                    biased;
+                    job = queue.recv() => job,
+                    () = reports.closed() => None,
+                };
+                let Some(job) = job else { break };
                 delays.inject_delay(Operation::Store).await;
                 let _ = reports.send(job.run(&*store, persistence)).await;
             }
