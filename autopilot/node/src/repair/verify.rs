@@ -117,13 +117,22 @@ impl Verifier {
             })?;
         let verification = self.describe(index, &digests, &result);
         self.record_warnings(term, &result, &verification);
-        // A member that misses its verdict gets one after the next verification.
-        join_all(
-            verdicts
-                .into_iter()
-                .map(|(id, verdict)| tokio::time::timeout(VERDICT_TIMEOUT, self.deliver(id, verdict))),
-        )
-        .await;
+        let running = digests
+            .keys()
+            .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
+        let deliveries = running.map(async |id| {
+            let delivery = async { self.deliver(id, verdicts.get(id)?).await.then_some(()) };
+            let is_accepted = tokio::time::timeout(VERDICT_TIMEOUT, delivery).await == Ok(Some(()));
+            (!is_accepted).then(|| self.replica.cluster.name(id))
+        });
+        let missed: Vec<String> = join_all(deliveries).await.into_iter().flatten().collect();
+        // A member that misses its verdict gets one after the next verification, but that does not know the operator's choice.
+        if keep.is_some() && !missed.is_empty() {
+            return Err(ApiError::OutcomeUnknown(format!(
+                "the choice may not have reached {}; it is safe to repeat the command",
+                missed.join(", ")
+            )));
+        }
         Ok(verification)
     }
 
@@ -172,14 +181,18 @@ impl Verifier {
         Ok((self.replica.build_id().await.into(), state))
     }
 
-    async fn deliver(&self, id: ServerId, verdict: repair::Verdict) {
-        let raft = &self.replica.raft;
-        let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
-        if id == *own {
-            self.repairer.send(Request::Verdict(verdict)).await;
-        } else if let Some(peer) = self.replica.cluster.live_peer(&id) {
-            let _ = peers.call::<bool>(cluster_of(raft), &peer, Method::PUT, VERDICT_PATH, &verdict).await;
+    /// Returns whether the member has accepted its verdict.
+    async fn deliver(&self, id: &ServerId, verdict: &repair::Verdict) -> bool {
+        let cluster = &self.replica.cluster;
+        if *id == cluster.id {
+            return self.repairer.send(Request::Verdict(verdict.clone())).await;
         }
+        let Some(peer) = cluster.live_peer(id) else { return false };
+        cluster
+            .peers
+            .call(cluster_of(&cluster.raft), &peer, Method::PUT, VERDICT_PATH, verdict)
+            .await
+            .unwrap_or(false)
     }
 
     /// Finds a member by its id or name.

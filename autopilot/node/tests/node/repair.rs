@@ -140,7 +140,8 @@ async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
     let keep = async |name: &str| {
         http(node.addresses().http, &format!("POST /v1/operator/raft/verify?keep={name}"), b"").await.0
     };
-    assert_eq!((keep("nobody").await, keep(&format!("n{second}")).await), (400, 200));
+    assert_eq!(keep("nobody").await, 400);
+    wait_until("every member has the choice", async || keep(&format!("n{second}")).await == 200).await;
     wait_for_verification(&node, "agree").await;
     assert_eq!(node.read(|state| state.tags.clone()).await, kept);
     cluster.shutdown().await;
@@ -215,5 +216,35 @@ async fn damaged_log_fails_start_unless_repair_is_enabled() {
     let node = builder().repair_at_start(true).start().await.expect("the data is repaired");
     assert_eq!(node.read(|counter| counter.0).await, Ok(1));
     node.stop().await;
+    cluster.shutdown().await;
+}
+
+/// A state whose digest fails once when it is faulty.
+#[derive(Default, Serialize, Deserialize)]
+struct FailingDigest(Tags);
+
+impl Replicated for FailingDigest {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn digest(&self) -> Option<u64> {
+        assert!(!self.0.is_faulty.swap(false, Ordering::Relaxed), "an injected fault");
+        None
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_fails_if_a_running_member_misses_it() {
+    let cluster = TestCluster::start(3, || Node::builder("failing", FailingDigest::default())).await;
+    cluster.node(0).propose(&()).await.expect("a write");
+    wait_for_verification(cluster.node(0), "agree").await;
+    cluster.node(2).read(|state| state.0.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
+    let keep =
+        async || http(cluster.node(0).addresses().http, "POST /v1/operator/raft/verify?keep=n0", b"").await;
+    let (status, body) = keep().await;
+    assert!(status != 200 && crate::text(&body).contains("n2; it is safe to repeat"), "{status}");
+    wait_until("the repeated command", async || keep().await.0 == 200).await;
     cluster.shutdown().await;
 }
