@@ -106,6 +106,8 @@ struct Rebuild {
     /// The source of the attempt in progress.
     running: Option<ServerId>,
     sources: Sources,
+    /// When a quarantined leader next tries to transfer leadership; `None` before its first attempt.
+    transfer_at: Option<Time>,
     retry_at: Time,
     pause: Duration,
     obstacle: Option<String>,
@@ -152,7 +154,23 @@ impl Repair {
             effects.push(Effect::Store(self.record.clone()));
         }
         effects.extend(self.schedule_verification(&previous));
-        effects.extend(self.start_rebuild());
+        if self.transfer_leadership(effects) {
+            effects.extend(self.start_rebuild());
+        }
+    }
+
+    /// Has a quarantined leader transfer leadership, repeatedly. Returns whether a rebuild may start, which a leader tries
+    /// after each failed transfer: the other voters may need a snapshot, and it sends none until it is rebuilt.
+    fn transfer_leadership(&mut self, effects: &mut Vec<Effect>) -> bool {
+        if self.record.diverged.is_none() || self.view.members.is_none() {
+            self.rebuild.transfer_at = None;
+            return true;
+        }
+        if self.rebuild.transfer_at > Some(self.view.now) {
+            return false;
+        }
+        effects.push(Effect::TransferLeadership);
+        self.rebuild.transfer_at.replace(self.view.now + self.interval / 60).is_some()
     }
 
     fn schedule_verification(&mut self, previous: &View) -> Option<Effect> {
@@ -182,7 +200,7 @@ impl Repair {
     /// Acts on the leader's verdict. `digest` is this server's own at that index. Returns false if the verdict is out of
     /// date, because the state has been replaced since.
     pub fn judged(&mut self, verdict: Verdict, digest: Option<u64>, effects: &mut Vec<Effect>) -> bool {
-        if digest != Some(verdict.digest) || verdict.index < self.view.restored {
+        if digest != Some(verdict.digest) || verdict.index <= self.view.restored {
             return false;
         }
         if verdict.sources.is_empty() {
@@ -195,13 +213,12 @@ impl Repair {
         if self.record.diverged.replace(verdict.clone()).is_none() {
             effects.extend([Effect::Quarantine(true), Effect::Report(Change::Quarantined(verdict))]);
         }
-        effects.extend(self.view.members.is_some().then_some(Effect::TransferLeadership));
         true
     }
 
     fn start_rebuild(&mut self) -> Option<Effect> {
         let (verdict, view) = (self.record.diverged.as_ref()?, &self.view);
-        if view.members.is_some() || self.rebuild.running.is_some() || view.now < self.rebuild.retry_at {
+        if self.rebuild.running.is_some() || view.now < self.rebuild.retry_at {
             return None;
         }
         self.record
@@ -234,7 +251,11 @@ impl Repair {
         self.release(effects);
     }
 
-    fn postpone(&mut self, obstacle: String) -> Option<Effect> {
+    fn postpone(&mut self, mut obstacle: String) -> Option<Effect> {
+        if self.view.members.is_some() {
+            obstacle += "; no voter can take over its leadership: start any servers that are down, or if they are lost, stop \
+                         this server and recover the cluster";
+        }
         let (rebuild, interval) = (&mut self.rebuild, self.interval);
         rebuild.pause = (rebuild.pause * 2).clamp(interval / 1200, interval / 10);
         rebuild.retry_at = self.view.now + rebuild.pause;

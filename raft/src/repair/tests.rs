@@ -71,3 +71,20 @@ fn operator_decides_only_without_a_majority() {
     assert_eq!(sources(&[1, 2, 3]), Some(vec![vec!["c".into()], vec!["c".into()], vec![]]));
     assert_eq!((sources(&[1, 1, 3]), sources(&[1, 2])), (None, None));
 }
+
+#[test]
+fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    repair.judged(
+        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] },
+        Some(1),
+        &mut Vec::new(),
+    );
+    let actions = [0, 1, 5, 10].map(|second| {
+        let (now, mut effects) = (Time::from_millis(second * 1000), Vec::new());
+        repair.observe(View { now, members: Some(BTreeMap::new()), ..View::default() }, &mut effects);
+        let rebuilds = effects.iter().any(|effect| matches!(effect, Effect::Rebuild { .. }));
+        (effects.contains(&Effect::TransferLeadership), rebuilds)
+    });
+    assert_eq!(actions, [(true, false), (false, false), (true, true), (true, false)]);
+}

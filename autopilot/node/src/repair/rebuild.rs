@@ -6,29 +6,48 @@ use std::time::Duration;
 use autopilot_operator::http::{Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use raft::repair::Failure;
-use raft::{LogIndex, ServerId};
+use raft::{Role, ServerId};
+use tokio::sync::OnceCell;
 
 use super::download::{Download, within};
+use super::old_state;
 use super::transfer::SnapshotKind;
 use crate::cluster_client::ClusterClient;
 use crate::peer_client::cluster_of;
 use crate::replica::Replica;
 
 const BARRIER_PATH: &str = "/v1/agent/barrier";
+/// The time for a follower to apply what the leader has committed.
+const COMMIT_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns the index of the new state.
+/// Returns the description for the audit log. `evidence` says where the old state is, once that is saved.
 pub(super) async fn run(
     replica: &Replica,
     source: &ServerId,
     patience: Duration,
-) -> Result<LogIndex, Failure> {
+    evidence: &OnceCell<String>,
+) -> Result<String, Failure> {
     let Replica { raft, budget, .. } = replica;
     let ClusterClient { leader, peers, .. } = &*replica.cluster;
     let from =
         replica.cluster.peer(source).ok_or_else(|| format!("{} is down", replica.cluster.name(source)))?;
-    let rebuild = raft.begin_rebuild().await?;
-    // The source's snapshot must be newer than this server's own.
-    leader.call_ok(Method::PUT, BARRIER_PATH, "").await?;
+    let save_evidence = || evidence.get_or_init(|| old_state::save(replica));
+    // The source's snapshot must be newer than this server's own, so a barrier follows the snapshot for the evidence.
+    let (rebuild, kind) = if raft.current_metrics().role == Role::Leader {
+        // A leader cannot wait for a barrier while it is paused, and may have no quorum until it is rebuilt.
+        if let Ok(Ok(_)) = within(patience, raft.barrier()).await {
+            save_evidence().await;
+            within(patience, raft.barrier()).await??;
+        }
+        let rebuild = raft.begin_rebuild().await?;
+        tokio::time::sleep(COMMIT_DELAY).await;
+        (rebuild, SnapshotKind::Applied)
+    } else {
+        save_evidence().await;
+        let rebuild = raft.begin_rebuild().await?;
+        leader.call_ok(Method::PUT, BARRIER_PATH, "").await?;
+        (rebuild, SnapshotKind::Current)
+    };
     let download = Download {
         budget: Arc::clone(budget),
         peers: peers.clone(),
@@ -41,7 +60,9 @@ pub(super) async fn run(
         within(patience, metrics.wait_for(|it| it.commit_index >= last.index)).await??;
         Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
     };
-    download.run(SnapshotKind::Current, store).await
+    let index = download.run(kind, store).await?;
+    let evidence = evidence.get().map_or("its old state could not be kept without a quorum", String::as_str);
+    Ok(format!("it took the state of {} at index {index}; {evidence}", replica.cluster.name(source)))
 }
 
 pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::events::{self, Events};
 use super::handle::{Inbox, Repairer, Request};
 use super::verify::Verifier;
-use super::{old_state, rebuild, record};
+use super::{rebuild, record};
 use crate::cluster_client::ClusterClient;
 use crate::files;
 use crate::replica::Replica;
@@ -151,14 +151,7 @@ impl Task {
             Effect::Rebuild { source, patience } => {
                 let evidence = Arc::clone(&self.evidence);
                 self.work.spawn(async move {
-                    let evidence = evidence.get_or_init(|| old_state::save(&replica)).await;
-                    let describe = |index| {
-                        format!(
-                            "it took the state of {} at index {index}; {evidence}",
-                            replica.cluster.name(&source)
-                        )
-                    };
-                    Some(Done::Rebuilt(rebuild::run(&replica, &source, patience).await.map(describe)))
+                    Some(Done::Rebuilt(rebuild::run(&replica, &source, patience, &evidence).await))
                 });
             }
             Effect::Report(Change::Quarantined(verdict)) => {

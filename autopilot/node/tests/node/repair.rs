@@ -248,3 +248,26 @@ async fn keep_fails_if_a_running_member_misses_it() {
     wait_until("the repeated command", async || keep().await.0 == 200).await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_without_a_successor_is_rebuilt_from_a_nonvoter() {
+    let mut cluster = TestCluster::start(1, tags).await;
+    let node = cluster.node(0).clone();
+    let settings = br#"{"ServerStabilizationTime": "1h"}"#;
+    assert_eq!(
+        http(node.addresses().http, "PUT /v1/operator/autopilot/configuration", settings).await.0,
+        200
+    );
+    cluster.add().await;
+    wait_until("the new member", async || cluster.node(1).propose(&0).await.is_ok()).await;
+    wait_for_verification(&node, "agree").await;
+    diverge(&cluster, &[0], 1).await;
+    let keep =
+        async || http(node.addresses().http, "POST /v1/operator/raft/verify?keep=n1", b"").await.0 == 200;
+    wait_until("every member has the choice", keep).await;
+    wait_until("the rebuild", async || node.read(|state| state.tags.contains(&1)).await == Ok(true)).await;
+    assert_eq!(node.raft().current_metrics().configuration.voters_count(), 1);
+    node.propose(&2).await.expect("a write");
+    wait_for_verification(&node, "agree").await;
+    cluster.shutdown().await;
+}

@@ -89,7 +89,7 @@ impl World {
         panic!("the cluster did not converge: {reports:?}");
     }
 
-    fn leaders(&self) -> Vec<usize> {
+    pub(super) fn leaders(&self) -> Vec<usize> {
         let leaders =
             self.reachable(0).into_iter().filter(|(_, raft)| raft.current_metrics().role == Role::Leader);
         leaders.map(|(host, _)| host).collect()
@@ -108,7 +108,11 @@ impl World {
         if result == Verdict::NoMajority {
             self.verify(leader, Some(best.id())).await;
         }
-        // The only voter cannot be rebuilt.
-        result == Verdict::Agree || report(&best).configuration.voters_count() == 1
+        // A member that has joined a rival recovery sends no digest. Autopilot, which does not run here, would remove it.
+        let (configuration, running) = (report(&best).configuration, self.reachable(leader));
+        let has_stranded_member = running.iter().any(|(_, raft)| {
+            report(raft).is_superseded && configuration.all_servers().any(|it| it.id == *raft.id())
+        });
+        result == Verdict::Agree || (result == Verdict::Incomplete && has_stranded_member)
     }
 }

@@ -12,7 +12,9 @@ mod host;
 mod world;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use super::checker::lock;
 use super::env_number;
 use world::World;
 
@@ -42,4 +44,37 @@ fn repair_and_recovery_make_nothing_worse() {
     println!("{reached:?}");
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
     assert!(env_number("REPAIR_SEEDS").is_some() || SITUATIONS.iter().all(|name| reached.contains_key(name)));
+}
+
+/// The other running voter needs a snapshot, so nothing commits until the quarantined one has copied the non-voter.
+#[tokio::test(start_paused = true)]
+async fn quarantined_leader_is_rebuilt_without_a_quorum() {
+    let mut world = World::new(701_014).await;
+    assert_eq!(world.hosts.len(), 4);
+    let leader = world.leaders()[0];
+    let [diverged, lagging] = [1, 2].map(|offset| (leader + offset) % 3);
+    let [old_leader, new_leader] = [leader, diverged].map(|host| world.raft(host).unwrap());
+    lock(&world.hosts[diverged].server.as_ref().unwrap().values.0).push(host::DAMAGE);
+    while world.hosts[diverged].server.as_ref().unwrap().repair.quarantine().is_none() {
+        world.verify(leader, None).await;
+    }
+    new_leader.set_quarantined(true).await;
+    world.crash(lagging, false).await;
+    let commit = async || {
+        old_leader.barrier().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    commit().await;
+    new_leader.snapshot().await.unwrap();
+    new_leader.compact_log().await;
+    commit().await;
+    world.crash(leader, false).await;
+    world.start(lagging).await;
+    for _ in 0..100 {
+        world.step().await;
+    }
+    assert!(!world.acknowledged.is_empty(), "no write commits");
+    for server in world.hosts.iter().filter_map(|host| host.server.as_ref()) {
+        assert!(!lock(&server.values.0).contains(&host::DAMAGE));
+    }
 }

@@ -233,9 +233,17 @@ impl World {
             self.members(host).into_iter().find(|(_, raft)| raft.id() == id).map(|(_, raft)| raft)
         };
         let raft = self.raft(host)?;
+        let is_leader = raft.current_metrics().role == Role::Leader;
+        if is_leader {
+            soon(raft.barrier()).await;
+        }
         let rebuild = soon(raft.begin_rebuild()).await?;
-        soon(find(&report(&raft).leader?)?.barrier()).await?;
-        let (meta, state) = fetch(&find(source)?, true).await?;
+        if is_leader {
+            tokio::time::sleep(Duration::from_millis(60)).await;
+        } else {
+            soon(find(&report(&raft).leader?)?.barrier()).await?;
+        }
+        let (meta, state) = fetch(&find(source)?, !is_leader).await?;
         soon(rebuild.finish(meta.last, state)).await
     }
 
