@@ -134,22 +134,31 @@ impl RaftCore {
         needed.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
     }
 
+    /// The memory that the leader and a lagging follower each spend on the entries by which it lags. It grows with the
+    /// state: while a follower that can keep up at all receives a snapshot, less than that snapshot's size is written.
+    pub(super) fn catch_up_bytes(&self) -> usize {
+        let state = self.snapshot.as_ref().map_or(0, |meta| usize::try_from(meta.size).unwrap_or(usize::MAX));
+        self.config.snapshot_threshold_bytes.max(self.config.log_bytes_max / 8).saturating_add(state)
+    }
+
     /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
     /// limits on count and bytes.
     fn compaction_limit(&self) -> LogIndex {
         let droppable = self.droppable_index();
         let base = self.log.base().index;
         let trailing = LogIndex(droppable.0.saturating_sub(self.config.trailing_logs));
-        // Raises `through` until the entries that are kept after it take at most half of `limit`.
+        // Raises `through` until the entries that are kept after it take at most `limit`.
         let first_within = |mut through: LogIndex, limit: usize| {
-            while self.log.bytes_between(through, droppable) > limit / 2 {
+            while self.log.bytes_between(through, droppable) > limit {
                 through = through.next();
             }
             through
         };
-        let through = first_within(trailing.max(base), self.config.snapshot_threshold_bytes);
+        let through = first_within(trailing.max(base), self.config.snapshot_threshold_bytes / 2);
         match self.needed_by_followers() {
-            needed if needed < through => first_within(needed, self.config.log_bytes_max),
+            needed if needed < through => {
+                first_within(needed, self.catch_up_bytes().min(self.config.log_bytes_max / 2))
+            }
             _ => through,
         }
     }
