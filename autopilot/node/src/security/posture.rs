@@ -100,11 +100,8 @@ impl Posture {
             );
         }
         if stored.as_ref() != Some(self) {
-            let (json, temporary) =
-                (serde_json::to_vec(self).expect("a map of texts"), path.with_extension("tmp"));
-            if let Err(error) =
-                std::fs::write(&temporary, json).and_then(|()| std::fs::rename(&temporary, &path))
-            {
+            let json = serde_json::to_vec(self).expect("a map of texts");
+            if let Err(error) = crate::files::replace(&path, &json) {
                 tracing::warn!(%error, "cannot write {}", path.display());
             }
         }
