@@ -48,6 +48,10 @@ impl Comparison {
             }
             let others = digests.iter().filter(|(_, digest)| digest.state != kept.state);
             let others: Vec<ServerId> = others.map(|(id, _)| id.clone()).collect();
+            // With its only voter quarantined, the cluster could not even readmit the member that it must copy.
+            if configuration.voters_count() == 1 && others.contains(leader) {
+                return Err("the only voter differs from it; save a stale backup on it, and restore that");
+            }
             if !others.is_empty() {
                 result = digest::Verdict::Diverged(others);
             }

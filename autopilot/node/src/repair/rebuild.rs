@@ -31,21 +31,26 @@ pub(super) async fn run(
     let ClusterClient { leader, peers, .. } = &*replica.cluster;
     let from =
         replica.cluster.peer(source).ok_or_else(|| format!("{} is down", replica.cluster.name(source)))?;
-    let save_evidence = || evidence.get_or_init(|| old_state::save(replica));
-    // The source's snapshot must be newer than this server's own, so a barrier follows the snapshot for the evidence.
+    let barrier = || async {
+        within(patience, leader.call_ok(Method::PUT, BARRIER_PATH, "")).await?.map_err(Failure::from)
+    };
+    // The source's snapshot must be newer than this server's own, so one is taken only if a barrier can follow it.
+    let commits = barrier().await;
+    if commits.is_ok() {
+        evidence.get_or_init(|| old_state::save(replica)).await;
+    }
     let (rebuild, kind) = if raft.current_metrics().role == Role::Leader {
         // A leader cannot wait for a barrier while it is paused, and may have no quorum until it is rebuilt.
-        if let Ok(Ok(_)) = within(patience, raft.barrier()).await {
-            save_evidence().await;
-            within(patience, raft.barrier()).await??;
+        if commits.is_ok() {
+            barrier().await?;
         }
         let rebuild = raft.begin_rebuild().await?;
         tokio::time::sleep(COMMIT_DELAY).await;
         (rebuild, SnapshotKind::Applied)
     } else {
-        save_evidence().await;
+        commits?;
         let rebuild = raft.begin_rebuild().await?;
-        leader.call_ok(Method::PUT, BARRIER_PATH, "").await?;
+        barrier().await?;
         (rebuild, SnapshotKind::Current)
     };
     let download = Download {

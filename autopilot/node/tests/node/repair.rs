@@ -250,24 +250,20 @@ async fn keep_fails_if_a_running_member_misses_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_without_a_successor_is_rebuilt_from_a_nonvoter() {
-    let mut cluster = TestCluster::start(1, tags).await;
-    let node = cluster.node(0).clone();
-    let settings = br#"{"ServerStabilizationTime": "1h"}"#;
-    assert_eq!(
-        http(node.addresses().http, "PUT /v1/operator/autopilot/configuration", settings).await.0,
-        200
-    );
-    cluster.add().await;
-    wait_until("the new member", async || cluster.node(1).propose(&0).await.is_ok()).await;
-    wait_for_verification(&node, "agree").await;
-    diverge(&cluster, &[0], 1).await;
-    let keep =
-        async || http(node.addresses().http, "POST /v1/operator/raft/verify?keep=n1", b"").await.0 == 200;
-    wait_until("every member has the choice", keep).await;
+async fn diverged_leader_without_a_successor_is_rebuilt() {
+    let cluster = TestCluster::start(3, tags).await;
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader);
+    node.propose(&0).await.expect("a write");
+    wait_for_verification(node, "agree").await;
+    for follower in [1, 2].map(|offset| (leader + offset) % 3) {
+        let cordon = format!("PUT /v1/operator/autopilot/cordon?server=n{follower}");
+        wait_until("the cordon", async || http(node.addresses().http, &cordon, b"").await.0 == 200).await;
+    }
+    diverge(&cluster, &[leader], 1).await;
+    wait_for_verification(node, "diverged").await;
     wait_until("the rebuild", async || node.read(|state| state.tags.contains(&1)).await == Ok(true)).await;
-    assert_eq!(node.raft().current_metrics().configuration.voters_count(), 1);
     node.propose(&2).await.expect("a write");
-    wait_for_verification(&node, "agree").await;
+    wait_for_verification(node, "agree").await;
     cluster.shutdown().await;
 }

@@ -108,11 +108,7 @@ impl World {
         if result == Verdict::NoMajority {
             self.verify(leader, Some(best.id())).await;
         }
-        // A member that has joined a rival recovery sends no digest. Autopilot, which does not run here, would remove it.
-        let (configuration, running) = (report(&best).configuration, self.reachable(leader));
-        let has_stranded_member = running.iter().any(|(_, raft)| {
-            report(raft).is_superseded && configuration.all_servers().any(|it| it.id == *raft.id())
-        });
-        result == Verdict::Agree || (result == Verdict::Incomplete && has_stranded_member)
+        // The operator cannot overrule the only voter.
+        result == Verdict::Agree || report(&best).configuration.voters_count() == 1
     }
 }
