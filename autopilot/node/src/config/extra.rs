@@ -48,10 +48,10 @@ pub(super) struct TopLevelKeys {
     #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
     pub(super) shutdown_wait: Option<Span>,
     /// Replace a damaged log or snapshot with the cluster's data, instead of failing to start [default: true]
-    #[cfg_attr(feature = "cli", arg(long, value_name = "BOOL"))]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     pub(super) repair_at_start: Option<bool>,
     /// Replace a failed voter with a standby without waiting for the reconcile interval [default: true]
-    #[cfg_attr(feature = "cli", arg(long, value_name = "BOOL"))]
+    #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     pub(super) fast_repair: Option<bool>,
     /// Pause between checks of the files on disk; replicas are compared every ten such intervals [default: 30s]
     #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
@@ -95,6 +95,18 @@ impl ExtraFile {
             TopLevelKeys::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
         let keys = TopLevelKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), keys)))?;
         Ok(Self { policy, gossip, security, keys })
+    }
+
+    /// Completes the list of valid keys in serde's error for an unknown one. serde never sees the extracted keys.
+    pub(super) fn complete_expected_keys(message: &mut String) {
+        let keys = match message.split_once(", expected one of ") {
+            Some((_, list)) if list.contains("`node_name`") => {
+                [&TopLevelKeys::KEYS[..], &SecuritySections::KEYS, &["gossip"]].concat()
+            }
+            Some((_, list)) if list.contains("`min_quorum`") => PolicySection::KEYS.to_vec(),
+            _ => return,
+        };
+        message.extend(keys.iter().map(|key| format!(", `{key}`")));
     }
 
     /// Applies settings from a source of higher priority over these.

@@ -113,7 +113,7 @@ fn invalid<T>(key: &'static str, message: String) -> Result<T, ConfigError> {
 }
 
 impl SecuritySections {
-    const KEYS: [&str; 3] = ["tls", "token", "limits"];
+    pub(super) const KEYS: [&str; 3] = ["tls", "token", "limits"];
 
     /// Removes and parses these sections from a file.
     pub(super) fn extract_from(file: &mut Spanned<DeTable<'_>>) -> Result<Self, toml::de::Error> {

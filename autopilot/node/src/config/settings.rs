@@ -274,7 +274,8 @@ fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigEr
         let key = text.lines().nth(line).and_then(|l| l.split_once('=')).map(|(key, _)| key.trim());
         // A quoted secret can contain `=` too; never print it as a key.
         let key = key.filter(|key| !key.contains(['"', '\'']));
-        let message = error.message().replace('\n', " ");
+        let mut message = error.message().replace('\n', " ");
+        ExtraFile::complete_expected_keys(&mut message);
         let message = match key {
             Some(key) if !message.contains(key) => format!("{key}: {message}"),
             _ => message,
@@ -394,4 +395,19 @@ where
         keys.insert(key, value);
     }
     serde_json::from_value(Value::Object(keys)).map_err(D::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_key_error_lists_all_keys_of_its_table() {
+        for (text, key) in
+            [("fast-repair = true", "`fast_repair`"), ("[tsl]", "`tls`"), ("[autopilot.polcy]", "`policy`")]
+        {
+            let error = parse_file(Path::new("agent.toml"), text).unwrap_err().to_string();
+            assert!(error.contains(key), "{error}");
+        }
+    }
 }
