@@ -137,12 +137,16 @@ pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, CommandErro
     let server = args.server.as_deref();
     let target = sanitize(server.unwrap_or("the whole cluster"));
     if args.end {
-        let body = client.fetch(&request(Method::Delete, "maintenance", server, &args.audit))?;
-        return Ok(Outcome::from_response(
-            args.common.format(),
-            &body,
-            format!("Maintenance of {target} cancelled"),
-        ));
+        let request = request(Method::Delete, "maintenance", server, &args.audit);
+        let body = client.fetch(&request)?;
+        let mut text = format!("Maintenance of {target} cancelled");
+        for window in client.decode::<Orders>(&request, &body)?.maintenance {
+            text += &format!(
+                "; that of {} remains",
+                sanitize(window.server.as_deref().unwrap_or("the whole cluster"))
+            );
+        }
+        return Ok(Outcome::from_response(args.common.format(), &body, text));
     }
     let request = request(Method::Put, "maintenance", server, &args.audit)
         .parameter("for", Some(&args.lasts))
