@@ -13,6 +13,8 @@ Programs = dict[str, Path]
 SOURCES = PROJECT / "tests/bench"
 RELEASE = BENCH_DIR / "cargo/release"
 GO_PROGRAMS = {"etcd", "hashicorp"}
+# The binaries of the package `memory`, one per library.
+MEMORY_PROGRAMS = {"ours", "openraft09", "openraft10"}
 INSTALL_HINTS = {
     "cargo": "install Rust",
     "go": "install Go 1.24 or later",
@@ -32,24 +34,29 @@ def compile_in(directory: Path, command: Command, **environment: str) -> None:
         raise BenchError(f"build failed: {' '.join(words)}")
 
 
-def cargo(workspace: Path, package: str, **environment: str) -> None:
-    command = [find_tool("cargo"), "build", "--release", "--locked", "--quiet", "--package", package]
-    compile_in(workspace, [*command, "--target-dir", RELEASE.parent], **environment)
+def cargo(workspace: Path, packages: set[str], **environment: str) -> None:
+    print(f"building {', '.join(sorted(packages))}", file=sys.stderr)
+    command = [find_tool("cargo"), "build", "--release", "--locked", "--quiet", "--target-dir", RELEASE.parent]
+    compile_in(workspace, [*command, *(f"--package={name}" for name in sorted(packages))], **environment)
 
 
-def build(name: str) -> Path:
-    print(f"building {name}", file=sys.stderr)
-    if name in GO_PROGRAMS:
+def protoc() -> str:
+    cargo(SOURCES, {"protoc"})
+    return output([RELEASE / "protoc"], 10).strip()
+
+
+def build(names: set[str]) -> Programs:
+    for name in sorted(names & GO_PROGRAMS):
+        print(f"building {name}", file=sys.stderr)
         compile_in(SOURCES / name, [find_tool("go"), "build", "-o", BENCH_DIR / name, "."])
-        return BENCH_DIR / name
-    if name == "autopilot":
-        cargo(PROJECT, "autopilot-agent")
-    elif name == "kvload":
-        cargo(SOURCES, name, PROTOC=os.environ.get("PROTOC") or output([build("protoc")], 10).strip())
-    else:
-        # The package `memory` has one binary per library. `ours` is that of the `raft` crate.
-        cargo(SOURCES, "memory" if name in ("ours", "openraft09", "openraft10") else name)
-    return RELEASE / name
+    if "autopilot" in names:
+        cargo(PROJECT, {"autopilot-agent"})
+    packages = {"memory" if name in MEMORY_PROGRAMS else name for name in names - GO_PROGRAMS - {"autopilot"}}
+    environment = {"PROTOC": os.environ.get("PROTOC") or protoc()} if "kvload" in packages else {}
+    if packages:
+        # One command, so that shared dependencies are compiled once.
+        cargo(SOURCES, packages, **environment)
+    return {name: (BENCH_DIR if name in GO_PROGRAMS else RELEASE) / name for name in names}
 
 
 def programs(names: set[str], agent: Path | None) -> Programs:
@@ -61,4 +68,4 @@ def programs(names: set[str], agent: Path | None) -> Programs:
         found["autopilot"] = agent.resolve()
     if names & GO_PROGRAMS:
         find_tool("go")
-    return found | {name: build(name) for name in sorted(names - found.keys())}
+    return found | build(names - found.keys())
