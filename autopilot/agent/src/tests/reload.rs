@@ -25,5 +25,8 @@ async fn reload_applies_only_reloadable_settings() {
     updated.raft.heartbeat_interval = Duration::from_secs(3_600);
     agent.reload(&updated).await.expect_err("the heartbeat interval exceeds the election timeout");
     assert_eq!(agent.raft().reloadable_config(), reloaded, "a failed reload changes nothing");
+    updated.raft.heartbeat_interval = initial.raft.election_timeout / 2;
+    agent.reload(&updated).await.expect("the heartbeat interval fits the new election timeout");
+    assert_eq!(agent.raft().reloadable_config().heartbeat_interval, initial.raft.heartbeat_interval);
     agent.stop().await;
 }

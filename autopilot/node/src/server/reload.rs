@@ -86,7 +86,7 @@ impl Reloader {
             // Leases require the same election timeout on all servers.
             requested.election_timeout = before.election_timeout;
             needs_restart.push("raft.election_timeout, on all servers at once");
-            if requested.applied_to(&config.raft).validate().is_err() {
+            if config.raft.validate().is_ok() && requested.applied_to(&config.raft).validate().is_err() {
                 requested.heartbeat_interval = before.heartbeat_interval;
                 needs_restart.push("raft.heartbeat_interval");
             }
