@@ -14,8 +14,8 @@ const RECLAIM: Seconds = 30.0;
 
 #[derive(Default)]
 pub(super) struct Resources {
-    /// By process id.
-    samples: BTreeMap<u32, Vec<Usage>>,
+    /// By process id, with the release of that process. A server's release changes while its old process still runs.
+    samples: BTreeMap<u32, (Release, Vec<Usage>)>,
 }
 
 /// Returns the bound of docs/operations/sizing.md: an idle server, plus twice the state, the log and its trailing
@@ -46,13 +46,13 @@ impl Resources {
                 continue;
             };
             let (peak, limit) = (usage.peak * 1024 / 1_000_000, memory_limit_mb(cluster));
-            if peak > limit && server.release == Release::Current {
+            let (release, samples) = self.samples.entry(pid).or_insert((server.release, Vec::new()));
+            if peak > limit && *release == Release::Current {
                 journal.violation(
                     "resources/memory",
                     format!("{name} used {peak} MB, and the manual allows {limit} MB"),
                 );
             }
-            let samples = self.samples.entry(pid).or_default();
             samples.push(usage);
             let check_leak = |unit, metric: fn(&Usage) -> u64, allowed| {
                 if let Some(minimums) = steady_growth(&Vec::from_iter(samples.iter().map(metric)), allowed) {
