@@ -205,10 +205,12 @@ impl RaftCore {
     }
 
     /// Whether a quorum of `next` has responded with the expected incarnations. Otherwise the change could
-    /// not commit, and would block the later change that readmits the mismatched voters.
+    /// not commit, and would block the later change that readmits the mismatched voters. A server that `next` promotes
+    /// must still be responding, because it may have lost its disk since its last response.
     pub(super) fn can_commit_with(&self, next: &Configuration) -> bool {
         quorum::has_quorum(next, |server| {
-            self.incarnation_of(&server.id).is_some_and(|known| known == server.incarnation)
+            self.incarnation_of(&server.id) == Some(server.incarnation)
+                && !self.is_unresponsive_nonvoter(&server.id)
         })
     }
 

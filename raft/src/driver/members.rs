@@ -127,7 +127,7 @@ impl Raft {
     }
 
     /// Like [`Raft::change_membership`], but accepts lagging voters. This is safe, but commits may stall
-    /// until they have caught up.
+    /// until they have caught up. It is still refused if the new quorum needs a non-voter that does not respond.
     ///
     /// # Errors
     /// See [`ChangeError`]. Dropping the future does not undo the call.

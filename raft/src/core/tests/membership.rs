@@ -65,6 +65,29 @@ fn joint_configuration_commits_only_with_both_quorums() {
 }
 
 #[test]
+fn batch_that_needs_an_unresponsive_nonvoter_is_refused() {
+    for changes in [vec![voter("n")], vec![voter("n"), remove("a")]] {
+        let mut cluster = Cluster::new(&["a"], &["n"]);
+        cluster.advance(100);
+        cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
+        cluster.advance(200);
+        let batch = |request| Input::ChangeMembership { request, changes: changes.clone(), expected: None };
+
+        cluster.isolated.push("n".into());
+        cluster.advance(5000);
+        let refused = cluster.request("a", batch);
+        assert_eq!(cluster.outcomes.get(&refused), Some(&Outcome::Refused(Refusal::VotersUnheard)));
+        cluster.propose("a");
+        assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
+
+        cluster.isolated.clear();
+        cluster.advance(1000);
+        let retried = cluster.request("a", batch);
+        assert!(matches!(cluster.outcomes[&retried], Outcome::Changed { .. }));
+    }
+}
+
+#[test]
 fn new_leader_completes_inherited_joint_change() {
     let mut cluster = with_two_nonvoters();
     cluster.isolated.extend(["d".into(), "e".into()]);
