@@ -6,6 +6,7 @@
 
 mod machine;
 pub mod plan;
+mod rebuild;
 mod rejoin;
 mod sources;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tests;
 mod verdict;
 
 pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
+pub use rebuild::{RebuildPlan, RebuildStep};
 pub use rejoin::Rejoin;
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};

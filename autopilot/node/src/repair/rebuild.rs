@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use autopilot_operator::http::{Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
-use raft::repair::Failure;
+use raft::repair::{Failure, RebuildPlan, RebuildStep};
 use raft::{Role, ServerId};
 use tokio::sync::OnceCell;
 
@@ -32,27 +32,24 @@ pub(super) async fn run(
     let from =
         replica.cluster.peer(source).ok_or_else(|| format!("{} is down", replica.cluster.name(source)))?;
     let barrier = || async {
-        within(patience, leader.call_ok(Method::PUT, BARRIER_PATH, "")).await?.map_err(Failure::from)
+        within(patience, leader.call_ok(Method::PUT, BARRIER_PATH, ""))
+            .await?
+            .map(drop)
+            .map_err(Failure::from)
     };
-    // The source's snapshot must be newer than this server's own, so one is taken only if a barrier can follow it.
     let commits = barrier().await;
-    if commits.is_ok() {
-        evidence.get_or_init(|| old_state::save(replica)).await;
-    }
-    let (rebuild, kind) = if raft.current_metrics().role == Role::Leader {
-        // A leader cannot wait for a barrier while it is paused, and may have no quorum until it is rebuilt.
-        if commits.is_ok() {
-            barrier().await?;
+    let plan = RebuildPlan::new(raft.current_metrics().role == Role::Leader, commits)?;
+    let mut rebuild = None;
+    for step in plan.steps {
+        match step {
+            RebuildStep::SaveOldState => _ = evidence.get_or_init(|| old_state::save(replica)).await,
+            RebuildStep::Barrier => barrier().await?,
+            RebuildStep::Pause => rebuild = Some(raft.begin_rebuild().await?),
+            RebuildStep::WaitForSource => tokio::time::sleep(COMMIT_DELAY).await,
         }
-        let rebuild = raft.begin_rebuild().await?;
-        tokio::time::sleep(COMMIT_DELAY).await;
-        (rebuild, SnapshotKind::Applied)
-    } else {
-        commits?;
-        let rebuild = raft.begin_rebuild().await?;
-        barrier().await?;
-        (rebuild, SnapshotKind::Current)
-    };
+    }
+    let rebuild = rebuild.ok_or("the state machine was not paused")?;
+    let kind = if plan.is_linearizable { SnapshotKind::Current } else { SnapshotKind::Applied };
     let download = Download {
         budget: Arc::clone(budget),
         peers: peers.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft::digest::{Digest, Verdict};
 use raft::repair::plan::{self, Action, Response};
-use raft::repair::{Comparison, Effect, Rejoin, Repair, View};
+use raft::repair::{Comparison, Effect, RebuildPlan, RebuildStep, Rejoin, Repair, View};
 use raft::storage::{LogOptions, LogStore, SnapshotStore};
 use raft::transport::MemoryNetwork;
 use raft::{ClusterId, Configuration, Raft, Role, Server, ServerId, StartError};
@@ -233,18 +233,20 @@ impl World {
             self.members(host).into_iter().find(|(_, raft)| raft.id() == id).map(|(_, raft)| raft)
         };
         let raft = self.raft(host)?;
-        let is_leader = raft.current_metrics().role == Role::Leader;
-        if is_leader {
-            soon(raft.barrier()).await;
+        let barrier = async || soon(find(&report(&raft).leader?)?.barrier()).await.map(drop);
+        let commits = barrier().await.ok_or(());
+        let plan = RebuildPlan::new(raft.current_metrics().role == Role::Leader, commits).ok()?;
+        let mut rebuild = None;
+        for step in plan.steps {
+            match step {
+                RebuildStep::SaveOldState => _ = soon(raft.snapshot()).await,
+                RebuildStep::Barrier => barrier().await?,
+                RebuildStep::Pause => rebuild = Some(soon(raft.begin_rebuild()).await?),
+                RebuildStep::WaitForSource => tokio::time::sleep(Duration::from_millis(60)).await,
+            }
         }
-        let rebuild = soon(raft.begin_rebuild()).await?;
-        if is_leader {
-            tokio::time::sleep(Duration::from_millis(60)).await;
-        } else {
-            soon(find(&report(&raft).leader?)?.barrier()).await?;
-        }
-        let (meta, state) = fetch(&find(source)?, !is_leader).await?;
-        soon(rebuild.finish(meta.last, state)).await
+        let (meta, state) = fetch(&find(source)?, plan.is_linearizable).await?;
+        soon(rebuild.expect("every plan pauses").finish(meta.last, state)).await
     }
 
     /// Recovers through this host. With `may_fail`, a survivor may lose power at any point of its step.
