@@ -91,13 +91,14 @@ meanings! { Reason {
     Self::Drained { .. } => "drained", "an operator drained the server, so it gives up its vote and leadership",
         remedy: "run `uncordon` to undo it";
     Self::Maintenance { .. } => "maintenance", "the server or the cluster is in a maintenance window, so autopilot leaves it unchanged",
-        remedy: "wait, or run `maintenance --end`";
+        remedy: "wait, or run `maintenance --end [SERVER]`";
     Self::Paused { .. } => "paused", "an operator paused autopilot; it resumes when the pause expires",
         remedy: "wait, or run `resume`";
     Self::Leaving { .. } => "leaving", "the server was recently approved to stop, so it is not promoted or made leader",
         remedy: "restart it, or run `uncordon`";
-    Self::RateLimit { .. } => "rate-limit", "autopilot already made `changes.max` changes within `changes.window`",
-        remedy: "wait, or raise `changes.max`";
+    Self::RateLimit { .. } => "rate-limit",
+        "autopilot already made `changes.max` changes within `changes.window`, or two optional leadership transfers within 20 minutes",
+        remedy: "wait, or raise `changes.max`; 0 turns both limits off";
     Self::RemovalBudget { .. } => "removal-budget", "`removal.budget` servers were already removed (for any reason) or demoted as unhealthy within `removal.window`",
         remedy: "wait, or run `operator raft remove-peer`";
     Self::RemovalCoolDown { .. } => "removal-cool-down", "a voter was removed, or demoted as unhealthy, less than `removal.cool_down` ago",

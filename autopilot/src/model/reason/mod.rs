@@ -172,7 +172,7 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// Autopilot already made `changes.max` changes within `changes.window`.
+    /// Autopilot already made `changes.max` changes within `changes.window`, or too many optional leadership transfers.
     RateLimit {
         #[serde(with = "duration_text")]
         left: Duration,
