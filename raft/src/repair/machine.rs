@@ -149,13 +149,17 @@ impl Repair {
         }
         (self.record.snapshot, self.record.superseded) = (view.snapshot, view.superseded);
         let previous = std::mem::replace(&mut self.view, view);
-        if self.record != self.stored {
-            self.stored = self.record.clone();
-            effects.push(Effect::Store(self.record.clone()));
-        }
+        self.store(effects);
         effects.extend(self.schedule_verification(&previous));
         if self.transfer_leadership(effects) {
             effects.extend(self.start_rebuild());
+        }
+    }
+
+    fn store(&mut self, effects: &mut Vec<Effect>) {
+        if self.record != self.stored {
+            self.stored = self.record.clone();
+            effects.push(Effect::Store(self.record.clone()));
         }
     }
 
@@ -206,12 +210,16 @@ impl Repair {
         if verdict.sources.is_empty() {
             self.record.copied = None;
             if self.rebuild.running.is_none() && self.release(effects) {
+                self.store(effects);
                 effects.push(Effect::Report(Change::Released(verdict.index)));
             }
             return true;
         }
         if self.record.diverged.replace(verdict.clone()).is_none() {
-            effects.extend([Effect::Quarantine(true), Effect::Report(Change::Quarantined(verdict))]);
+            effects.push(Effect::Quarantine(true));
+            // The report may prompt a restart, which must find the quarantine.
+            self.store(effects);
+            effects.push(Effect::Report(Change::Quarantined(verdict)));
         }
         true
     }

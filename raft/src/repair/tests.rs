@@ -88,3 +88,17 @@ fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
     });
     assert_eq!(actions, [(true, false), (false, false), (true, true), (true, false)]);
 }
+
+#[test]
+fn quarantine_and_release_are_stored_before_they_are_reported() {
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    for sources in [vec!["b".into()], Vec::new()] {
+        let (is_diverged, mut effects) = (!sources.is_empty(), Vec::new());
+        repair.judged(Verdict { index: LogIndex(5), digest: 1, sources }, Some(1), &mut effects);
+        let [Effect::Quarantine(_), Effect::Store(record), Effect::Report(_)] = &effects[..] else {
+            panic!("{effects:?}")
+        };
+        let restarted = Repair::new(VERIFY_INTERVAL, record.clone(), EntryId::default());
+        assert_eq!(restarted.quarantine().is_some(), is_diverged);
+    }
+}
