@@ -80,10 +80,11 @@ async fn settings_memory_and_audit_survive_a_crash() {
     })
     .await;
     let autopilot = next.autopilot().expect("the leader");
-    assert_eq!(
-        autopilot.compute_state().await.expect("a state").promoter_memory().get("first leader"),
-        Some(first)
-    );
+    wait_until("the promoter's memory is inherited", async || {
+        let state = autopilot.compute_state().await;
+        state.is_ok_and(|state| state.promoter_memory().get("first leader") == Some(first.clone()))
+    })
+    .await;
     let settings = autopilot.recorded_rounds().await.expect("rounds").pop().and_then(|round| round.settings);
     assert!(settings.expect("settings").contains(r#""Promoter":{"voters":3}"#));
     cluster.shutdown().await;
