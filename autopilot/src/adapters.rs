@@ -233,7 +233,7 @@ impl From<ChangeError> for ClusterError {
             ChangeError::Invalid(error) => Self::Invalid(error),
             // A member has not advertised support for joint consensus.
             ChangeError::NotSpoken { .. } => Self::Unsupported {
-                what: "change several members in one step, because a member has not advertised support",
+                what: "change several members in one step, because a member has not advertised support to this leader: it is unreachable or runs an older version",
             },
             ChangeError::Stopped => Self::Unavailable { reason },
             // Every other error says whether the change may have been applied.

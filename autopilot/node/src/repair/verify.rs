@@ -254,7 +254,9 @@ impl Verifier {
             }
             Verdict::DifferAcrossPrograms => (
                 notes::DIFFER_ACROSS_VERSIONS,
-                format!("{differ} until all run the same build; a new field also changes the digest"),
+                format!(
+                    "{differ}, because the builds differ too, and a new field also changes the digest; run the same build on all, and verify again"
+                ),
             ),
             _ => (
                 notes::NO_MAJORITY,
