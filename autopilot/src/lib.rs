@@ -288,7 +288,7 @@ pub mod membership {
     pub use raft_types::{Configuration, ConfigurationChange, ConfigurationError, EntryId, Suffrage};
 }
 
-/// Operator overrides: cordons, drains, pauses and maintenance windows.
+/// The types of operator [overrides](crate::overrides::Override).
 pub mod overrides {
     pub use crate::model::{
         Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Pause,

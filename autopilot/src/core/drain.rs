@@ -1,4 +1,4 @@
-//! Drains servers at an operator's request: transfers leadership away from them, and then demotes them.
+//! Plans the steps of drains.
 
 use raft_types::ServerId;
 

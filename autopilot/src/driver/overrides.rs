@@ -34,7 +34,7 @@ impl Autopilot {
         self.call(|reply| Command::Override { request, reply }).await
     }
 
-    /// Excludes a server from promotions and leadership transfers. It keeps its current role.
+    /// [Cordons](crate::overrides::OverrideRequest::Cordon) a server.
     ///
     /// # Errors
     /// As for [`Autopilot::apply_override`].
@@ -54,9 +54,8 @@ impl Autopilot {
         self.apply_override(OverrideRequest::Uncordon { server: server.into() }).await
     }
 
-    /// Moves leadership off a server and then demotes it, each as soon as it is safe. It is neither promoted nor made
-    /// leader while it is drained. [`EventKind::DrainDone`] reports completion; until then, use
-    /// [`Autopilot::safe_to_stop`].
+    /// [Drains](crate::overrides::OverrideRequest::Drain) a server. [`EventKind::DrainDone`] reports completion; until
+    /// then, use [`Autopilot::safe_to_stop`].
     ///
     /// # Errors
     /// As for [`Autopilot::apply_override`].

@@ -1,4 +1,4 @@
-//! Operator overrides: cordons, drains, pauses, maintenance windows and stop approvals.
+//! Operator overrides and stop approvals.
 
 mod persistence;
 mod planning;

@@ -103,7 +103,7 @@ impl Freshness {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Prefix {
-    /// A position in the log, after the snapshot, that a state machine on disk has reached.
+    /// The checkpoint, if it is later than the snapshot.
     pub checkpoint: Option<SnapshotMeta>,
     /// The size of the committed entries that are on disk but were not loaded. The driver applies them from there.
     pub evicted_bytes: usize,

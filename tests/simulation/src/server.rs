@@ -134,7 +134,7 @@ pub struct SimServer {
     pub peer: Peer,
     /// The core; `None` while the server is down.
     pub core: Option<RaftCore>,
-    /// The process generation, incremented by every start and crash. An event carries the generation that it is meant
+    /// A crash increments it too. An event carries the generation that it is meant
     /// for, so that events for an earlier process are dropped.
     pub generation: u64,
     /// The durable state and the pending writes.

@@ -16,8 +16,7 @@ pub(crate) const PATH: &str = "/v1/agent/report";
 /// The timeout of a request to a member, which may have to connect first.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A member report: what a server tells the leader about itself. It holds the part that autopilot gets, and the details
-/// that only the node needs.
+/// A [`MemberReport`] with the details that only the node needs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// Another server may have taken over the member's address.

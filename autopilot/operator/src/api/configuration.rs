@@ -62,8 +62,7 @@ pub(crate) struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Removal {
-    /// Whether, with `min_quorum` 0, removals must leave the stable size: the most voters that the cluster has had
-    /// while all of them were stable.
+    /// Whether, with `min_quorum` 0, removals must leave the stable size.
     floor_from_size: bool,
     /// Whether a dead voter is removed only if the remaining voters reach that size, even if `min_quorum` allows fewer.
     only_when_replaced: bool,

@@ -146,7 +146,7 @@ pub struct Upgrade {
     /// `None` means blue-green if `UpgradeVersionTag` is set; otherwise versions are ignored.
     #[serde(alias = "mode")]
     pub mode: Option<Mode>,
-    /// How long the first upgraded server, the canary, must be healthy before others follow.
+    /// How long the canary must be healthy before others follow.
     #[serde(alias = "canary")]
     pub canary: Option<GoDuration>,
     /// The failure tolerance to keep while a voter restarts.

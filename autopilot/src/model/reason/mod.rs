@@ -148,9 +148,9 @@ pub enum Reason {
     NotDead,
     /// The Raft engine returned an error for the change.
     EngineRefused { error: String },
-    /// An operator cordoned the server, so it is not promoted or made leader.
+    /// An operator cordoned the server.
     Cordoned { by: Actor, why: String },
-    /// An operator drained the server, so it gives up its vote and leadership.
+    /// An operator drained the server.
     Drained { by: Actor, why: String },
     /// The server or the cluster is in a maintenance window, so autopilot leaves it unchanged.
     Maintenance {
