@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 
+use crate::defects;
 use crate::launcher::{Launcher, Programs};
 use crate::plan::{Generator, Plan, Selection};
 use crate::search::{Search, quote};
@@ -17,7 +18,7 @@ use crate::search::{Search, quote};
 #[derive(Debug, Parser)]
 #[command(bin_name = "tests/robustness/run", args_override_self = true)]
 pub struct Arguments {
-    /// The number of seeds [default: one per job, or unlimited with --time]
+    /// The number of seeds [default: one per job, unlimited with --time, or 16 with --defects]
     #[arg(long, value_name = "N")]
     seeds: Option<NonZero<usize>>,
     /// The first seed [default: random]
@@ -27,7 +28,7 @@ pub struct Arguments {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     time: Option<Duration>,
     /// The number of steps of each run
-    #[arg(long, value_name = "N", default_value_t = 6)]
+    #[arg(long, value_name = "N", default_value_t = 7)]
     steps: u16,
     /// Use only these faults, and only clusters with all of these cluster/ labels
     #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
@@ -42,6 +43,10 @@ pub struct Arguments {
     #[arg(long, value_name = "PLAN", num_args = 1..)]
     #[arg(conflicts_with_all = ["seeds", "start", "time", "steps", "only", "without", "without_known_faults"])]
     replay: Vec<PathBuf>,
+    /// Plant these defects or all, and count the runs until each is found
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', num_args = 0..)]
+    #[arg(conflicts_with_all = ["time", "binary", "application"])]
+    defects: Option<Vec<String>>,
     /// The number of failed runs to shrink [default: 1, or 0 with --replay]
     #[arg(long, value_name = "N")]
     shrink: Option<usize>,
@@ -98,6 +103,7 @@ impl Arguments {
         if self.dry_run {
             return print(plans.inspect(|(name, _)| eprintln!("{name}")).map(|(_, plan)| plan.to_json()));
         }
+        let planted = self.defects.as_deref().map(defects::select).transpose()?;
         let search = std::env::current_exe()?;
         let programs = Programs {
             application: self
@@ -115,8 +121,12 @@ impl Arguments {
         let launcher = Launcher::new(&programs, &output)?;
         println!("Running up to {jobs} clusters at a time, each for a few minutes, in {}", output.display());
         let shrink = self.shrink.unwrap_or(self.replay.is_empty().into());
-        Ok(Search { launcher, jobs, shrink, keep: self.keep, replay_command: self.replay_command() }
-            .run(plans)?)
+        let search =
+            Search { launcher, jobs, shrink, keep: self.keep, replay_command: self.replay_command() };
+        match planted {
+            Some(planted) => defects::measure(&search, &planted, &Vec::from_iter(plans)),
+            None => Ok(search.run(plans)?),
+        }
     }
 
     fn generated(&self, jobs: usize) -> Result<Plans> {
@@ -132,8 +142,12 @@ impl Arguments {
         let generator = Generator::new(&selection, self.steps.into())?;
         let (start, time, started) =
             (u64::from(self.start.unwrap_or_else(rand::random)), self.time, Instant::now());
-        let seeds =
-            (start..).take(self.seeds.map_or(if time.is_some() { usize::MAX } else { jobs }, NonZero::get));
+        let count = match (time, &self.defects) {
+            (Some(_), _) => usize::MAX,
+            (None, Some(_)) => defects::RUNS_MAX,
+            (None, None) => jobs,
+        };
+        let seeds = (start..).take(self.seeds.map_or(count, NonZero::get));
         let seeds =
             seeds.take_while(move |seed| *seed == start || time.is_none_or(|time| started.elapsed() < time));
         Ok(Box::new(seeds.map(move |seed| (format!("seed-{seed}"), generator.plan(seed)))))

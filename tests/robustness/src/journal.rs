@@ -92,6 +92,10 @@ impl Journal {
         self.report.lock().violation(code).is_some()
     }
 
+    pub(crate) fn has_violation_starting_with(&self, prefix: &str) -> bool {
+        self.report.lock().violations.iter().any(|violation| violation.code.starts_with(prefix))
+    }
+
     pub(crate) fn save(&self) -> io::Result<()> {
         let mut report = self.report.lock();
         report.seconds = self.started.elapsed().as_secs_f64();

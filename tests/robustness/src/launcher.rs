@@ -32,10 +32,18 @@ pub struct Launcher {
     output: PathBuf,
 }
 
+/// The file in a run's directory that ends the run.
+pub(crate) const STOP: &str = "stop";
+/// The niceness of a run. The servers' timeouts count real time, so they must get a processor before other programs do.
+pub(crate) const NICENESS: &str = "-10";
+
 /// Returns a command that runs its arguments in new namespaces, which end when the calling thread does.
 fn isolated() -> Command {
-    let mut command = Command::new("setpriv");
+    let mut command = Command::new("nice");
     command.args([
+        "-n",
+        NICENESS,
+        "setpriv",
         "--pdeathsig",
         "KILL",
         "unshare",
@@ -109,7 +117,18 @@ impl Launcher {
     /// Runs a plan, at most until a violation with the code `until`. A run that cannot be completed is a failed one.
     #[must_use]
     pub fn run(&self, name: &str, plan: &Plan, until: Option<&str>) -> Report {
-        self.try_run(&self.dir(name), plan, until).unwrap_or_else(|error| {
+        self.run_with_defect(name, plan, until, 0)
+    }
+
+    /// Enables the planted defect with this number, or none for zero. `until` may be any prefix of a code.
+    pub(crate) fn run_with_defect(
+        &self,
+        name: &str,
+        plan: &Plan,
+        until: Option<&str>,
+        defect: usize,
+    ) -> Report {
+        self.try_run(&self.dir(name), plan, until, defect).unwrap_or_else(|error| {
             let violation = Violation {
                 code: "run/aborted".to_owned(),
                 steps: plan.steps.len(),
@@ -119,11 +138,17 @@ impl Launcher {
         })
     }
 
-    fn try_run(&self, dir: &Path, plan: &Plan, until: Option<&str>) -> Result<Report> {
+    /// Ends a run early, if it has begun.
+    pub(crate) fn stop(&self, name: &str) {
+        let _ = fs::write(self.dir(name).join(STOP), "");
+    }
+
+    fn try_run(&self, dir: &Path, plan: &Plan, until: Option<&str>, defect: usize) -> Result<Report> {
         fs::create_dir_all(dir)?;
         fs::write(dir.join("plan.json"), plan.to_json())?;
         let mut command = isolated();
         command
+            .env("DEFECT", defect.to_string())
             .arg(self.programs().join("robustness"))
             .arg("execute")
             .arg(dir)

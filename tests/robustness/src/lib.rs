@@ -6,6 +6,7 @@
 mod checks;
 pub mod cli;
 mod cluster;
+mod defects;
 mod journal;
 mod label;
 pub mod launcher;

@@ -41,6 +41,23 @@ pub(crate) fn quote(path: &Path) -> String {
     format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
 }
 
+/// Starts a run for each item, `jobs` at a time. It takes an item only when its run can start.
+pub(crate) fn in_parallel<T: Send>(
+    jobs: usize,
+    items: impl Iterator<Item = T> + Send,
+    run: impl Fn(T) + Sync,
+) {
+    let items = Mutex::new(items);
+    let next = || items.lock().next();
+    std::thread::scope(|scope| {
+        for first in std::iter::from_fn(next).take(jobs) {
+            scope.spawn(|| [first].into_iter().chain(std::iter::from_fn(next)).for_each(&run));
+            // The start of a run takes the most CPU time.
+            std::thread::sleep(Duration::from_secs(2));
+        }
+    });
+}
+
 impl Search {
     /// Runs named plans and prints their results. Returns whether all of them passed. At SIGINT or SIGTERM it prints the
     /// summary of the finished runs, and exits.
@@ -62,7 +79,11 @@ impl Search {
                 }
             });
             let search = scope.spawn(|| {
-                self.run_all(plans, &runs);
+                in_parallel(self.jobs, plans, |(name, plan)| {
+                    let run = Run { report: self.launcher.run(&name, &plan, None), name, plan };
+                    self.conclude(&run);
+                    runs.lock().push(run);
+                });
                 summarize();
                 let finished = runs.lock().clone();
                 self.shrink_failures(&finished)
@@ -71,24 +92,6 @@ impl Search {
             handle.close();
             passed.map_err(|_| io::Error::other("the search panicked"))
         })
-    }
-
-    fn run_all(&self, plans: impl Iterator<Item = (String, Plan)> + Send, runs: &Mutex<Vec<Run>>) {
-        let plans = Mutex::new(plans);
-        let next = || plans.lock().next();
-        std::thread::scope(|scope| {
-            for first in std::iter::from_fn(next).take(self.jobs) {
-                scope.spawn(|| {
-                    for (name, plan) in [first].into_iter().chain(std::iter::from_fn(next)) {
-                        let run = Run { report: self.launcher.run(&name, &plan, None), name, plan };
-                        self.conclude(&run);
-                        runs.lock().push(run);
-                    }
-                });
-                // The start of a run takes the most CPU time.
-                std::thread::sleep(Duration::from_secs(2));
-            }
-        });
     }
 
     /// Returns whether there were none.

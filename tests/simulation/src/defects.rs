@@ -1,4 +1,4 @@
-//! The planted defects of the Raft core, autopilot and its policies, defined in `tests/simulation/defects/*.toml`.
+//! The planted defects of the simulator and of the robustness search, defined in `tests/simulation/defects/*.toml`.
 //!
 //! Each defect names a piece of product source and its replacement. [`plant`] emits both, and a switch selects one at
 //! run time:
@@ -24,6 +24,9 @@ pub struct Defect {
     /// What is expected to detect the defect.
     #[serde(default, rename = "found")]
     pub detection: Detection,
+    /// The violations by which the robustness search is expected to detect it.
+    #[serde(default)]
+    pub checks: Vec<String>,
     /// The file to edit, relative to the repository root.
     file: String,
     /// The first edit.
@@ -81,6 +84,7 @@ type Defects = BTreeMap<String, Defect>;
 static RAFT: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/raft.toml")));
 static AUTOPILOT: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/autopilot.toml")));
 static POLICIES: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/policies.toml")));
+static PROCESSES: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/processes.toml")));
 
 fn parse(text: &str) -> Defects {
     toml::from_str(text).unwrap_or_else(|error| panic!("tests/simulation/defects: {error}"))
@@ -101,9 +105,14 @@ pub fn in_policies() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     POLICIES.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
+/// The defects for the robustness search, most of which are in code that the simulator does not run.
+pub fn in_processes() -> impl Iterator<Item = (&'static str, &'static Defect)> {
+    PROCESSES.iter().map(|(name, defect)| (name.as_str(), defect))
+}
+
 /// All defects. The switch identifies each by its one-based position in this list.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static Defect)> {
-    in_raft().chain(in_autopilot()).chain(in_policies())
+    in_raft().chain(in_autopilot()).chain(in_policies()).chain(in_processes())
 }
 
 /// The number that identifies a defect to the switch; zero for an unknown name.

@@ -10,8 +10,8 @@ use std::process::Command;
 use crate::defects;
 
 /// Text appended to files of the copy: the switch that enables one defect at run time. It is in `raft-types`, which
-/// both Raft and autopilot depend on; the policies reach it through autopilot.
-const APPENDED: [(&str, &str); 4] = [
+/// both Raft and autopilot depend on; the other crates reach it through those.
+const APPENDED: [(&str, &str); 6] = [
     (
         "raft/types/src/lib.rs",
         "
@@ -38,6 +38,8 @@ pub mod planted {
     ("raft/src/lib.rs", "pub use raft_types::planted;\n"),
     ("autopilot/src/lib.rs", "pub use raft_types::planted;\n"),
     ("promoter-plugins/src/lib.rs", "extern crate autopilot as raft_types;\n"),
+    ("autopilot/node/src/lib.rs", "extern crate raft as raft_types;\n"),
+    ("autopilot/agent/src/lib.rs", "extern crate raft as raft_types;\n"),
 ];
 /// A file of the copy that is replaced entirely.
 const REPLACED: (&str, &str) =

@@ -86,7 +86,7 @@ impl Durable for Store {
     }
 
     fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<bool> {
-        let (Command::Put { key, .. } | Command::Delete { key, .. }) = &command;
+        let (Command::Put { key, .. } | Command::Delete { key, .. } | Command::Increment { key }) = &command;
         let mut state = load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, key)?;
         let changed = state.execute(command);
         for key in changed.iter().flatten() {

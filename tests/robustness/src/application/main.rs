@@ -70,6 +70,7 @@ async fn serve(
         Method::DELETE => {
             server.propose(Command::Delete { key, recurse: parameters.contains_key("recurse") }).await
         }
+        Method::POST => server.propose(Command::Increment { key }).await,
         _ => server.read(&key, &parameters).await,
     }
 }

@@ -25,6 +25,10 @@ pub(crate) enum Command {
         key: String,
         recurse: bool,
     },
+    /// Unlike the others, it shows if it is applied twice.
+    Increment {
+        key: String,
+    },
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -67,6 +71,11 @@ impl State {
                     self.entries.remove(key);
                 }
                 Some(keys)
+            }
+            Command::Increment { key } => {
+                let count = self.entries.get(&key).and_then(|(value, _)| value.parse().ok()).unwrap_or(0_u64);
+                self.entries.insert(key.clone(), ((count + 1).to_string(), self.meta.revision));
+                Some(vec![key])
             }
         }
     }

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use super::availability::{RECOVERY, last_error, latency_allowance};
-use crate::cluster::{Cluster, Integrity, ZONES};
+use crate::cluster::{Cluster, Integrity};
 use crate::plan::{Command, Policy};
 
 /// Returns why the cluster is not whole: every server serves and is a member, and enough of them vote.
@@ -89,7 +89,7 @@ fn checksum(cluster: &Cluster, server: usize, path: &str) -> anyhow::Result<u32>
     }
 }
 
-/// A standby replaces the only dead voter within the documented time.
+/// A standby, or a server that has joined meanwhile, replaces the only dead voter within the documented time.
 pub(super) fn check_replacement(cluster: &Cluster) {
     let Cluster { shape, truth, roles, .. } = cluster;
     let since = cluster.now() - RECOVERY - latency_allowance(cluster);
@@ -103,11 +103,7 @@ pub(super) fn check_replacement(cluster: &Cluster) {
         return;
     }
     let can_replace = |standby: &usize| {
-        let is_allowed = match shape.policy {
-            Policy::TargetVoters => true,
-            Policy::Spread | Policy::RedundancyZones => standby % ZONES == dead % ZONES,
-            Policy::AllVote | Policy::ReadReplicas => false,
-        };
+        let is_allowed = shape.policy != Policy::ReadReplicas || *standby < shape.voters;
         let gossips =
             |it: &usize| truth.gossip_broken[*it][*standby].max(truth.gossip_broken[*standby][*it]) < since;
         is_allowed

@@ -1,7 +1,6 @@
 //! Histories are linearizable, and no acknowledged write is lost unless it was forfeited.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use simulation::linearizable::{self, Operation, STEPS_MAX, Verdict};
 
@@ -64,7 +63,8 @@ fn lost<'a>(
 }
 
 /// Checks the histories of the registers and, if the porcupine program exists, of the lock.
-pub(crate) fn check_linearizable(cluster: &Cluster, porcupine: &Path) -> std::io::Result<()> {
+pub(crate) fn check_linearizable(cluster: &Cluster) -> std::io::Result<()> {
+    let porcupine = &cluster.site.root.join("bin/porcupine");
     let (journal, forfeits, records) = (&cluster.journal, forfeits(cluster), cluster.workload.records.lock());
     // Requests for a key may return two periods after its own.
     let counts =

@@ -1,4 +1,4 @@
-//! The six checks. A violation's code starts with the name of its check.
+//! The checks, except those that belong to a routine. A violation's code starts with the name of its check.
 
 pub(crate) mod availability;
 pub(crate) mod backups;

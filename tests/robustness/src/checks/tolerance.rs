@@ -47,20 +47,49 @@ pub(super) struct Zones {
 impl Zones {
     pub(super) fn check(&mut self, cluster: &Cluster) {
         let Cluster { shape, truth, roles, .. } = cluster;
-        let voters = roles.voters();
-        if (0..ZONES).all(|zone| cluster.is_majority(voters.iter().filter(|it| *it % ZONES != zone).count()))
-        {
-            self.last_spread = Some(cluster.now());
-        } else if let Some(spread) =
-            self.last_spread.filter(|spread| shape.zones && cluster.now() > spread + 20.0)
-        {
-            let gossip = truth.gossip_broken.as_flattened().iter().copied().fold(0.0, f64::max);
-            let is_unprovoked = truth.working_since(&cluster.all()).max(gossip) + 20.0 < spread;
-            if is_unprovoked && truth.commanded.is_none() && voters.len() == shape.voters {
-                let message =
-                    format!("all servers work, but the voters now depend on one zone; {}", roles.describe());
-                cluster.journal.violation("tolerance/zone-majority", message);
-            }
+        let gossip = truth.gossip_broken.as_flattened().iter().copied().fold(0.0, f64::max);
+        let disturbed = truth.working_since(&cluster.all()).max(gossip).max(truth.commanded.unwrap_or(0.0));
+        let has_moved = self.have_moved(&roles.voters(), shape.voters, disturbed, cluster.now());
+        if has_moved && shape.zones && truth.commands.is_empty() {
+            let message =
+                format!("all servers work, but the voters now depend on one zone; {}", roles.describe());
+            cluster.journal.violation("tolerance/zone-majority", message);
         }
+    }
+
+    /// Returns whether the votes have moved into one zone, long after the cluster was last disturbed.
+    fn have_moved(&mut self, voters: &[usize], usual_count: usize, disturbed: Seconds, now: Seconds) -> bool {
+        // Three of four voters may be spread although the four never are.
+        if voters.len() != usual_count {
+            return false;
+        }
+        if (0..ZONES).all(|zone| 2 * voters.iter().filter(|it| *it % ZONES != zone).count() > voters.len()) {
+            self.last_spread = Some(now);
+        }
+        self.last_spread.is_some_and(|spread| disturbed + 20.0 < spread && spread + 20.0 < now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges sets of voters that follow each other at intervals of 30 s. Servers 0 and 3 share a zone.
+    fn have_moved(history: &[&[usize]], disturbed: Seconds) -> bool {
+        let mut zones = Zones::default();
+        let mut samples = history.iter().zip([30.0, 60.0, 90.0]);
+        samples.any(|(voters, now)| zones.have_moved(voters, history[0].len(), disturbed, now))
+    }
+
+    #[test]
+    fn votes_may_move_into_one_zone_only_after_a_fault() {
+        let history: [&[usize]; 3] = [&[0, 1, 2], &[0, 1, 2, 3], &[0, 1, 3]];
+        assert!(have_moved(&history, 0.0));
+        assert!(!have_moved(&history, 25.0));
+    }
+
+    #[test]
+    fn fourth_voter_may_get_its_vote_back() {
+        assert!(!have_moved(&[&[0, 1, 2, 3], &[0, 1, 2], &[0, 1, 2, 3]], 35.0));
     }
 }

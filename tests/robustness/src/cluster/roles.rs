@@ -53,6 +53,11 @@ impl Roles {
         self.among(&self.latest.nonvoters)
     }
 
+    /// Returns whether a member no longer exists.
+    pub(crate) fn has_destroyed_member(&self) -> bool {
+        self.latest.voters.iter().chain(&self.latest.nonvoters).any(|id| self.index(id).is_none())
+    }
+
     fn among(&self, ids: &[String]) -> Vec<usize> {
         self.views.iter().filter(|(_, view)| ids.contains(&view.id)).map(|(index, _)| *index).collect()
     }

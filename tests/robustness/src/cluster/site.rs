@@ -43,7 +43,8 @@ impl Site {
         let source = format!("/proc/{}/fd/{}", std::process::id(), programs.as_raw_fd());
         run_tool(Command::new("mount").args(["--no-canonicalize", "--bind", &source]).arg(root.join("bin")))?;
         let mut site = Self {
-            network: Network::create(shape.servers() + 1)?,
+            // One more host for an added server, and one for a replacement.
+            network: Network::create(shape.servers() + 2)?,
             backup_volume: None,
             access: Access::default(),
             shape: shape.clone(),
@@ -77,10 +78,10 @@ impl Site {
         run_tool(Command::new(self.root.join("bin/autopilot")).args(arguments).current_dir(&self.root))
     }
 
-    /// Sets up a new machine at the address of `index`.
-    pub(super) fn provision(&self, index: usize, name: String, logs: &Path) -> io::Result<Server> {
+    /// Sets up a new machine at the address of `host`.
+    pub(super) fn provision(&self, host: usize, name: String, logs: &Path) -> io::Result<Server> {
         if self.shape.tls {
-            self.cli(&["tls", "init", &format!("{name}={}", Network::address(index))])?;
+            self.cli(&["tls", "init", &format!("{name}={}", Network::address(host))])?;
             for file in ["ca.pem", &format!("{name}.pem"), &format!("{name}-key.pem")] {
                 grant(&self.root.join(file));
             }
@@ -106,9 +107,9 @@ impl Site {
         text
     }
 
-    pub(super) fn server_command(&self, index: usize, server: &Server) -> Command {
+    pub(super) fn server_command(&self, index: usize, host: usize, server: &Server) -> Command {
         let (shape, name) = (&self.shape, &server.name);
-        let mut command = unprivileged(&self.network.namespace(index));
+        let mut command = unprivileged(&self.network.namespace(host));
         match (shape.program, server.release) {
             (Program::Agent, Release::Current) => command.args(["bin/autopilot", "agent"]),
             (Program::Agent, Release::Previous) => command.args(["bin/previous", "agent"]),
@@ -116,7 +117,7 @@ impl Site {
             (Program::Durable, _) => command.arg("bin/application").env("DURABLE", "1"),
         };
         command.current_dir(&self.root).arg("--config").arg(server.control.join("agent.toml"));
-        command.args(["--node-name", name, "--bind", &Network::address(index).to_string()]);
+        command.args(["--node-name", name, "--bind", &Network::address(host).to_string()]);
         command.arg("--data-dir").arg(server.data());
         command.args((0..shape.servers()).map(|peer| format!("--join={}", Network::address(peer))));
         command.args(server.bootstraps.then(|| format!("--bootstrap-expect={}", shape.voters)));
@@ -132,15 +133,15 @@ impl Site {
         command
     }
 
-    /// Returns a shell in which `autopilot` talks to this server.
-    pub(crate) fn shell(&self, server: usize, script: &str) -> Command {
+    /// Returns a shell in which `autopilot` talks to the server on this host.
+    pub(crate) fn shell(&self, host: usize, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", script]).current_dir(&self.root);
         command.env(
             "PATH",
             format!("{}/bin:{}", self.root.display(), std::env::var("PATH").unwrap_or_default()),
         );
-        command.env("AUTOPILOT_HTTP_ADDR", Network::address(server).to_string());
+        command.env("AUTOPILOT_HTTP_ADDR", Network::address(host).to_string());
         command.envs(self.access.ca.iter().map(|ca| ("AUTOPILOT_CACERT", ca)));
         command.envs(self.access.token.iter().map(|token| ("AUTOPILOT_HTTP_TOKEN", token)));
         command

@@ -28,6 +28,8 @@ pub(crate) struct Cluster {
     pub(crate) truth: Truth,
     pub(crate) faults: Vec<Fault>,
     replacements: u32,
+    /// A host of the network that no server uses.
+    spare_host: usize,
 }
 
 impl Cluster {
@@ -48,6 +50,7 @@ impl Cluster {
             truth: Truth::default(),
             faults: Vec::new(),
             replacements: 0,
+            spare_host: shape.servers() + 1,
         };
         cluster.push(first)?;
         (1..shape.voters).try_for_each(|_| cluster.add())?;
@@ -76,12 +79,20 @@ impl Cluster {
         self.replacements += 1;
         let name = format!("n{}-{}", index + 1, self.replacements);
         self.journal.note(format_args!("{name} replaces {}", self.servers[index].name));
-        self.servers[index] = self.site.provision(index, name, self.journal.dir())?;
+        self.servers[index] = self.site.provision(self.workload.host(index), name, self.journal.dir())?;
         self.truth.servers[index] =
             ServerTruth { impaired: self.now(), up: self.now(), ..ServerTruth::default() };
         self.roles.views.remove(&index);
         self.truth.onset = self.now();
         self.apply_faults()
+    }
+
+    /// Destroys a server, and sets up an empty one in its zone, at another address.
+    pub(crate) fn replace_elsewhere(&mut self, index: usize) -> Result<()> {
+        let vacated = self.workload.host(index);
+        self.workload.moved.lock().insert(index, self.spare_host);
+        self.spare_host = vacated;
+        self.replace(index)
     }
 
     pub(crate) fn now(&self) -> Seconds {
@@ -206,7 +217,9 @@ impl Cluster {
 
     fn apply_faults(&mut self) -> Result<()> {
         self.truth.changed = self.now();
-        self.site.network.set_rules(self.rules());
+        let host = |server| self.workload.host(server);
+        let rules = self.rules().into_iter().map(|it| Rule { from: host(it.from), to: host(it.to), ..it });
+        self.site.network.set_rules(rules);
         for (index, server) in self.servers.iter().enumerate() {
             let mut syscalls =
                 SyscallFaults { sync_delay_ms: self.shape.sync_ms, ..SyscallFaults::default() };
@@ -258,7 +271,8 @@ impl Cluster {
             }
             if self.servers[index].is_due(now) && !self.has(index, |fault| fault.action.keeps_down()) {
                 *self.workload.records.lock().starts.entry(index).or_default() += 1;
-                let command = self.site.server_command(index, &self.servers[index]);
+                let command =
+                    self.site.server_command(index, self.workload.host(index), &self.servers[index]);
                 self.servers[index].start(command, now)?;
             }
             let [paused, little_cpu, few_files] =

@@ -1,6 +1,7 @@
 //! Draws a plan from a seed.
 //!
-//! As in swarm testing, each plan uses only a few classes of faults, so that those meet each other often.
+//! Most plans begin with routines, which are what a cluster sees every week. For the remaining steps, as in swarm
+//! testing, each plan uses only a few classes of faults, so that those meet each other often.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use super::Plan;
 use super::shape::{Age, BackupVolume, Policy, Program, Release, Shape};
 use super::step::{
     Action, ApplyFault, BackupFault, Command, Damage, DiskFault, Links, Load, MachineChange, Manner, Moment,
-    ProcessFault, Step, Target, Unit,
+    ProcessFault, Routine, Step, Target, Unit,
 };
 use crate::label::{matches, prefix};
 
@@ -115,16 +116,16 @@ impl Generator {
         };
         let mut actions = self.actions.clone();
         actions.retain(|action| action.applies_to(&cluster));
+        let mut steps = routines(&actions, random);
         let (mut classes, mut unused) = (Vec::new(), actions.clone());
-        unused.retain(is_fault);
+        unused.retain(|action| is_fault(action) && !is_routine(action));
         let count = weighted(&[(1, 1), (2, 2), (3, 2)], random);
         while classes.len() < count && !unused.is_empty() {
             let class = any_group(&unused, 1, random);
             unused.retain(|action| !class.contains(action));
             classes.push(class);
         }
-        let mut steps: Vec<Step> = Vec::new();
-        while steps.len() < self.steps {
+        while steps.len() < self.steps && !classes.is_empty() {
             let kind = any_group(classes.choose(random).expect("a class"), 2, random);
             let mut next = step(pick(&kind, random), weighted(&TARGETS, random), random);
             let follow_up = follow_up(&mut next, &actions, random);
@@ -155,6 +156,37 @@ const fn is_fault(action: &Action) -> bool {
     !matches!(action, Action::Tolerance(_))
 }
 
+const fn is_routine(action: &Action) -> bool {
+    matches!(action, Action::Routine(_))
+}
+
+/// Draws the first steps: routines, half of which begin during or just after a short failure. They precede the other
+/// faults, after which a refusal could be right, and are too few to spend the removal budget.
+fn routines(actions: &[Action], random: &mut Random) -> Vec<Step> {
+    let routines = Vec::from_iter(actions.iter().copied().filter(is_routine));
+    let failures = [
+        Action::Process(ProcessFault::Kill),
+        Action::Process(ProcessFault::Pause),
+        Action::Network(Effect::DropAll, None, Links::Both),
+        Action::Network(Effect::DropAll, None, Links::Inbound),
+    ];
+    let mut steps = Vec::new();
+    if routines.is_empty() {
+        return steps;
+    }
+    let without = u32::from(routines.len() < actions.len());
+    for _ in 0..weighted(&[(0, without), (1, 3), (2, 4)], random) {
+        let failure = pick(&failures, random);
+        if random.random() && actions.contains(&failure) {
+            let on = weighted(&[(Target::Leader, 3), (Target::Follower, 1)], random);
+            steps.push(Step { after_s: 1, for_s: random.random_range(2..=6), ..step(failure, on, random) });
+        }
+        let on = pick(&[Target::Leader, Target::Follower], random);
+        steps.push(Step { after_s: pick(&[1, 4, 8], random), ..step(pick(&routines, random), on, random) });
+    }
+    steps
+}
+
 fn pick<T: Copy>(values: &[T], random: &mut Random) -> T {
     *values.choose(random).expect("a list with a value")
 }
@@ -163,12 +195,13 @@ fn weighted<T: Copy>(values: &[(T, u32)], random: &mut Random) -> T {
     values.choose_weighted(random, |(_, weight)| *weight).expect("a positive weight").0
 }
 
-/// Classes with more kinds of faults are drawn more often.
+/// Classes that are common in production, or have many kinds of faults, are drawn more often.
 fn weight(label: &str) -> u32 {
     match prefix(label, 1) {
-        "client" => 1,
-        "network" | "file" | "operator" => 3,
-        _ => 2,
+        "process" | "network" => 4,
+        "disk" | "operator" => 3,
+        "file" | "machine" => 2,
+        _ => 1,
     }
 }
 
@@ -248,6 +281,12 @@ fn follow_up(fault: &mut Step, actions: &[Action], random: &mut Random) -> Optio
 fn all_actions() -> Vec<Action> {
     use {Command::*, Damage::*, Links::*, MachineChange::*, Manner::*};
     let mut all = Vec::new();
+    for (routine, weight) in [
+        (Routine::Replace, 3), (Routine::ForceLeave, 1), (Routine::Leave, 1),
+        (Routine::Drain, 3), (Routine::SafeToStop, 2), (Routine::RollingRestart, 2),
+    ] {
+        all.extend(std::iter::repeat_n(Action::Routine(routine), weight));
+    }
     for effect in [Effect::DropAll, Effect::DropLarge, Effect::Delay(100), Effect::Delay(700), Effect::Lose(5), Effect::Lose(30)] {
         for port in [None, None, None, Some(Port::Raft), Some(Port::Gossip), Some(Port::Http)] {
             all.extend([Inbound, Outbound, Both, ToPeer, FromPeer, WithPeer].map(|links| Action::Network(effect, port, links)));
@@ -309,6 +348,40 @@ mod tests {
             kinds.extend(plan.steps.iter().map(|step| step.action.label()));
         }
         assert_eq!(Vec::from_iter(kinds), ["disk/full", "disk/io-errors", "disk/power-cut", "disk/slow"]);
+    }
+
+    #[test]
+    fn most_plans_replace_or_maintain_a_voter_and_have_other_faults_too() {
+        let generator = generator(&[], &[]).unwrap();
+        let plans = Vec::from_iter((0..500).map(|seed| generator.plan(seed)));
+        let percent = |labels: &[&str]| {
+            let has_all = |plan: &&Plan| {
+                let mut all = plan.cluster.labels();
+                all.extend(plan.steps.iter().map(|step| step.action.label()));
+                labels.iter().all(|prefix| all.iter().any(|label| matches(label, prefix)))
+            };
+            100 * plans.iter().filter(has_all).count() / plans.len()
+        };
+        for (labels, least) in [
+            (&["routine"][..], 80),
+            (&["routine/replace"], 25),
+            (&["routine/drain"], 25),
+            (&["routine/safe-to-stop"], 15),
+            (&["routine/rolling-restart"], 15),
+            (&["routine/leave"], 7),
+            (&["routine/force-leave"], 7),
+            (&["routine/replace", "cluster/all-vote"], 10),
+            (&["routine/replace", "cluster/target-voters"], 1),
+            (&["routine/replace", "cluster/spread"], 1),
+            (&["routine/replace", "cluster/redundancy-zones"], 1),
+            (&["routine/replace", "cluster/read-replicas"], 1),
+            (&["process"], 50),
+            (&["network"], 40),
+            (&["disk"], 20),
+            (&["file"], 10),
+        ] {
+            assert!(percent(labels) >= least, "{} % of the plans have {labels:?}", percent(labels));
+        }
     }
 
     #[test]

@@ -55,6 +55,7 @@ pub enum Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
+    Routine(Routine),
     Process(ProcessFault),
     Network(Effect, Option<Port>, Links),
     Disk(DiskFault),
@@ -66,8 +67,28 @@ pub enum Action {
     Client(Load),
     /// Kills as many servers or zones as the cluster claims to tolerate.
     Tolerance(Unit),
-    /// Waits until the faults and commands so far have ended, and the cluster is healthy.
+    /// Waits until the faults and commands so far have ended and the cluster is healthy, and checks the histories.
     Settle,
+    /// Ends the run without the final checks, which take most of a minute.
+    End,
+}
+
+/// What happens to a cluster every week. The step ends when the cluster is whole again, and all its commands must
+/// succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Routine {
+    /// Destroys a server, and starts a new one at another address.
+    Replace,
+    /// The same, with `force-leave` in between.
+    ForceLeave,
+    /// The same, after `leave`.
+    Leave,
+    /// Drains a server, reboots it, transfers leadership, and uncordons it.
+    Drain,
+    /// Reboots together all voters that `safe-to-stop` approves.
+    SafeToStop,
+    RollingRestart,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,6 +272,16 @@ impl Action {
                 | Self::Apply(ApplyFault::Hang | ApplyFault::Slow)
                 | Self::Machine(MachineChange::Replace)
                 | Self::Client(Load::Connections)
+        )
+    }
+
+    /// Whether it cuts off the requests that are in flight.
+    pub(crate) const fn interrupts(self) -> bool {
+        matches!(
+            self,
+            Self::Process(ProcessFault::Kill | ProcessFault::Pause)
+                | Self::Network(Effect::DropAll, ..)
+                | Self::Disk(DiskFault::PowerCut)
         )
     }
 

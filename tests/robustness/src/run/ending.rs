@@ -28,7 +28,7 @@ impl Executor {
         if self.retry(if is_whole { RECOVERY } else { 0.0 }, read)?.is_err() && is_whole {
             self.journal.violation("history/undecided", "the acknowledged writes cannot be read back");
         }
-        history::check_linearizable(&self.cluster, &self.cluster.site.root.join("bin/porcupine"))?;
+        history::check_linearizable(&self.cluster)?;
         if is_whole && self.compare_replicas()? && self.cluster.shape.backups.is_some() {
             let result = self.restore_newest_backup()?;
             self.record("backup-restores", "resources/backup-not-restored", result);
@@ -36,7 +36,7 @@ impl Executor {
         Ok(())
     }
 
-    fn record<T>(&self, check: &str, code: &str, result: Result<T, String>) -> Option<T> {
+    pub(super) fn record<T>(&self, check: &str, code: &str, result: Result<T, String>) -> Option<T> {
         self.journal.count(format!("checked/{check}"));
         result.map_err(|why| self.journal.violation(code, why)).ok()
     }

@@ -14,6 +14,7 @@ use crate::checks::availability::{RECOVERY, latency_allowance};
 use crate::checks::{Monitors, healing};
 use crate::cluster::{Cluster, Fault, Forfeit, Integrity};
 use crate::journal::{Journal, Seconds};
+use crate::launcher::STOP;
 use crate::plan::{Action, ProcessFault};
 
 pub(super) struct Executor {
@@ -34,13 +35,13 @@ pub(super) struct Executor {
     until: Option<String>,
 }
 
-/// Ends a run that has found the violation that it was looking for.
+/// Ends a run early, without a violation of its own.
 #[derive(Debug)]
-pub(super) struct Found;
+pub(super) struct Ended;
 
-impl fmt::Display for Found {
+impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("found the violation")
+        f.write_str("ended early")
     }
 }
 
@@ -88,7 +89,8 @@ impl Executor {
             }
             monitors.check(cluster);
         }
-        anyhow::ensure!(!self.until.as_ref().is_some_and(|code| self.journal.has_violation(code)), Found);
+        let is_found = self.until.as_ref().is_some_and(|code| self.journal.has_violation_starting_with(code));
+        anyhow::ensure!(!is_found && !self.journal.dir().join(STOP).exists(), Ended);
         Ok(())
     }
 

@@ -6,6 +6,7 @@ mod damage;
 mod ending;
 mod executor;
 mod operator;
+mod routines;
 mod setup;
 mod steps;
 mod targets;
@@ -20,16 +21,21 @@ use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::journal::Journal;
+use crate::launcher::NICENESS;
 use crate::plan::Plan;
-use executor::{Executor, Found};
+use executor::{Ended, Executor};
 
 /// Executes `plan.json` in `dir`, and leaves the logs, the timeline and the report there. It ends early at a violation
-/// with the code `until`.
+/// whose code starts with `until`.
 ///
 /// # Errors
 /// Outside a new PID namespace, or if `dir` is unusable.
 pub(crate) fn execute(dir: &Path, programs: &Path, until: Option<String>) -> Result<()> {
     ensure!(std::process::id() == 1, "a run needs namespaces of its own; use --replay");
+    // With autogroups, Linux first divides the processors among sessions, and a process's niceness counts only within its
+    // own.
+    nix::unistd::setsid()?;
+    let _ = fs::write("/proc/self/autogroup", NICENESS);
     // The servers' user reads what this process writes.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     let plan: Plan = serde_json::from_slice(&fs::read(dir.join("plan.json"))?)?;
@@ -49,7 +55,7 @@ pub(crate) fn execute(dir: &Path, programs: &Path, until: Option<String>) -> Res
     let mut run = Executor::new(Cluster::create(&plan.cluster, programs, Arc::clone(&journal))?, until);
     let result = run.set_up(&plan).and_then(|()| plan.steps.iter().try_for_each(|step| run.perform(step)));
     if let Err(error) = result.and_then(|()| run.finish())
-        && !error.is::<Found>()
+        && !error.is::<Ended>()
     {
         journal.violation("run/aborted", format_args!("{error:#}"));
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use live_tests::faults::network::Network;
 use nix::sys::signal::Signal;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, RngExt};
@@ -43,7 +42,13 @@ pub(super) fn set_policy(shape: &Shape) -> String {
 }
 
 impl Executor {
-    fn script(&self, command: Command, is_mistaken: bool, server: usize, random: &mut impl Rng) -> String {
+    pub(super) fn script(
+        &self,
+        command: Command,
+        is_mistaken: bool,
+        server: usize,
+        random: &mut impl Rng,
+    ) -> String {
         let view = self.cluster.roles.views.get(&server).filter(|_| !is_mistaken);
         let (name, id) = view.map_or(("unknown", "unknown"), |view| (&*view.name, &*view.id));
         let timeout = (RECOVERY + 2.0 * latency_allowance(&self.cluster)).round();
@@ -78,7 +83,7 @@ impl Executor {
             Command::ForceLeave => format!("autopilot force-leave {name}"),
             Command::Join => format!(
                 "autopilot join {}:{}",
-                Network::address(server),
+                self.cluster.workload.address(server),
                 if is_mistaken { 8300 } else { 8301 }
             ),
             Command::Drain => format!("{AUTOPILOT} drain {id} --timeout {timeout}s"),

@@ -7,14 +7,14 @@ use live_tests::faults::network::Rule;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
-use super::executor::Executor;
+use super::executor::{Ended, Executor};
 use super::targets;
 use crate::checks::availability::{RECOVERY, latency_allowance, outage_limit};
-use crate::checks::tolerance;
+use crate::checks::{history, tolerance};
 use crate::cluster::{Fault, Integrity};
 use crate::journal::Seconds;
 use crate::label::label;
-use crate::plan::{Action, ApplyFault, DiskFault, Load, MachineChange, ProcessFault, Release, Step, Unit};
+use crate::plan::{Action, ApplyFault, Load, MachineChange, ProcessFault, Program, Release, Step, Unit};
 use crate::workload::bulk;
 
 impl Executor {
@@ -40,7 +40,11 @@ impl Executor {
     /// Returns whether the step had an effect.
     fn act(&mut self, step: &Step, servers: &[usize], random: &mut impl Rng) -> Result<bool> {
         let (action, duration) = (step.action, Seconds::from(step.for_s));
+        if action.interrupts() {
+            self.put_writes_in_flight(servers)?;
+        }
         match action {
+            Action::Routine(routine) => return self.perform_routine(routine, servers[0], random),
             Action::Network(effect, port, links) => {
                 let pairs = targets::links(&self.cluster, servers, links, random);
                 let names =
@@ -52,12 +56,6 @@ impl Executor {
             }
             Action::Apply(fault @ (ApplyFault::Diverge | ApplyFault::Reorder)) => {
                 return self.diverge(fault, servers[0]);
-            }
-            Action::Process(ProcessFault::Kill) | Action::Disk(DiskFault::PowerCut) => {
-                // A crash should find writes in flight.
-                self.cluster.workload.intensify();
-                self.wait(0.5)?;
-                self.inject(action, servers, duration)?;
             }
             Action::Process(_) | Action::Disk(_) | Action::Apply(_) => {
                 self.inject(action, servers, duration)?;
@@ -82,9 +80,27 @@ impl Executor {
                 if let Err(why) = self.wait_until_whole()? {
                     self.journal.violation("healing/not-healthy", why);
                 }
+                history::check_set(&self.cluster);
+                history::check_linearizable(&self.cluster)?;
             }
+            Action::End => anyhow::bail!(Ended),
         }
         Ok(true)
+    }
+
+    /// Keeps the clients busy from just before a fault of these servers.
+    pub(super) fn put_writes_in_flight(&mut self, servers: &[usize]) -> Result<()> {
+        self.cluster.workload.intensify();
+        self.wait(0.3)?;
+        let hits_leader = self.cluster.roles.leader().is_some_and(|leader| servers.contains(&leader));
+        if hits_leader && self.cluster.shape.program != Program::Agent {
+            let until = self.journal.now() + 0.6;
+            for server in self.cluster.all() {
+                let workload = Arc::clone(&self.cluster.workload);
+                self.clients.push(std::thread::spawn(move || bulk::count(&workload, server, until)));
+            }
+        }
+        self.wait(0.2)
     }
 
     /// Only one server of a run diverges, so that the sound ones are always a majority.

@@ -4,7 +4,6 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use base64::prelude::*;
-use live_tests::faults::network::Network;
 use rand::RngExt;
 use serde_json::json;
 
@@ -39,8 +38,26 @@ pub(crate) fn overwrite(workload: &Workload, megabytes: u64, limit: Seconds) -> 
     written == megabytes * VALUES_PER_MB
 }
 
+/// Increments a new counter without a pause, so that a fault finds a request in flight, which its server must retry.
+pub(crate) fn count(workload: &Workload, server: usize, until: Seconds) {
+    let path = format!("kv/counter/{}/n{}", workload.journal.micros(), server + 1);
+    let mut sent = 1;
+    while workload.request(server, "POST", &path, "").is_ok_and(|it| it.status == 200)
+        && workload.journal.now() < until
+    {
+        sent += 1;
+    }
+    let Some(value) = workload.get(server, &path).ok().and_then(|value| value.as_u64()) else { return };
+    workload.journal.count("checked/applied-once");
+    // It may be lower, after a failed request or a restore.
+    if value > sent {
+        let message = format!("{sent} increments through n{} raised a new counter to {value}", server + 1);
+        workload.journal.violation("history/applied-twice", message);
+    }
+}
+
 pub(crate) fn hold_connections(workload: &Workload, server: usize, until: Seconds) {
-    let address = (Network::address(server), 8500).into();
+    let address = (workload.address(server), 8500).into();
     let connect = |_| TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
     let _idle: Vec<_> = (0..50).map_while(connect).collect();
     let url = workload.url(server, "kv/?recurse");

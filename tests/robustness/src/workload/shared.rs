@@ -1,6 +1,7 @@
 //! What the clients share with each other and with the checks.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) struct Workload {
     /// Like `patient`, with a new connection for each request.
     reconnecting: Client,
     busy_until: Mutex<Seconds>,
+    /// The hosts of the servers that are no longer on the host with their own index.
+    pub(crate) moved: Mutex<BTreeMap<usize, usize>>,
 }
 
 #[derive(Default)]
@@ -100,15 +103,21 @@ impl Workload {
             impatient: Client::new(access, Duration::from_millis(1500) + 4 * latency)?,
             reconnecting: Client::new(&closing, Duration::from_secs(15))?,
             busy_until: Mutex::default(),
+            moved: Mutex::default(),
         })
     }
 
+    /// Returns a server's place in the [`Network`].
+    pub(crate) fn host(&self, server: usize) -> usize {
+        self.moved.lock().get(&server).copied().unwrap_or(server)
+    }
+
+    pub(crate) fn address(&self, server: usize) -> Ipv4Addr {
+        Network::address(self.host(server))
+    }
+
     pub(crate) fn url(&self, server: usize, path: &str) -> String {
-        format!(
-            "{}://{}:8500/v1/{path}",
-            if self.shape.tls { "https" } else { "http" },
-            Network::address(server)
-        )
+        format!("{}://{}:8500/v1/{path}", if self.shape.tls { "https" } else { "http" }, self.address(server))
     }
 
     pub(crate) fn request(

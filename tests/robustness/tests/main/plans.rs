@@ -38,7 +38,8 @@ fn partition(links: &str) -> Value {
 fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
     let faults = [json!({"process": "kill"}), json!({"process": "pause"}), json!({"disk": "power-cut"})];
     let faults = faults.into_iter().chain(["both", "inbound", "outbound"].map(partition));
-    let steps = Vec::from_iter(faults.map(|action| json!({"after_s": 6, "action": action, "for_s": 3})));
+    let mut steps = Vec::from_iter(faults.map(|action| json!({"after_s": 5, "action": action, "for_s": 3})));
+    steps.extend([json!({"action": "settle"}), json!({"action": "end"})]);
     let report = run("failovers", &json!({"voters": 3, "locks": true}), &steps, None);
     for label in [
         "reads/lease",
@@ -46,6 +47,7 @@ fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
         "reads/log",
         "locks/acquire-true",
         "locks/acquire-false",
+        "checked/acknowledged-writes",
         "checked/porcupine-locks",
     ] {
         assert!(report.count(label) > 0, "{label} is missing from {:?}", report.counts);
@@ -60,7 +62,7 @@ fn overlong_lease_is_detected() {
     let attempt = [
         json!({"action": {"operator": ["transfer-leader", "repeated"]}, "on": {"server": 1}}),
         json!({"after_s": 2, "action": partition("both"), "on": {"server": 1}, "for_s": 3}),
-        // This step keeps the clients busy after the election.
+        // This step keeps the clients busy after the election, and ends the run at the first stale read.
         json!({"after_s": 2, "action": "settle"}),
     ];
     let steps = Vec::from_iter(attempt.into_iter().cycle().take(18));
