@@ -82,6 +82,8 @@ pub mod sessions;
 pub mod storage;
 pub mod testing;
 
+#[cfg(all(test, feature = "tokio"))]
+mod allocation_tests;
 mod config;
 mod deprecated;
 #[cfg(feature = "tokio")]

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use raft::{Config, ProposeError};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, RaftExt as _};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_is_applied_in_order_with_individual_responses() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
@@ -19,7 +19,7 @@ async fn batch_is_applied_in_order_with_individual_responses() {
     assert!(leader.raft.propose_all(Vec::<Bytes>::new()).await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_command_is_excluded_from_batch() {
     let config = Config { command_bytes_max: 10, proposal_queue: 4, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a"], config).await;
@@ -34,7 +34,7 @@ async fn oversized_command_is_excluded_from_batch() {
     assert_eq!(leader.commands(), ["0", "1", "3", "4", "5", "6", "8", "9", "10"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_rejects_every_command_of_batch() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let follower = cluster.other_than(cluster.leader().await);
@@ -68,14 +68,15 @@ async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
     let leader = cluster.leader().await;
     let names: Vec<String> = (0..20).map(|n| format!("batch {n:02}")).collect();
     let propose = |name: &String| {
-        let (raft, commands) = (leader.raft.clone(), numbered(name, 100));
-        tokio::spawn(async move { raft.propose_all(commands).await })
+        let commands = numbered(name, 100);
+        leader.raft.spawn(async move |raft| raft.propose_all(commands).await)
     };
     for batch in names.iter().map(propose).collect::<Vec<_>>() {
         assert_eq!(batch.await.unwrap().into_iter().find_map(Result::err), None);
     }
+    let applied = leader.commands();
     for name in &names {
-        assert!(leader.commands().into_iter().filter(|line| line.starts_with(name)).eq(numbered(name, 100)));
+        assert!(applied.iter().filter(|line| line.starts_with(name)).eq(&numbered(name, 100)));
     }
 }
 
@@ -85,7 +86,7 @@ async fn batch_applies_prefix_across_leadership_changes() {
     let first = cluster.leader().await;
     let commands = numbered("command", 5000);
     let transfer_away_and_back = async {
-        cluster.wait_for("the first commands", |server| !server.commands().is_empty()).await;
+        cluster.wait_for("the first commands", |server| server.machine.count() > 0).await;
         first.raft.transfer_leadership(None).await.unwrap();
         cluster.leader().await.raft.transfer_leadership(Some(first.id.into())).await.unwrap();
     };

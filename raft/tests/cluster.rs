@@ -1,7 +1,5 @@
 //! Basic operations on clusters of complete servers, with an in-memory network and stores.
 
-use std::time::Duration;
-
 use raft::{
     BootstrapError, ChangeError, Config, Configuration, Leadership, ProposeError, ReadError, Server,
     ServerId, SnapshotError, TransferError,
@@ -9,7 +7,7 @@ use raft::{
 
 use crate::support::{Cluster, RaftExt as _, address};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commands_replicate_in_order_and_survive_restarts() {
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for n in 0..20 {
@@ -18,50 +16,28 @@ async fn commands_replicate_in_order_and_survive_restarts() {
     }
     let expected: Vec<String> = (0..20).map(|n| format!("command {n}")).collect();
     cluster.wait_for("replication", |server| server.commands() == expected).await;
-    for position in 0..3 {
-        cluster.restart(position).await;
-    }
+    cluster.restart_all().await;
     cluster.leader().await;
     cluster.wait_for("recovery", |server| server.commands() == expected).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lone_restarted_server_applies_known_commits() {
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for n in 0..20 {
         cluster.leader().await.raft.propose(format!("command {n}")).await.unwrap();
     }
-    cluster.wait_for("replication", |server| server.commands().len() == 20).await;
+    cluster.wait_for("replication", |server| server.machine.count() == 20).await;
     cluster.shutdown().await;
     cluster.servers.truncate(1);
-    cluster.restart(0).await;
+    cluster.restart("a").await;
     // The commit index of the last command arrived after the last write, so it was not persisted.
-    cluster.wait_for("recovery", |server| server.commands().len() >= 19).await;
+    cluster.wait_for("recovery", |server| server.machine.count() >= 19).await;
     let expected: Vec<String> = (0..20).map(|n| format!("command {n}")).collect();
     assert!(expected.starts_with(&cluster.servers[0].commands()));
 }
 
-#[tokio::test]
-async fn concurrent_proposals_get_distinct_indexes() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let raft = cluster.leader().await.raft.clone();
-    let tasks: Vec<_> = (0..200)
-        .map(|n| {
-            let raft = raft.clone();
-            tokio::spawn(async move { raft.propose(format!("{n}")).await.unwrap().id.index })
-        })
-        .collect();
-    let mut indexes = Vec::new();
-    for task in tasks {
-        indexes.push(task.await.unwrap());
-    }
-    indexes.sort_unstable();
-    indexes.dedup();
-    assert_eq!(indexes.len(), 200);
-    cluster.wait_for("replication", |server| server.commands().len() == 200).await;
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_fails_clients_and_is_replaced() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
@@ -77,7 +53,7 @@ async fn isolated_leader_fails_clients_and_is_replaced() {
     cluster.wait_for("convergence", |server| server.commands() == ["before", "after"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_server_joins_by_snapshot_and_is_promoted() {
     let config = Config { snapshot_threshold: 10, trailing_logs: 2, ..Config::default() };
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
@@ -88,7 +64,7 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
     leader.wait_for("a snapshot", |metrics| metrics.snapshot_index.0 > 10).await;
     cluster.add("d").await;
     leader.add_nonvoter("d".into(), address("d").into(), None).await.unwrap();
-    cluster.wait_for("catching up", |server| server.commands().len() == 55).await;
+    cluster.wait_for("catching up", |server| server.machine.count() == 55).await;
     let configuration_index = leader.configuration().index;
     // The change is a compare-and-set on the index of the configuration.
     let outdated = leader.add_voter("d".into(), address("d").into(), Some(raft::LogIndex(1))).await;
@@ -98,11 +74,11 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
         .wait_for("the configuration", |server| server.raft.configuration().configuration.voters_count() == 4)
         .await;
     // The installed snapshot survives a restart.
-    cluster.restart(3).await;
-    cluster.wait_for("recovery", |server| server.commands().len() == 55).await;
+    cluster.restart("d").await;
+    cluster.wait_for("recovery", |server| server.machine.count() == 55).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_transfer_is_visible_to_subscribers() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
@@ -116,7 +92,7 @@ async fn leadership_transfer_is_visible_to_subscribers() {
     assert_eq!(target.raft.transfer_leadership(Some(unknown)).await, Err(TransferError::InvalidTarget));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_requests_return_specific_errors() {
     let config = Config { command_bytes_max: 8, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
@@ -131,6 +107,7 @@ async fn invalid_requests_return_specific_errors() {
     assert!(!fresh.servers[0].raft.has_state(), "a failed bootstrap should leave no state");
     let large = leader.raft.propose("nine bytes").await;
     assert_eq!(large, Err(ProposeError::TooLarge { size: 10, limit: 8 }));
+    follower.raft.wait_for("the leader", |metrics| metrics.leader.is_some()).await;
     let Err(ProposeError::NotLeader { leader: Some(hint) }) = follower.raft.propose("x").await else {
         panic!("a follower should reject proposals and name the leader");
     };
@@ -140,7 +117,7 @@ async fn invalid_requests_return_specific_errors() {
     assert_eq!(leader.raft.propose("x").await, Err(ProposeError::Stopped));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn manual_snapshot_requires_new_entries() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
     let raft = &cluster.servers[0].raft;
@@ -149,33 +126,4 @@ async fn manual_snapshot_requires_new_entries() {
     let meta = raft.snapshot().await.unwrap();
     assert_eq!(meta.configuration.voters_count(), 1);
     assert!(matches!(raft.snapshot().await, Err(SnapshotError::NothingNew)));
-}
-
-#[tokio::test]
-async fn lease_reads_expire_without_quorum() {
-    let config = Config { lease_reads: true, ..Config::default() };
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
-    let leader = cluster.leader().await;
-    let applied = leader.raft.propose("x").await.unwrap();
-    // Needs a read served by the lease: any other read stays valid forever.
-    let read = loop {
-        let read = leader.raft.lease_read().await.unwrap();
-        if read.is_by_lease() && read.is_valid() {
-            break read;
-        }
-    };
-    assert!(read.index >= applied.id.index);
-    cluster.network.isolate(address(leader.id));
-    // The lease expires, and cannot be renewed without a quorum.
-    while read.is_valid() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    // A response that was still in flight may have extended it.
-    let result = loop {
-        match leader.raft.lease_read().await {
-            Ok(read) if read.is_by_lease() => tokio::time::sleep(Duration::from_millis(20)).await,
-            result => break result,
-        }
-    };
-    assert!(matches!(result, Err(ReadError::NotLeader { .. })), "{result:?}");
 }

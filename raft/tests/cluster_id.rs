@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use raft::core::{Entry, EntryKind, HardState, Write, WriteId};
-use raft::storage::{LogStore, MemoryLog};
-use raft::{ChangeError, ClusterId, Config, EntryId, Observation, Term};
+use raft::core::{Entry, EntryKind};
+use raft::{ChangeError, ClusterId, Config, EntryId, Observation};
 
 use crate::support::{Cluster, RaftExt as _, Stores, voters, with_timeout};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_server_is_rejected_and_both_sides_notified() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     // On the same network, at a different address.
@@ -64,22 +63,18 @@ async fn foreign_server_is_rejected_and_both_sides_notified() {
     assert_eq!(foreign.commands(), ["foreign 1", "foreign 2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_disk_under_member_id_cannot_take_over() {
     let old = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for number in 0..50 {
         old.leader().await.raft.propose(format!("old {number}")).await.unwrap();
     }
-    let mut disks = Vec::new();
-    for server in &old.servers {
-        server.raft.shutdown().await;
-        disks.push(server.stores.clone());
-    }
+    old.shutdown().await;
     // The same ids and addresses, but two of the three disks are new.
     let new = Cluster::new(&["a", "b"], Config::default()).await;
     new.servers[0].raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
     new.leader().await.raft.propose("new").await.expect("two of three should be a quorum");
-    let stale = new.start("c", Stores { log: disks.remove(2).log, ..Stores::default() }).await;
+    let stale = new.start("c", old["c"].stores.clone()).await;
     let mut observer = stale.raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
     with_timeout("the observation", observer.next()).await.unwrap();
     new.leader().await.raft.propose("newer").await.expect("two of three should be a quorum");
@@ -87,7 +82,7 @@ async fn old_disk_under_member_id_cannot_take_over() {
     assert!(stale.commands().iter().all(|command| command.starts_with("old")), "{:?}", stale.commands());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn identically_bootstrapped_servers_form_one_cluster() {
     for _ in 0..10 {
         let cluster = Cluster::new(&["a", "b", "c"], Config::default()).await;
@@ -109,18 +104,11 @@ async fn identically_bootstrapped_servers_form_one_cluster() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn legacy_cluster_gets_id_once_all_servers_respond() {
     let cluster = Cluster::new(&[], Config::default()).await;
-    let log = || {
-        let entry =
-            Entry::new(EntryId::new(1, 1), EntryKind::Configuration(voters(&["a", "b", "c"])), "".into());
-        let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
-        let mut log = MemoryLog::new();
-        log.write(&[Write { id: WriteId(1), hard_state, entries: vec![entry], ..Write::default() }]).unwrap();
-        log
-    };
-    let start = async |id| cluster.start(id, Stores { log: log(), ..Stores::default() }).await;
+    let entry = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(voters(&["a", "b", "c"])), "".into());
+    let start = async |id| cluster.start(id, Stores::with_log(1, vec![entry.clone()])).await;
     let (a, b) = (start("a").await, start("b").await);
     let leader = with_timeout("a leader", async {
         tokio::select! {
@@ -149,7 +137,7 @@ async fn legacy_cluster_gets_id_once_all_servers_respond() {
 }
 
 /// The member got its state from a leader without cluster ids, and is the only one with the latest entry.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_without_cluster_id_is_not_foreign() {
     let cluster = Cluster::new(&[], Config::default()).await;
     let id = ClusterId::bootstrapped(7);
@@ -160,14 +148,11 @@ async fn member_without_cluster_id_is_not_foreign() {
             (0..commands)
                 .map(|offset| Entry::new(EntryId::new(1, 2 + offset), EntryKind::Command, "new".into())),
         );
-        let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
-        let mut log = MemoryLog::new();
-        log.write(&[Write { id: WriteId(1), hard_state, entries, ..Write::default() }]).unwrap();
-        log
+        Stores::with_log(1, entries)
     };
-    let a = cluster.start("a", Stores { log: log(id, 0), ..Stores::default() }).await;
+    let a = cluster.start("a", log(id, 0)).await;
     let mut observer = a.raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
-    let c = cluster.start("c", Stores { log: log(ClusterId::UNKNOWN, 1), ..Stores::default() }).await;
+    let c = cluster.start("c", log(ClusterId::UNKNOWN, 1)).await;
     c.raft.wait_for("the election", |m| m.ready && m.configuration.cluster() == Some(id)).await;
     let observation = tokio::time::timeout(Duration::ZERO, observer.next()).await;
     assert!(observation.is_err(), "{observation:?}");

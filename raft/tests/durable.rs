@@ -7,17 +7,16 @@ mod store;
 
 use std::io::{self, Read};
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::sessions::{Session, SessionStateMachine};
-use raft::storage::{DataDirectory, LogOptions, MemoryLog};
+use raft::storage::{DataDirectory, LogOptions};
 use raft::transport::MemoryNetwork;
 use raft::{Checkpoint, Config, Configuration, Raft, Server, SnapshotWriter, StartError, StateMachine};
 
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, address};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, address, process, run_in_own_process};
 use store::Store;
 
 type Hook = Arc<dyn Fn(&'static str) -> io::Result<()> + Send + Sync>;
@@ -84,6 +83,7 @@ async fn start(dir: &Path, database: &str, hook: Hook) -> Result<Raft, server::E
 
 #[tokio::test]
 async fn restart_skips_restore_and_replay_but_keeps_sessions() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     let mut session = Session::open(&raft).await.unwrap();
@@ -105,6 +105,7 @@ async fn restart_skips_restore_and_replay_but_keeps_sessions() {
 
 #[tokio::test]
 async fn failed_apply_stops_server_and_repeats_after_restart() {
+    run_in_own_process!();
     for failing in ["apply", "commit"] {
         let dir = tempfile::tempdir().unwrap();
         let raft = start(dir.path(), "db", recording_hook(failing).0).await.unwrap();
@@ -124,6 +125,7 @@ async fn failed_apply_stops_server_and_repeats_after_restart() {
 
 #[tokio::test]
 async fn database_without_log_is_rejected() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
@@ -138,6 +140,7 @@ async fn database_without_log_is_rejected() {
 
 #[tokio::test]
 async fn forced_recovery_applies_nothing_twice() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
@@ -180,51 +183,27 @@ async fn run_until_crash(dir: &Path, crash_step: usize) -> Result<(), server::Er
 
 /// Restarts the server and returns its state with the sessions.
 async fn state_after_restart(dir: &Path, database: &str) -> Vec<u8> {
-    let machine = Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&dir.join(database)).unwrap())));
-    let raft = server::start(dir, SharedMachine(Arc::clone(&machine))).await.unwrap();
-    raft.shutdown().await;
+    let open = || SessionStateMachine::new(Store::open(&dir.join(database)).unwrap());
+    server::start(dir, open()).await.unwrap().shutdown().await;
+    let mut machine = open();
+    machine.load_checkpoint().unwrap();
     let mut state = Vec::new();
-    machine.lock().unwrap().snapshot()(&mut state).unwrap();
+    machine.snapshot()(&mut state).unwrap();
     state
-}
-
-/// Lets the test inspect a state machine that the server owns.
-struct SharedMachine(Arc<Mutex<SessionStateMachine<Store>>>);
-
-impl StateMachine for SharedMachine {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.0.lock().unwrap().apply(commands)
-    }
-
-    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
-        self.0.lock().unwrap().load_checkpoint()
-    }
-
-    fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
-        self.0.lock().unwrap().commit_checkpoint(checkpoint)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        self.0.lock().unwrap().snapshot()
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.0.lock().unwrap().restore(state)
-    }
 }
 
 /// The test runs itself as a child process that crashes. The database must then equal one rebuilt from the log.
 #[tokio::test]
 async fn crash_at_any_step_applies_commands_exactly_once() {
-    const NAME: &str = "durable::crash_at_any_step_applies_commands_exactly_once";
+    run_in_own_process!();
     if let (Ok(crash_step), Some(dir)) = (std::env::var("CRASH_AT"), std::env::var_os("CRASH_IN")) {
         return run_until_crash(dir.as_ref(), crash_step.parse().unwrap()).await.unwrap();
     }
     let mut printed = String::new();
     for crash_step in 0.. {
         let dir = tempfile::tempdir().unwrap();
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["--exact", NAME, "--nocapture"]).current_dir(dir.path());
+        let mut child = process::this_test();
+        child.current_dir(dir.path());
         let output =
             child.env("CRASH_AT", crash_step.to_string()).env("CRASH_IN", dir.path()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
@@ -244,23 +223,19 @@ async fn crash_at_any_step_applies_commands_exactly_once() {
 
 /// A restore that failed is repeated at the next start, and only at that one, although `restore_on_start` is off. This
 /// state machine has no checkpoints.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_restore_repeats_once_without_restore_on_start() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
     let leader = &cluster.leader().await.raft;
     leader.propose("one").await.unwrap();
     leader.snapshot().await.unwrap();
 
-    let (recorder, log, dir) = (CommandRecorder::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
+    let recorder = CommandRecorder::default();
+    let stores = Stores::on_disk();
     let follower = async |network: &MemoryNetwork, hook| {
-        Raft::builder("b", HookedMachine(recorder.clone(), hook))
-            .config(Config { restore_on_start: false, ..Config::default() })
-            .log_store(log.clone())
-            .snapshots(raft::storage::FileSnapshots::open(dir.path(), 2).unwrap())
-            .transport(network.transport(address("b")))
-            .start()
-            .await
-            .unwrap()
+        let builder = stores.builder("b", HookedMachine(recorder.clone(), hook));
+        let builder = builder.config(Config { restore_on_start: false, ..Config::default() });
+        builder.transport(network.transport(address("b"))).start().await.unwrap()
     };
     let failing = follower(&cluster.network, recording_hook("restore").0).await;
     leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();

@@ -1,4 +1,4 @@
-//! `raft::election` over an in-memory network that encodes messages as JSON.
+//! `raft::election` over an in-memory network that encodes messages as JSON. Its driver reads the system clock.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft::election::{Election, ElectionConfig, ElectionError, ElectionRpc, Request, Response, Role};
 use tokio::sync::mpsc;
 
-use crate::support::wait_until;
+use crate::support::{TIMEOUT, wait_until};
 
 #[derive(Clone, Default)]
 struct JsonNetwork(Arc<Mutex<BTreeMap<String, Election>>>);
@@ -28,7 +28,8 @@ fn start(network: &JsonNetwork, id: &str, peers: &[&str]) -> Election {
     let mut config = ElectionConfig::new(id, peers.iter().copied());
     config.heartbeat_timeout = Duration::from_millis(500);
     config.election_timeout = Duration::from_millis(500);
-    config.leader_quorum_timeout = Duration::from_secs(1);
+    // A leader stays, however late the responses are.
+    config.leader_quorum_timeout = TIMEOUT;
     let election = Election::start(config, network.clone()).unwrap();
     network.0.lock().unwrap().insert(id.to_owned(), election.clone());
     election

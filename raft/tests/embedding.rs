@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::{
-    Config, Executor, Leadership, ProposeError, Raft, ReadError, Role, SnapshotError, SnapshotWriter,
-    StateMachine, TransferError,
+    Config, Leadership, ProposeError, Raft, ReadError, Role, SnapshotError, SnapshotWriter, StateMachine,
+    TransferError,
 };
 use tokio::runtime::Handle;
 
 use crate::support::{
-    Cluster, CommandRecorder, TIMEOUT, address, memory_builder, start_single, with_timeout,
+    Cluster, CommandRecorder, TIMEOUT, address, memory_builder, no_elections, start_single, with_timeout,
 };
 
 /// Exits the process after [`TIMEOUT`] unless the result is dropped. Uses a thread, because timers do not fire on a
@@ -30,12 +30,13 @@ fn watchdog(what: &'static str) -> std::sync::mpsc::Sender<()> {
     guard
 }
 
-async fn start(executor: Executor) -> Raft {
-    start_single(memory_builder("a", CommandRecorder::default()).executor(executor).seed(1)).await
+async fn start() -> Raft {
+    start_single(memory_builder("a", CommandRecorder::default())).await
 }
 
 /// Checks that neither calls nor other subscribers block while metrics are borrowed.
-async fn assert_borrow_does_not_block(raft: Raft) {
+async fn assert_borrow_does_not_block() {
+    let raft = start().await;
     let _watchdog = watchdog("a call while metrics are borrowed");
     let (first, second) = (raft.metrics(), raft.metrics());
     let (mut watch, mut leadership) = (raft.metrics(), raft.leadership());
@@ -65,50 +66,38 @@ async fn assert_borrow_does_not_block(raft: Raft) {
 
 #[tokio::test]
 async fn borrowed_metrics_do_not_block() {
-    assert_borrow_does_not_block(start(Executor::threads()).await).await;
+    assert_borrow_does_not_block().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn borrowed_metrics_do_not_block_multi_threaded() {
-    assert_borrow_does_not_block(start(Executor::threads()).await).await;
+    assert_borrow_does_not_block().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn borrowed_metrics_do_not_block_with_paused_clock() {
-    assert_borrow_does_not_block(start(Executor::tasks(|_| Duration::ZERO)).await).await;
+    assert_borrow_does_not_block().await;
 }
 
 #[tokio::test]
 async fn completed_transfer_is_visible_in_metrics() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], no_elections()).await;
     for _ in 0..20 {
         let old = cluster.leader().await.raft.clone();
         let (mut watch, mut leadership) = (old.metrics(), old.leadership());
         watch.mark_unchanged();
         assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
-        if old.transfer_leadership(None).await.is_ok() {
-            assert_ne!(watch.borrow().role, Role::Leader);
-            assert_ne!(old.metrics().borrow().role, Role::Leader);
-            assert!(!matches!(old.leadership().next().await, Some(Leadership::Leader { .. })));
-            assert!(matches!(leadership.next().await, Some(Leadership::Follower { .. })));
-        }
+        old.transfer_leadership(None).await.unwrap();
+        assert_ne!(watch.borrow().role, Role::Leader);
+        assert_ne!(old.metrics().borrow().role, Role::Leader);
+        assert!(!matches!(old.leadership().next().await, Some(Leadership::Leader { .. })));
+        assert!(matches!(leadership.next().await, Some(Leadership::Follower { .. })));
     }
 }
 
 #[tokio::test]
-async fn not_leader_error_is_visible_in_metrics() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let old = cluster.leader().await;
-    let watch = old.raft.metrics();
-    cluster.network.isolate(address(old.id));
-    while !matches!(old.raft.verify_leader().await, Err(ReadError::NotLeader { .. })) {}
-    assert_ne!(watch.borrow().role, Role::Leader);
-    assert!(matches!(old.raft.propose("x").await, Err(ProposeError::NotLeader { .. })));
-}
-
-#[tokio::test]
 async fn stopped_server_reports_follower_role() {
-    let raft = start(Executor::threads()).await;
+    let raft = start().await;
     let (mut watch, mut leadership) = (raft.metrics(), raft.leadership());
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
     raft.shutdown().await;
@@ -127,7 +116,7 @@ async fn stopped_server_reports_follower_role() {
 }
 
 /// The target is isolated, so the transfer times out.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn proposals_wait_out_failed_transfer() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
@@ -152,7 +141,7 @@ async fn proposals_wait_out_failed_transfer() {
     assert_eq!(leader.commands(), ["first", "second"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn proposal_during_transfer_is_redirected_to_target() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for number in 0..20 {
@@ -162,10 +151,9 @@ async fn proposal_during_transfer_is_redirected_to_target() {
         let write = old.raft.propose(number.to_string());
         let (transfer, write) =
             with_timeout("the transfer and the write", async { tokio::join!(transfer, write) }).await;
-        if transfer.is_ok() {
-            let Err(ProposeError::NotLeader { leader: Some(leader) }) = write else { panic!("{write:?}") };
-            assert_eq!(leader.id, target.id.into());
-        }
+        assert_eq!(transfer, Ok(()));
+        let Err(ProposeError::NotLeader { leader: Some(leader) }) = write else { panic!("{write:?}") };
+        assert_eq!(leader.id, target.id.into());
     }
 }
 

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::RESTARTABLE_ADDRESS;
+
 fn example(name: &str) -> Command {
     let mut path = std::env::current_exe().unwrap();
     path.pop();
@@ -95,7 +97,7 @@ fn wait_for_agreement(processes: &BTreeMap<String, Process>) -> String {
 
 #[test]
 fn election_processes_replace_killed_leader() {
-    let bind_free_port = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let bind_free_port = || TcpListener::bind(RESTARTABLE_ADDRESS).unwrap();
     let peers = [bind_free_port(), bind_free_port(), bind_free_port()]
         .map(|port| port.local_addr().unwrap().to_string());
     let mut processes: BTreeMap<_, _> =

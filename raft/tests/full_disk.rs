@@ -8,7 +8,7 @@ use raft::Config;
 use crate::support::storage::{disk, open_log};
 use crate::support::{CommandRecorder, NEVER, memory_builder, start_single};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn proposal_waits_for_disk_space() {
     let fs = disk();
     let recorder = CommandRecorder::default();

@@ -27,6 +27,7 @@ use serde_json::Value;
 #[path = "../fuzz/bodies.rs"]
 mod bodies;
 
+use crate::support::run_in_own_process;
 use bodies::{Notes, Random, STATE, TARGETS, snapshot_of, waiting};
 
 /// Mutations per file. Takes a second or two in total in a debug build.
@@ -329,6 +330,7 @@ fn address_space_peak() -> Option<u64> {
 
 #[test]
 fn targets_survive_mutations_in_bounded_memory() {
+    run_in_own_process!();
     let mutations = std::env::var("FUZZ_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(MUTATIONS);
     let corpus = committed_corpus();
     let before = address_space_peak();

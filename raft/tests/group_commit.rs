@@ -2,15 +2,15 @@
 //! `tests/simulation/catalogue.md`).
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use raft::core::EntryKind;
 use raft::storage::{LogStore, MemoryLog};
 use raft::testing::{Faults, Operation};
 use raft::{Config, ProposeError};
-use tokio::task::JoinSet;
 
-use crate::support::{CommandRecorder, Gate, GatedLog, memory_builder, start_single, with_timeout};
+use crate::support::{
+    CommandRecorder, Gate, GatedLog, RaftExt as _, memory_builder, start_single, with_timeout,
+};
 
 /// The commands stored in a log.
 fn commands(log: &MemoryLog) -> BTreeSet<String> {
@@ -30,53 +30,39 @@ async fn d02_failed_sync_fails_all_waiting_proposals() {
             .config(Config { append_entries_max: 8, ..Config::default() });
         let raft =
             start_single(builder.log_store(GatedLog(faults.store(log.clone()), write_gate.clone()))).await;
-        raft.propose("before").await.unwrap();
+        let mut last = raft.propose("before").await.unwrap().id.index.0;
 
         faults.fail(Operation::Write, writes_before_failure);
-        let mut waiting = JoinSet::new();
-        for burst in 0..6 {
+        let mut acknowledged = BTreeSet::from(["before".to_owned()]);
+        let mut refused = 0;
+        while faults.failed() == 0 {
+            let propose = |n| {
+                let command = format!("{last}.{n}");
+                raft.spawn(async move |raft| raft.propose(command.clone()).await.map(|_| command))
+            };
             // While the closed gate blocks one log write, the rest of the burst accumulates into the next.
             write_gate.close();
-            for n in 0..20 {
-                let raft = raft.clone();
-                let command = format!("{burst}.{n}");
-                waiting.spawn(async move { (command.clone(), raft.propose(command).await) });
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            let mut burst = vec![propose(0)];
+            write_gate.reached().await;
+            burst.extend((1..20).map(propose));
+            last += 20;
+            raft.wait_for("the burst", |metrics| metrics.last.index.0 == last).await;
             write_gate.open();
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        let mut acknowledged = BTreeSet::from(["before".to_owned()]);
-        let (mut refused, mut total) = (0, 121);
-        let collect_outcomes = async {
-            while let Some(done) = waiting.join_next().await {
-                let (command, outcome) = done.unwrap();
-                match outcome {
-                    Ok(_) => drop(acknowledged.insert(command)),
-                    Err(ProposeError::OutcomeUnknown) => refused += 1,
+            for proposal in burst {
+                match with_timeout("a proposal", proposal).await.unwrap() {
+                    Ok(command) => _ = acknowledged.insert(command),
                     Err(error) => {
-                        assert!(!error.may_be_applied(), "{error}");
+                        assert_eq!(error, ProposeError::OutcomeUnknown);
                         refused += 1;
                     }
                 }
             }
-        };
-        with_timeout("all proposals", collect_outcomes).await;
-        // On a slow machine the bursts may have needed too few writes to reach the fault.
-        while faults.failed() == 0 {
-            match raft.propose(format!("more {total}")).await {
-                Ok(_) => drop(acknowledged.insert(format!("more {total}"))),
-                Err(_) => refused += 1,
-            }
-            total += 1;
         }
         assert_eq!(faults.failed(), 1, "expected exactly one failed sync");
         let durable = commands(&log);
-        assert!(acknowledged.is_subset(&durable), "{:?}", acknowledged.difference(&durable));
-        assert_eq!(acknowledged.len() + refused, total);
-        assert!(refused > 0);
+        assert!(refused >= 19, "the failed write or the next should hold the rest of a burst: {refused}");
         assert_eq!(durable, acknowledged, "the log should hold exactly the acknowledged commands");
-        assert!(raft.metrics().borrow().storage_failed);
+        raft.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
         raft.propose("after").await.expect_err("the server should stay failed after the disk recovers");
         let applied: BTreeSet<String> = recorder.commands().into_iter().collect();
         assert_eq!(applied, acknowledged);

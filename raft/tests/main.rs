@@ -1,10 +1,13 @@
-//! The integration tests share one binary, so that they are linked once and their waits overlap. Three suites need a
-//! process of their own: `bad_input` measures resident memory, `fuzz_corpus` measures peak address space, and
-//! `instrumented` installs a global allocator and metrics recorder.
+//! The integration tests share one binary, so that they are compiled and linked once and their waits overlap.
+//!
+//! Servers run on virtual time in tests with `start_paused`. The other tests are about what only production has: threads,
+//! sockets, files, and the shortcuts that the driver takes with threads.
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
 mod support;
 
+#[cfg(unix)]
+mod bad_input;
 mod batches;
 mod clock_jumps;
 mod cluster;
@@ -19,21 +22,22 @@ mod examples;
 mod follower_reads;
 mod forged_requests;
 mod full_disk;
+mod fuzz_corpus;
 mod group_commit;
 mod handle;
-mod inline_apply;
 mod operations;
 mod sessions;
 mod shared_lease;
 mod snapshot_races;
 mod snapshot_streams;
-mod snapshot_thread;
 mod stalled_state_machine;
 mod storage_conformance;
 mod storage_crash;
 mod storage_repair;
 mod stream_layer;
 mod tcp_cluster;
+mod telemetry;
+mod threads;
 #[cfg(feature = "tls")]
 mod tls;
 mod wire_vectors;

@@ -3,29 +3,24 @@
 //! A command that is resent after a leader change must take effect once (R23 in `tests/simulation/catalogue.md`).
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
-use raft::core::Entry;
 use raft::sessions::{Session, SessionError, SessionRequest, SessionResponse, SessionStateMachine};
-use raft::{Config, Raft, SnapshotWriter, StateMachine};
+use raft::storage::LogStore;
+use raft::{Config, Raft};
 
-use crate::support::{
-    Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, bootstrap_all, with_timeout,
-};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, with_timeout};
 
-/// Starts three voters whose state machines wrap a `CommandRecorder`.
-async fn start_cluster<S: StateMachine>(machine: impl Fn(CommandRecorder) -> S) -> Cluster {
-    let mut cluster = Cluster::new(&[], Config::default()).await;
+/// Starts three voters whose state machines have sessions.
+async fn start_cluster() -> Cluster {
+    let mut cluster = Cluster::in_memory(Config::default());
     for id in ["a", "b", "c"] {
-        let configure = |builder| cluster.configure(id, builder);
-        let server = TestServer::start_with_machine(id, Stores::default(), &machine, configure).await;
-        cluster.servers.push(server);
+        let machine = CommandRecorder::default();
+        let stores = Stores::default();
+        let builder = cluster.builder(id, &stores, SessionStateMachine::new(machine.clone())).await;
+        cluster.servers.push(TestServer { id, raft: builder.start().await.unwrap(), machine, stores });
     }
-    bootstrap_all(&cluster.servers).await;
-    cluster
+    cluster.with_voters(&[]).await
 }
 
 /// Sends a request to `to`, and retries it on the current leader. Counts the unknown outcomes, and heals the network
@@ -55,9 +50,9 @@ async fn send(
 }
 
 /// The same request is sent to successive leaders until one responds.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn r23_request_applies_once_across_leader_changes() {
-    let cluster = start_cluster(SessionStateMachine::new).await;
+    let cluster = start_cluster().await;
     let mut session = Session::open(&cluster.leader().await.raft).await.unwrap();
     let mut unknown = 0;
     for n in 0..12 {
@@ -86,50 +81,32 @@ async fn r23_request_applies_once_across_leader_changes() {
     }
 }
 
-/// Records every command before it is applied, as a proxy could record requests.
-struct RecordingMachine<S>(S, Arc<Mutex<Vec<Entry>>>);
-
-impl<S: StateMachine> StateMachine for RecordingMachine<S> {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.1.lock().unwrap().extend(commands.iter().cloned());
-        self.0.apply(commands)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        self.0.snapshot()
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.0.restore(state)
-    }
-}
-
 /// A faulty proxy sends every request to the leader three times at once, and replays it later, even after a leader
 /// change.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn r23_duplicated_and_delayed_requests_apply_once() {
-    let recorded = Arc::new(Mutex::new(Vec::new()));
-    let cluster =
-        start_cluster(|recorder| RecordingMachine(SessionStateMachine::new(recorder), Arc::clone(&recorded)))
-            .await;
+    let cluster = start_cluster().await;
     let mut session = Session::open(&cluster.leader().await.raft).await.unwrap();
+    let last_entry =
+        |server: &TestServer| server.stores.log.clone().recover().unwrap().entries.pop().unwrap();
+    let mut earlier = vec![last_entry(cluster.leader().await)];
     for n in 0..8 {
-        let to = cluster.leader().await.raft.clone();
+        let leader = cluster.leader().await;
+        let to = leader.raft.clone();
         let request = session.request(format!("{n}"));
         let results = tokio::join!(request.send(&to), request.send(&to), request.send(&to));
         for result in [results.0, results.1, results.2] {
             assert_eq!(result.unwrap().response, n.to_string(), "wrong position");
         }
+        earlier.push(last_entry(leader));
         if n % 4 == 3 {
             with_timeout("a change of leader", to.transfer_leadership(None)).await.unwrap();
         }
-        let earlier: Vec<Entry> = recorded.lock().unwrap().clone();
         let to = cluster.leader().await.raft.clone();
-        for entry in earlier {
+        for entry in earlier.clone() {
             let late = to.propose_with(entry.data, entry.extensions);
             // The replay opens a session, is a duplicate, or is outdated. Its effect on the state is checked below.
             with_timeout("a late request", late).await.unwrap();
-            recorded.lock().unwrap().clear();
         }
     }
     let to = cluster.leader().await.raft.clone();
@@ -141,9 +118,9 @@ async fn r23_duplicated_and_delayed_requests_apply_once() {
 }
 
 /// The control case: without sessions, the same retries apply commands twice.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retry_without_session_may_apply_twice() {
-    let cluster = start_cluster(|recorder| recorder).await;
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let mut has_duplicate = false;
     for n in 0..20 {
         let mut to = cluster.leader().await.raft.clone();
@@ -156,7 +133,7 @@ async fn retry_without_session_may_apply_twice() {
             to = cluster.leader().await.raft.clone();
         }
         to.barrier().await.unwrap();
-        let applied = cluster.servers.iter().find(|server| server.raft.id() == to.id()).unwrap().commands();
+        let applied = cluster[to.id().as_str()].commands();
         has_duplicate = applied.iter().collect::<BTreeSet<_>>().len() < applied.len();
         if has_duplicate {
             break;

@@ -4,34 +4,24 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use raft::transport::MemoryNetwork;
-use raft::{Config, Configuration, Executor, LeaseRead, Operation, Raft, ReadError, Server};
+use raft::{Config, Executor, LeaseRead, Operation, Raft, RaftBuilder, ReadError};
 
-use crate::support::{CommandRecorder, RaftExt as _, memory_builder};
+use crate::support::{Cluster, CommandRecorder, Stores};
 
 const APPLY_TIME: Duration = Duration::from_millis(100);
 
 /// Starts three servers. The first is the leader, and has served a lease read that later ones can share.
 async fn cluster() -> Vec<Raft> {
-    let (network, ids) = (MemoryNetwork::new(), ["a", "b", "c"]);
-    let mut servers = Vec::new();
-    for id in ids {
-        // Only the leader's state machine is slow.
-        let delay = move |operation| {
-            if id == "a" && operation == Operation::Apply { APPLY_TIME } else { Duration::ZERO }
-        };
-        let builder = memory_builder(id, CommandRecorder::default())
-            .config(Config { lease_reads: true, ..Config::default() })
-            .transport(network.transport(id))
-            .executor(Executor::tasks(delay));
-        servers.push(builder.start().await.unwrap());
-    }
+    let mut cluster = Cluster::in_memory(Config { lease_reads: true, ..Config::default() });
+    // Only the leader's state machine is slow.
+    let delay = |operation| if operation == Operation::Apply { APPLY_TIME } else { Duration::ZERO };
+    let slow = |builder: RaftBuilder| builder.executor(Executor::tasks(delay));
+    cluster.add_with("a", Stores::default(), CommandRecorder::default(), slow).await;
+    let cluster = cluster.with_voters(&["b", "c"]).await;
+    let servers: Vec<Raft> = cluster.servers.into_iter().map(|server| server.raft).collect();
     let leader = &servers[0];
-    leader.bootstrap(Configuration::new(vec![Server::voter("a", "a")])).await.unwrap();
-    leader.wait_until_ready().await;
-    for id in &ids[1..] {
-        leader.add_voter((*id).into(), (*id).into(), None).await.unwrap();
-    }
+    // Heartbeats grant the lease, and advertise follower reads.
+    tokio::time::sleep(APPLY_TIME).await;
     leader.barrier().await.unwrap();
     assert!(leader.lease_read().await.unwrap().is_by_lease());
     assert!(try_shared_read(leader).is_some_and(|read| read.is_valid()));

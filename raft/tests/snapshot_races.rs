@@ -1,58 +1,25 @@
 //! Snapshots that race with a leader change, another snapshot, a panic or a shutdown.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::core::{
-    Entry, EntryKind, ExpectedPeer, Features, HardState, Peer, Request, Response, Sequence, SnapshotMeta,
-    WriteId,
-};
-use raft::storage::{
-    DataDirectory, LogOptions, LogStore, MemoryLog, MemorySnapshots, SnapshotSink, SnapshotStore,
-    StorageError,
-};
-use raft::transport::{Inbox, Incoming, MemoryNetwork, MemoryTransport, Responder, SnapshotState, Transport};
-use raft::{
-    Config, Configuration, EntryId, Executor, LogIndex, Raft, RestoreError, Role, ServerAddress, ServerId,
-    SnapshotError, SnapshotWriter, StateMachine, Term,
-};
+use raft::core::{Entry, EntryKind, Features, Peer, Request, Response, SnapshotMeta};
+use raft::storage::{DataDirectory, LogOptions, MemorySnapshots, SnapshotSink, SnapshotStore, StorageError};
+use raft::transport::{Incoming, Responder, SnapshotState};
+use raft::{Config, Configuration, EntryId, LogIndex, Raft, RestoreError, Role, SnapshotError, Term};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use crate::support::{
-    CommandRecorder, Gate, RaftExt as _, address, steady_clock, voters, wait_until, with_timeout,
+    Cluster, CommandRecorder, Gate, HookedTransport, RaftExt as _, Stores, TestServer, address,
+    memory_builder, run_in_own_process, start_single, voters, wait_until, with_timeout,
 };
 
-/// A transport through which a test injects requests from any peer.
-#[derive(Clone)]
-struct InjectingTransport {
-    inner: MemoryTransport,
-    inbox: Arc<Mutex<Option<Inbox>>>,
-    /// Outgoing snapshots, collected here instead of being sent if `captures_snapshots` is set.
-    captured_snapshots: Arc<Mutex<Vec<SnapshotState>>>,
-    captures_snapshots: bool,
-    panics: Arc<AtomicBool>,
-}
-
-impl InjectingTransport {
-    fn new(network: &MemoryNetwork, id: &str) -> Self {
-        Self {
-            inner: network.transport(address(id)),
-            inbox: Arc::default(),
-            captured_snapshots: Arc::default(),
-            captures_snapshots: false,
-            panics: Arc::default(),
-        }
-    }
-
-    fn inject(&self, incoming: Incoming) {
-        let inbox = self.inbox.lock().unwrap().clone().unwrap();
-        assert!(inbox.try_send(incoming).is_ok(), "the inbox is full");
-    }
-
+/// Requests from forged peers.
+impl HookedTransport {
     async fn request(&self, from: &str, request: Request) -> Option<Response> {
         let (responder, response) = Responder::new();
         // Like hashicorp/raft, the injected sender names no expected receiver.
@@ -107,47 +74,6 @@ impl InjectingTransport {
     }
 }
 
-impl Transport for InjectingTransport {
-    fn start(&self, local: Peer, inbox: Inbox) {
-        *self.inbox.lock().unwrap() = Some(inbox.clone());
-        self.inner.start(local, inbox);
-    }
-
-    fn local_address(&self) -> ServerAddress {
-        self.inner.local_address()
-    }
-
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
-        assert!(!self.panics.load(Ordering::Relaxed), "injected panic");
-        self.inner.send(to, sequence, request, expected_peer);
-    }
-
-    fn send_snapshot(
-        &self,
-        to: &Peer,
-        sequence: Sequence,
-        request: Request,
-        expected_peer: ExpectedPeer,
-        state: SnapshotState,
-        checksum: Option<u64>,
-    ) {
-        if self.captures_snapshots {
-            self.captured_snapshots.lock().unwrap().push(state);
-        } else {
-            self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
-        }
-    }
-
-    fn retain(&self, members: &[ServerId]) {
-        self.inner.retain(members);
-    }
-
-    fn shutdown(&self) {
-        *self.inbox.lock().unwrap() = None;
-        self.inner.shutdown();
-    }
-}
-
 /// An in-memory snapshot store that blocks, fails or panics on demand.
 #[derive(Clone, Default)]
 struct FaultySnapshots {
@@ -156,16 +82,8 @@ struct FaultySnapshots {
     remove_gate: Gate,
     panics: Arc<AtomicBool>,
     remove_fails: Arc<AtomicBool>,
-    /// Set when a snapshot is fully written and about to become durable.
-    finish_started: Arc<AtomicBool>,
     /// Makes stored snapshots unreadable until the next one is stored.
     damaged: Arc<AtomicBool>,
-}
-
-impl FaultySnapshots {
-    fn latest_index(&self) -> Option<LogIndex> {
-        self.inner.latest().unwrap().map(|meta| meta.last.index)
-    }
 }
 
 impl SnapshotStore for FaultySnapshots {
@@ -208,65 +126,46 @@ impl Write for FaultySink {
 
 impl SnapshotSink for FaultySink {
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
-        self.1.finish_started.store(true, Ordering::Relaxed);
         self.1.finish_gate.wait();
         self.1.damaged.store(false, Ordering::Relaxed);
         self.0.finish()
     }
 }
 
-/// A `CommandRecorder` whose snapshot writer blocks while the gate is closed.
-#[derive(Clone, Default)]
-struct SlowWriter {
-    recorder: CommandRecorder,
-    gate: Gate,
-    snapshot_started: Arc<AtomicBool>,
+fn cluster() -> Cluster {
+    Cluster::in_memory(Config { trailing_logs: 0, ..Config::default() })
 }
 
-impl StateMachine for SlowWriter {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.recorder.apply(commands)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let (writer, gate) = (self.recorder.snapshot(), self.gate.clone());
-        self.snapshot_started.store(true, Ordering::Relaxed);
-        Box::new(move |out| {
-            gate.wait();
-            writer(out)
-        })
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.recorder.restore(state)
-    }
-}
-
+/// Starts a server with the log of `stores`. Also returns its transport and state machine.
 async fn start(
-    id: &str,
-    machine: impl StateMachine,
-    log: impl LogStore,
+    cluster: &Cluster,
+    id: &'static str,
+    stores: &Stores,
     snapshots: impl SnapshotStore,
-    transport: impl Transport,
-) -> Raft {
-    Raft::builder(id, machine)
-        .config(Config { trailing_logs: 0, ..Config::default() })
-        .log_store(log)
-        .snapshots(snapshots)
-        .transport(transport)
-        .executor(Executor::threads().with_clock(steady_clock()))
-        .start()
-        .await
-        .unwrap()
+) -> (Raft, HookedTransport, CommandRecorder) {
+    let transport = HookedTransport::new(&cluster.network, id);
+    let recorder = CommandRecorder::default();
+    let builder = cluster.builder(id, stores, recorder.clone()).await.snapshots(snapshots);
+    (builder.transport(transport.clone()).start().await.unwrap(), transport, recorder)
 }
 
-async fn start_empty(id: &str, machine: impl StateMachine, transport: impl Transport) -> Raft {
-    start(id, machine, MemoryLog::new(), MemorySnapshots::default(), transport).await
+async fn start_follower(stores: &Stores) -> (Raft, HookedTransport, CommandRecorder) {
+    start(&cluster(), "f", stores, stores.snapshots.clone()).await
 }
 
-async fn bootstrap_and_lead(raft: &Raft, ids: &[&str]) {
-    raft.bootstrap(voters(ids)).await.unwrap();
-    raft.wait_until_ready().await;
+/// Starts the only voter, `a`.
+async fn start_leader(
+    cluster: &Cluster,
+    snapshots: &FaultySnapshots,
+) -> (Raft, HookedTransport, CommandRecorder) {
+    let server = start(cluster, "a", &Stores::default(), snapshots.clone()).await;
+    server.0.bootstrap(voters(&["a"])).await.unwrap();
+    server.0.wait_until_ready().await;
+    server
+}
+
+fn latest(snapshots: &MemorySnapshots) -> Option<EntryId> {
+    snapshots.latest().unwrap().map(|meta| meta.last)
 }
 
 /// The voters: the old leader `l`, the next leader `m`, and the follower under test `f`.
@@ -297,11 +196,8 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
 /// the log with it.
 #[tokio::test]
 async fn late_snapshot_from_old_leader_is_removed() {
-    let (log, snapshots, recorder) =
-        (MemoryLog::new(), MemorySnapshots::default(), CommandRecorder::default());
-    let network = MemoryNetwork::new();
-    let injector = InjectingTransport::new(&network, "f");
-    let raft = start("f", recorder.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    let stores = Stores::default();
+    let (raft, injector, recorder) = start_follower(&stores).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
     let (chunks, response) = injector.install("l", 5, &meta(5, 1000, "late\n"));
     chunks.send(Ok(Bytes::from_static(b"la"))).await.unwrap();
@@ -310,41 +206,30 @@ async fn late_snapshot_from_old_leader_is_removed() {
     drop(chunks);
     let response = with_timeout("the response", response).await.unwrap();
     assert!(matches!(response, Response::InstallSnapshot { success: false, .. }), "{response:?}");
-    wait_until("the removal", || snapshots.latest().unwrap().is_none()).await;
+    wait_until("the removal", || latest(&stores.snapshots).is_none()).await;
     // The new leader's snapshot is still installed.
     injector.install_whole("m", 6, &meta(6, 2000, "new\n"), "new\n").await;
     wait_until("the state", || recorder.commands() == ["new"]).await;
     raft.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn late_snapshot_stored_before_crash_is_skipped() {
     // The snapshot is contradicted by an entry before its last index, or by one at that index.
     for entries_after in [1, 2000] {
-        let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
         let mut all = entries();
         all.extend((3..3 + entries_after).map(|index| command(6, index)));
         let last = all.last().unwrap().id;
-        let hard_state = HardState { term: Term(6), ..HardState::default() };
-        let write = raft::core::Write {
-            id: WriteId(1),
-            hard_state: Some(hard_state),
-            entries: all,
-            ..raft::core::Write::default()
-        };
-        log.write(&[write]).unwrap();
-        let stored = [meta(5, 2, "right\n"), meta(5, 1000, "late\n"), meta(5, 1001, "later\n")];
-        for (meta, state) in stored.iter().zip(["right\n", "late\n", "later\n"]).take(2) {
-            let mut sink = snapshots.create(meta).unwrap();
+        let stores = Stores::with_log(6, all);
+        for (index, state) in [(2, "right\n"), (1000, "late\n")] {
+            let mut sink = stores.snapshots.create(&meta(5, index, state)).unwrap();
             sink.write_all(state.as_bytes()).unwrap();
             sink.finish().unwrap();
         }
-        let recorder = CommandRecorder::default();
-        let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-        let raft = start("f", recorder.clone(), log, snapshots.clone(), injector).await;
+        let (raft, _, recorder) = start_follower(&stores).await;
         assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
         assert_eq!(recorder.commands(), ["right"]);
-        assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
+        assert_eq!(latest(&stores.snapshots), Some(EntryId::new(5, 2)));
         raft.shutdown().await;
     }
 }
@@ -352,10 +237,8 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
 /// No other server has the restored state, and the new leader's log and snapshot end before it.
 #[tokio::test]
 async fn uncommitted_restore_yields_to_leader_state() {
-    let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (recorder, network) = (CommandRecorder::default(), MemoryNetwork::new());
-    let injector = InjectingTransport::new(&network, "f");
-    let raft = start("f", recorder.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    let stores = Stores::default();
+    let (raft, injector, recorder) = start_follower(&stores).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
     raft.snapshot().await.unwrap();
     injector.install_whole("l", 6, &meta(6, 118, "restored\n"), "restored\n").await;
@@ -376,51 +259,43 @@ async fn uncommitted_restore_yields_to_leader_state() {
     wait_until("the next command", || recorder.commands() == ["right", "3@91"]).await;
     raft.shutdown().await;
 
-    let recorder = CommandRecorder::default();
-    let raft =
-        start("f", recorder.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
+    let (raft, _, recorder) = start_follower(&stores).await;
     wait_until("the state after the restart", || recorder.commands() == ["right", "3@91"]).await;
-    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
+    assert_eq!(latest(&stores.snapshots), Some(EntryId::new(5, 2)));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn newer_leader_snapshot_preempts_older_transfer() {
-    let (snapshots, recorder) = (MemorySnapshots::default(), CommandRecorder::default());
-    let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-    let raft = start("f", recorder.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
+    let stores = Stores::default();
+    let (raft, injector, recorder) = start_follower(&stores).await;
     let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
     older.send(Ok(Bytes::from_static(b"o"))).await.unwrap();
-    let (newer, response) = injector.install("m", 6, &meta(6, 900, "new\n"));
-    newer.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
-    drop(newer);
-    let response = with_timeout("the response", response).await.unwrap();
-    assert!(matches!(response, Response::InstallSnapshot { success: true, .. }), "{response:?}");
+    injector.install_whole("m", 6, &meta(6, 900, "new\n"), "new\n").await;
     assert!(with_timeout("the older transfer to fail", older_response).await.is_err());
     assert!(older.is_closed());
     wait_until("the state", || recorder.commands() == ["new"]).await;
-    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(6, 900)));
+    assert_eq!(latest(&stores.snapshots), Some(EntryId::new(6, 900)));
     raft.shutdown().await;
 }
 
 /// Returns a single-voter leader, its transport, a non-voter, and the reader of the snapshot being sent to the
 /// non-voter.
-async fn start_snapshot_transfer() -> (Raft, InjectingTransport, Raft, SnapshotState) {
-    let network = MemoryNetwork::new();
-    let injector = InjectingTransport { captures_snapshots: true, ..InjectingTransport::new(&network, "a") };
-    let raft = start_empty("a", CommandRecorder::default(), injector.clone()).await;
-    bootstrap_and_lead(&raft, &["a"]).await;
+async fn start_snapshot_transfer() -> (Raft, HookedTransport, TestServer, SnapshotState) {
+    let cluster = cluster();
+    let (raft, injector, _) = start_leader(&cluster, &FaultySnapshots::default()).await;
+    injector.set_filter(|_, _, request| !matches!(request, Request::InstallSnapshot { .. }));
     raft.propose("x".repeat(1000)).await.unwrap();
     raft.snapshot().await.unwrap();
-    let nonvoter = start_empty("n", CommandRecorder::default(), network.transport(address("n"))).await;
+    let nonvoter = cluster.start("n", Stores::default()).await;
     raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
-    wait_until("a snapshot", || !injector.captured_snapshots.lock().unwrap().is_empty()).await;
-    let mut state = injector.captured_snapshots.lock().unwrap().remove(0);
+    wait_until("a snapshot", || !injector.dropped_snapshots.lock().unwrap().is_empty()).await;
+    let mut state = injector.dropped_snapshots.lock().unwrap().remove(0);
     assert_eq!(state.read(&mut [0; 10]).unwrap(), 10);
     (raft, injector, nonvoter, state)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deposed_leader_aborts_outgoing_snapshots() {
     let (raft, injector, _nonvoter, mut state) = start_snapshot_transfer().await;
     let term = raft.metrics().borrow().term;
@@ -432,7 +307,7 @@ async fn deposed_leader_aborts_outgoing_snapshots() {
 }
 
 /// Committing the restore may need the very server that is still receiving the old state.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_aborts_outgoing_snapshots() {
     let (raft, _injector, _nonvoter, mut state) = start_snapshot_transfer().await;
     let user_snapshot = meta(3, 500, "new\n");
@@ -453,15 +328,11 @@ impl Read for PanickingReader {
 #[tokio::test]
 async fn panic_while_storing_snapshot_is_recoverable() {
     let store = FaultySnapshots::default();
-    let network = MemoryNetwork::new();
-    let raft =
-        start("a", CommandRecorder::default(), MemoryLog::new(), store.clone(), network.transport("a:1"))
-            .await;
-    bootstrap_and_lead(&raft, &["a"]).await;
+    let (raft, ..) = start_leader(&cluster(), &store).await;
     raft.propose("x").await.unwrap();
     let user_snapshot = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
     let refused = with_timeout("the restore", raft.restore(user_snapshot.clone(), PanickingReader)).await;
-    assert!(matches!(&refused, Err(error) if error.to_string().contains("injected panic")), "{refused:?}");
+    assert!(matches!(refused, Err(RestoreError::Storage(StorageError::Io { .. }))), "{refused:?}");
     with_timeout("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
 
     store.panics.store(true, Ordering::Relaxed);
@@ -475,9 +346,7 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     with_timeout("the snapshot", raft.snapshot()).await.unwrap();
     raft.shutdown().await;
 
-    let injector = InjectingTransport::new(&network, "f");
-    let raft =
-        start("f", CommandRecorder::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+    let (raft, injector, _) = start(&cluster(), "f", &Stores::default(), store.clone()).await;
     store.panics.store(true, Ordering::Relaxed);
     let (_chunks, response) = injector.install("l", 50, &meta(50, 1000, "x"));
     assert!(with_timeout("the response", response).await.is_err());
@@ -486,13 +355,10 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     raft.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn server_with_panicked_task_reports_shutdown() {
-    let network = MemoryNetwork::new();
-    let injector = InjectingTransport::new(&network, "a");
-    let raft = start_empty("a", CommandRecorder::default(), injector.clone()).await;
-    bootstrap_and_lead(&raft, &["a"]).await;
-    injector.panics.store(true, Ordering::Relaxed);
+    let (raft, injector, _) = start_leader(&cluster(), &FaultySnapshots::default()).await;
+    injector.set_filter(|_, _, _| panic!("injected panic"));
     let result = raft.add_nonvoter("n".into(), address("n").into(), None);
     assert!(with_timeout("the change", result).await.is_err());
     wait_until("the shutdown", || raft.stats().to_map()["state"] == "Shutdown").await;
@@ -502,22 +368,15 @@ async fn server_with_panicked_task_reports_shutdown() {
 /// A snapshot that is already being written lacks the commands acknowledged since it started, so it cannot be reused.
 #[tokio::test]
 async fn snapshot_includes_all_previously_acknowledged_commands() {
-    let machine = SlowWriter::default();
-    let network = MemoryNetwork::new();
-    let raft = start_empty("a", machine.clone(), network.transport(address("a"))).await;
-    bootstrap_and_lead(&raft, &["a"]).await;
+    let (raft, _, machine) = start_leader(&cluster(), &FaultySnapshots::default()).await;
     raft.propose("early").await.unwrap();
-    machine.gate.close();
-    let request_snapshot = || {
-        let raft = raft.clone();
-        tokio::spawn(async move { raft.snapshot().await })
-    };
-    let first = request_snapshot();
-    wait_until("the snapshot", || machine.snapshot_started.load(Ordering::Relaxed)).await;
+    machine.snapshot_gate.close();
+    let first = raft.spawn(async |raft| raft.snapshot().await);
+    machine.snapshot_gate.reached().await;
     let late = raft.propose("late").await.unwrap().id;
-    let second = request_snapshot();
+    let second = raft.spawn(async |raft| raft.snapshot().await);
     sleep(Duration::from_millis(50)).await;
-    machine.gate.open();
+    machine.snapshot_gate.open();
     let first = with_timeout("the first snapshot", first).await.unwrap().unwrap();
     let second = with_timeout("the second snapshot", second).await.unwrap().unwrap();
     assert!(first.last < late, "{first:?}");
@@ -525,25 +384,17 @@ async fn snapshot_includes_all_previously_acknowledged_commands() {
     raft.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pending_snapshot_request_ends_after_install() {
-    let recorder = CommandRecorder::default();
-    let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-    let gate = recorder.apply_gate.clone();
-    let raft = start_empty("f", recorder.clone(), injector.clone()).await;
+    let (raft, injector, recorder) = start_follower(&Stores::default()).await;
+    let gate = &recorder.apply_gate;
     gate.close();
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
-    raft.wait_for("the commit", |m| m.commit_index == LogIndex(2)).await;
-    let snapshot_task = tokio::spawn({
-        let raft = raft.clone();
-        async move { raft.snapshot().await }
-    });
+    gate.reached().await;
+    let snapshot_task = raft.spawn(async |raft| raft.snapshot().await);
     sleep(Duration::from_millis(50)).await;
     assert!(!snapshot_task.is_finished());
-    let (chunks, response) = injector.install("l", 5, &meta(5, 1000, "new\n"));
-    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
-    drop(chunks);
-    with_timeout("the response", response).await.unwrap();
+    injector.install_whole("l", 5, &meta(5, 1000, "new\n"), "new\n").await;
     gate.open();
     let result = with_timeout("the snapshot", snapshot_task).await.unwrap();
     assert!(matches!(result, Err(SnapshotError::NothingNew)), "{result:?}");
@@ -552,35 +403,23 @@ async fn pending_snapshot_request_ends_after_install() {
 }
 
 /// A snapshot writer keeps the directory locked, but a remaining handle does not.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn shutdown_releases_data_directory() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let mut directory = DataDirectory::open(dir.path()).unwrap();
-    let machine = SlowWriter::default();
-    let raft = start(
-        "a",
-        machine.clone(),
-        directory.log(LogOptions::default()).unwrap(),
-        directory.snapshots(2).unwrap(),
-        MemoryNetwork::new().transport(address("a")),
-    )
-    .await;
+    let machine = CommandRecorder::default();
+    let builder = memory_builder("a", machine.clone()).snapshots(directory.snapshots(2).unwrap());
+    let raft = start_single(builder.log_store(directory.log(LogOptions::default()).unwrap())).await;
     drop(directory);
-    bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
-    machine.gate.close();
-    let snapshot_task = tokio::spawn({
-        let raft = raft.clone();
-        async move { raft.snapshot().await }
-    });
-    wait_until("the snapshot", || machine.snapshot_started.load(Ordering::Relaxed)).await;
-    let stopping = tokio::spawn({
-        let raft = raft.clone();
-        async move { raft.shutdown().await }
-    });
+    machine.snapshot_gate.close();
+    let snapshot_task = raft.spawn(async |raft| raft.snapshot().await);
+    machine.snapshot_gate.reached().await;
+    let stopping = raft.spawn(async |raft| raft.shutdown().await);
     sleep(Duration::from_millis(100)).await;
     assert!(!stopping.is_finished(), "shutdown should wait for the snapshot writer");
-    machine.gate.open();
+    machine.snapshot_gate.open();
     with_timeout("the shutdown", stopping).await.unwrap();
     assert!(matches!(snapshot_task.await.unwrap(), Err(SnapshotError::Stopped)));
     DataDirectory::open(dir.path()).expect("the directory should be unlocked");
@@ -593,30 +432,25 @@ async fn shutdown_releases_data_directory() {
 async fn deposed_restore_fails_only_after_cleanup() {
     for removable in [true, false] {
         let store = FaultySnapshots::default();
-        let injector = InjectingTransport::new(&MemoryNetwork::new(), "a");
-        let raft =
-            start("a", CommandRecorder::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
-        bootstrap_and_lead(&raft, &["a"]).await;
+        let (raft, injector, _) = start_leader(&cluster(), &store).await;
         store.finish_gate.close();
         store.remove_gate.close();
         store.remove_fails.store(!removable, Ordering::Relaxed);
-        let restoring = tokio::spawn({
-            let raft = raft.clone();
-            let user_snapshot = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
-            async move { raft.restore(user_snapshot, &b"x\n"[..]).await }
-        });
-        wait_until("the restore", || store.finish_started.load(Ordering::Relaxed)).await;
+        let user_snapshot = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
+        let restoring = raft.spawn(async move |raft| raft.restore(user_snapshot, &b"x\n"[..]).await);
+        store.finish_gate.reached().await;
         let term = raft.metrics().borrow().term;
         injector.heartbeat("z", term.0 + 1).await;
         store.finish_gate.open();
-        wait_until("the snapshot", || store.latest_index().is_some()).await;
-        sleep(Duration::from_millis(100)).await;
+        store.remove_gate.reached().await;
+        assert!(latest(&store.inner).is_some());
+        sleep(Duration::from_millis(20)).await;
         assert!(!restoring.is_finished(), "the restore returned before its snapshot was removed");
         store.remove_gate.open();
         let result = with_timeout("the restore", restoring).await.unwrap();
         if removable {
             assert!(matches!(result, Err(RestoreError::NotLeader { .. })), "{result:?}");
-            assert_eq!(store.latest_index(), None);
+            assert_eq!(latest(&store.inner), None);
         } else {
             assert!(matches!(result, Err(RestoreError::OutcomeUnknown)), "{result:?}");
             wait_until("the failure", || raft.metrics().borrow().storage_failed).await;
@@ -626,28 +460,24 @@ async fn deposed_restore_fails_only_after_cleanup() {
 }
 
 /// No commands are applied in between, so a snapshot would normally be skipped as redundant.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damaged_snapshot_is_retaken_for_follower() {
-    let network = MemoryNetwork::new();
-    let mut servers = Vec::new();
-    for id in ["a", "b", "c"] {
-        let (store, recorder) = (FaultySnapshots::default(), CommandRecorder::default());
-        let raft =
-            start(id, recorder.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
-        servers.push((raft.await, store, recorder));
-    }
-    bootstrap_and_lead(&servers[0].0, &["a", "b", "c"]).await;
-    network.isolate(address("c"));
-    let leader = &servers[0].0;
+    let mut cluster = cluster();
+    let store = FaultySnapshots::default();
+    let machine = CommandRecorder::default();
+    cluster.add_with("a", Stores::default(), machine, |builder| builder.snapshots(store.clone())).await;
+    let cluster = cluster.with_voters(&["b", "c"]).await;
+    cluster.network.isolate(address("c"));
+    let leader = &cluster["a"].raft;
     for n in 0..10 {
         leader.propose(n.to_string()).await.unwrap();
     }
     let snapshot = leader.snapshot().await.unwrap();
     wait_until("the snapshot", || leader.metrics().borrow().snapshot_index == snapshot.last.index).await;
-    servers[0].1.damaged.store(true, Ordering::Relaxed);
-    network.heal();
-    wait_until("the state", || servers[2].2.commands().len() == 10).await;
-    for (raft, ..) in &servers {
-        raft.shutdown().await;
-    }
+    // Otherwise the leader keeps the entries for c.
+    leader.compact_log().await;
+    store.damaged.store(true, Ordering::Relaxed);
+    cluster.network.heal();
+    cluster.wait_for("the state", |server| server.machine.count() == 10).await;
+    assert!(!store.damaged.load(Ordering::Relaxed), "c caught up without a new snapshot");
 }

@@ -22,17 +22,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use crate::support::{
-    RESTARTABLE_ADDRESS, RaftExt as _, Stores, TestServer, bootstrap_all, read_to_end, wait_until,
-    with_timeout,
+    NEVER, RESTARTABLE_ADDRESS, RaftExt as _, Stores, TestServer, bootstrap_all, read_to_end,
+    run_in_own_process, tcp_options, wait_until, with_timeout,
 };
 
 /// Starts a server with real files and a real socket. Peers dial `advertise` if it is given.
 async fn start(id: &'static str, dir: &Path, bind: &str, advertise: Option<String>) -> TestServer {
     let mut directory = DataDirectory::open(dir.join(id)).unwrap();
     let (log, snapshots) = (directory.log(LogOptions::default()).unwrap(), directory.snapshots(2).unwrap());
-    let options = TcpOptions { advertise: advertise.map(Into::into), ..TcpOptions::default() };
+    let options = TcpOptions { advertise: advertise.map(Into::into), ..tcp_options() };
     let transport = TcpTransport::bind(bind, options).await.unwrap();
-    let config = Config { trailing_logs: 0, ..Config::default() };
+    let config = Config { trailing_logs: 0, disk_stall_limit: NEVER, ..Config::default() };
     let configure = |builder: RaftBuilder| {
         builder.config(config).log_store(log).snapshots(snapshots).transport(transport)
     };
@@ -280,34 +280,44 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, stats: Arc
     }
 }
 
+/// Starts a leader with a snapshot of 300 commands and 1.5 MB. Also returns the size of that snapshot.
+async fn start_leader_with_snapshot(dir: &Path) -> (TestServer, u64) {
+    let leader = start_leader("a", dir).await;
+    let results = leader.raft.propose_all((0..300).map(|n| format!("{n} {}", "x".repeat(5_000)))).await;
+    assert!(results.iter().all(Result::is_ok));
+    let size = leader.raft.snapshot().await.unwrap().size;
+    (leader, size)
+}
+
+/// Adds the non-voter `d` behind a proxy. Also returns the address to which `d` is bound.
+async fn add_behind_proxy(
+    leader: &TestServer,
+    dir: &Path,
+    cuts: &[Cut],
+) -> (TestServer, String, Arc<ProxyStats>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.unwrap().local_addr().unwrap().to_string();
+    let member = start("d", dir, &backend, Some(address.clone())).await;
+    let stats = Arc::new(ProxyStats::default());
+    tokio::spawn(proxy(listener, backend.clone(), cuts.to_vec(), Arc::clone(&stats)));
+    leader.raft.add_nonvoter("d".into(), address.into(), None).await.unwrap();
+    (member, backend, stats)
+}
+
 #[tokio::test]
 async fn p10_interrupted_snapshot_is_retried_until_installed() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader("a", dir.path()).await;
-    let mut expected = Vec::new();
-    for n in 0..300 {
-        let line = format!("{n} {}", "x".repeat(5_000));
-        leader.raft.propose(line.clone()).await.unwrap();
-        expected.push(line);
-    }
-    leader.raft.snapshot().await.unwrap();
-
-    let proxy_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = proxy_listener.local_addr().unwrap().to_string();
-    let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
-    let backend = backend.to_string();
-    let member = start("d", dir.path(), &backend, Some(address.clone())).await;
-    let stats = Arc::new(ProxyStats::default());
+    let (leader, _) = start_leader_with_snapshot(dir.path()).await;
     let cuts =
-        vec![Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::FinalResponse];
-    let planned = cuts.len();
-    tokio::spawn(proxy(proxy_listener, backend, cuts, Arc::clone(&stats)));
-    leader.raft.add_nonvoter("d".into(), address.into(), None).await.unwrap();
-    expected.push("the last".to_owned());
+        [Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::FinalResponse];
+    let (member, _, stats) = add_behind_proxy(&leader, dir.path(), &cuts).await;
     let last = leader.raft.propose("the last").await.unwrap().id.index;
     member.raft.wait_for("catching up", |metrics| metrics.applied_index >= last).await;
-    assert!(stats.transfers.load(Ordering::SeqCst) >= planned, "not every cut was applied");
-    assert_eq!(member.commands(), expected);
+    assert!(stats.transfers.load(Ordering::SeqCst) >= cuts.len(), "not every cut was applied");
+    let expected = leader.commands();
+    assert_eq!((member.commands(), expected.len()), (expected.clone(), 301));
     // The state also survives a restart.
     member.raft.shutdown().await;
     drop(member);
@@ -332,29 +342,18 @@ async fn wait_for_partial_snapshot(snapshots: &Path) {
 /// snapshot's size is sent.
 #[tokio::test]
 async fn interrupted_snapshot_resumes_at_offset() {
+    run_in_own_process!();
     for restarted in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let leader = start_leader("a", dir.path()).await;
-        for n in 0..300 {
-            leader.raft.propose(format!("{n} {}", "x".repeat(5_000))).await.unwrap();
-        }
-        let size = leader.raft.snapshot().await.unwrap().size;
+        let (leader, size) = start_leader_with_snapshot(dir.path()).await;
         assert!(size > 1_500_000);
-
-        let proxy_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = proxy_listener.local_addr().unwrap().to_string();
-        let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
-        let backend = backend.to_string();
-        let mut member = start("d", dir.path(), &backend, Some(address.clone())).await;
-        let stats = Arc::new(ProxyStats::default());
-        let cuts = vec![Cut::After(1_000_000)];
-        tokio::spawn(proxy(proxy_listener, backend.clone(), cuts, Arc::clone(&stats)));
-        leader.raft.add_nonvoter("d".into(), address.clone().into(), None).await.unwrap();
+        let (mut member, backend, stats) =
+            add_behind_proxy(&leader, dir.path(), &[Cut::After(1_000_000)]).await;
         wait_until("the first cut", || stats.bytes.load(Ordering::SeqCst) > 0).await;
         if restarted {
             wait_for_partial_snapshot(&dir.path().join("d/snapshots")).await;
             member.raft.shutdown().await;
-            drop(member);
+            let address = member.raft.address().to_string();
             member = start("d", dir.path(), &backend, Some(address)).await;
         }
         member.raft.wait_for("catching up", |m| m.applied_index >= LogIndex(301)).await;
@@ -374,10 +373,20 @@ async fn interrupted_snapshot_resumes_at_offset() {
     }
 }
 
+/// Waits until `f` has begun to store a snapshot.
+async fn wait_for_transfer(dir: &Path) {
+    let is_partial = |entry: std::fs::DirEntry| entry.path().extension().is_some_and(|it| it == "tmp");
+    wait_until("the transfer", || {
+        std::fs::read_dir(dir.join("f/snapshots")).unwrap().flatten().any(is_partial)
+    })
+    .await;
+}
+
 /// Two leaders of different terms send complete snapshots concurrently. Each stream has its own connection, so their
 /// chunks cannot be confused.
 #[tokio::test]
 async fn p15_concurrent_snapshot_streams_do_not_mix() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let server = start("f", dir.path(), "127.0.0.1:0", None).await;
     let (old, new) = (state("old", 900), state("new", 700));
@@ -385,7 +394,7 @@ async fn p15_concurrent_snapshot_streams_do_not_mix() {
     let mut older = dial(&server).await;
     older.write_all(&snapshot("a", "f", 5, (4, 50), old.len())).await.unwrap();
     older.write_all(prefix).await.unwrap();
-    sleep(Duration::from_millis(100)).await;
+    wait_for_transfer(dir.path()).await;
     let newer = snapshot("c", "f", 6, (6, 60), new.len());
     let calls = [Call::InstallSnapshot];
     let (early, trailing) = exchange(&server, &[&newer, new.as_bytes()], &calls).await;
@@ -427,6 +436,7 @@ async fn p15_concurrent_snapshot_streams_do_not_mix() {
 /// snapshot, not the remainder.
 #[tokio::test]
 async fn p15_stream_does_not_resume_after_restart() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     let server = start("f", dir.path(), "127.0.0.1:0", None).await;
     let (first, second) = (state("first", 300), state("second", 900));
@@ -439,7 +449,7 @@ async fn p15_stream_does_not_resume_after_restart() {
     let mut stream = dial(&server).await;
     stream.write_all(&head).await.unwrap();
     stream.write_all(prefix).await.unwrap();
-    sleep(Duration::from_millis(100)).await;
+    wait_for_transfer(dir.path()).await;
     let server = restart_and_check(server, dir.path(), 60, &first).await;
     let (done, trailing) = exchange(&server, &[rest], &calls).await;
     assert_eq!((done.len(), trailing), (0, 0), "the remainder of a snapshot was parsed as a request");

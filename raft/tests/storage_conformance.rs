@@ -14,6 +14,7 @@ use raft::storage::{
 use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage, Term};
 
+use crate::support::run_in_own_process;
 use crate::support::storage::{
     append, command, compact, disk, expected_states, open_log, open_log_with, reset, segment_layouts,
     write_script,
@@ -79,6 +80,7 @@ fn file_log_conforms_on_a_simulated_disk() {
 
 #[test]
 fn file_log_conforms_on_a_real_disk() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     for (number, options) in segment_layouts().into_iter().enumerate() {
         log_conforms(|| {
@@ -317,6 +319,7 @@ fn memory_snapshots_conform() {
 
 #[test]
 fn file_snapshots_conform() {
+    run_in_own_process!();
     let dir = tempfile::tempdir().unwrap();
     snapshots_conform(|| {
         let path = dir.path().join("data");

@@ -19,7 +19,9 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::support::{Endpoint, NEVER, TIMEOUT, read_to_end, round_trip};
+use crate::support::{
+    ClosedPort, Endpoint, NEVER, TIMEOUT, assert_wrong_server, read_to_end, round_trip, tcp_options,
+};
 
 /// The accept queue of each address.
 type AcceptQueues = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
@@ -79,7 +81,7 @@ impl StreamLayer for Pipes {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn custom_layer_carries_requests_and_snapshots() {
     let queues = AcceptQueues::default();
     let (local, remote) = (Pipes::at(&queues, "192.0.2.1:1"), Pipes::at(&queues, "192.0.2.2:1"));
@@ -147,17 +149,18 @@ async fn handshake_endpoint(id: &str, options: TcpOptions) -> (Endpoint, Arc<Ato
 
 #[tokio::test]
 async fn stalled_handshake_times_out_without_blocking_peers() {
-    for limit in [NEVER, Duration::from_millis(800)] {
+    for limit in [NEVER, Duration::from_millis(100)] {
         let (mut b, opened) =
-            handshake_endpoint("b", TcpOptions { io_timeout: limit, ..TcpOptions::default() }).await;
+            handshake_endpoint("b", TcpOptions { io_timeout: limit, ..tcp_options() }).await;
         let mut stalled = Vec::new();
         for greeting in [&b""[..], b"?", b"?and more"] {
             let mut stream = TcpStream::connect(b.transport.bound_address()).await.unwrap();
-            stream.write_all(greeting).await.unwrap();
+            // The short timeout may already have closed the connection.
+            let _ = stream.write_all(greeting).await;
             stalled.push(stream);
         }
         if limit == NEVER {
-            let (mut a, _) = handshake_endpoint("a", TcpOptions::default()).await;
+            let (mut a, _) = handshake_endpoint("a", tcp_options()).await;
             round_trip(&mut a, &mut b).await;
             assert_eq!(opened.load(Ordering::SeqCst), 1);
             continue;
@@ -171,7 +174,7 @@ async fn stalled_handshake_times_out_without_blocking_peers() {
 
 #[tokio::test]
 async fn pending_handshakes_count_toward_limit_and_are_evicted() {
-    let options = TcpOptions { connections_max: 3, io_timeout: NEVER, ..TcpOptions::default() };
+    let options = TcpOptions { connections_max: 3, io_timeout: NEVER, ..tcp_options() };
     let (mut b, _) = handshake_endpoint("b", options).await;
     let mut stalled = Vec::new();
     for _ in 0..20 {
@@ -182,11 +185,11 @@ async fn pending_handshakes_count_toward_limit_and_are_evicted() {
     for stream in stalled.drain(..17) {
         assert_eq!(read_to_end(stream).await, b"");
     }
-    let (mut a, _) = handshake_endpoint("a", TcpOptions::default()).await;
+    let (mut a, _) = handshake_endpoint("a", tcp_options()).await;
     round_trip(&mut a, &mut b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_dial_times_out() {
     struct HangingLayer;
     impl StreamLayer for HangingLayer {
@@ -204,7 +207,7 @@ async fn stalled_dial_times_out() {
 
         fn close(&self) {}
     }
-    let options = TcpOptions { connect_timeout: Duration::from_millis(100), ..TcpOptions::default() };
+    let options = TcpOptions { connect_timeout: Duration::from_millis(100), ..tcp_options() };
     let mut a = Endpoint::start("a", TcpTransport::over(HangingLayer, options).unwrap());
     match a.send_expecting_failure(&Peer { id: "b".into(), address: "192.0.2.2:1".into() }).await {
         SendError::Unreachable { source, .. } => assert_eq!(source.kind(), io::ErrorKind::TimedOut),
@@ -223,17 +226,17 @@ async fn address_provider_overrides_configured_address() {
             addresses.lock().unwrap().get(id).cloned()
         }
     };
-    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
+    let transport = TcpTransport::bind("127.0.0.1:0", tcp_options()).await.unwrap();
     let mut a = Endpoint::start("a", transport.with_address_provider(provider));
     let mut b = Endpoint::plain("b").await;
-    let unused_address = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).unwrap();
-    let real = std::mem::replace(&mut b.peer.address, unused_address.to_string().into());
+    let closed = ClosedPort::new();
+    let real = std::mem::replace(&mut b.peer.address, closed.address());
 
     // Nothing listens at the configured address, and the provider knows no other.
     let SendError::Unreachable { address, .. } = a.send_expecting_failure(&b.peer).await else {
         panic!("expected an unreachable error")
     };
-    assert_eq!(address.as_str(), unused_address.to_string(), "expected the configured address");
+    assert_eq!(address, closed.address(), "expected the configured address");
 
     addresses.lock().unwrap().insert("b".into(), real.clone());
     round_trip(&mut a, &mut b).await;
@@ -247,7 +250,7 @@ async fn address_provider_overrides_configured_address() {
     timeout(TIMEOUT, b.transport.stopped()).await.unwrap();
     let mut moved = Endpoint::plain("b").await;
     addresses.lock().unwrap().insert("b".into(), moved.peer.address.clone());
-    moved.peer.address = unused_address.to_string().into();
+    moved.peer.address = closed.address();
     let retried = async {
         loop {
             let sequence = a.send_request(&moved.peer);
@@ -265,8 +268,8 @@ async fn address_provider_overrides_configured_address() {
 
     // A wrong server at the provider's address is detected too.
     addresses.lock().unwrap().insert("d".into(), c.peer.address.clone());
-    let refused = a.send_expecting_failure(&Peer { id: "d".into(), address: real }).await.to_string();
-    assert!(refused.contains("this is server c, not d"), "{refused}");
+    let refused = a.send_expecting_failure(&Peer { id: "d".into(), address: real }).await;
+    assert_wrong_server(&refused, "c", "d");
 }
 
 #[tokio::test]
@@ -276,14 +279,13 @@ async fn refused_connection_follows_the_address_provider() {
         let addresses = Arc::clone(&addresses);
         move |_: &ServerId| addresses.lock().unwrap().clone()
     };
-    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
+    let transport = TcpTransport::bind("127.0.0.1:0", tcp_options()).await.unwrap();
     let mut a = Endpoint::start("a", transport.with_address_provider(provider));
     let (mut b, c) = (Endpoint::plain("b").await, Endpoint::plain("c").await);
 
     // c has taken over the configured address of b, and the provider does not know that yet.
     let real = std::mem::replace(&mut b.peer.address, c.peer.address.clone());
-    let refused = a.send_expecting_failure(&b.peer).await.to_string();
-    assert!(refused.contains("this is server c, not b"), "{refused}");
+    assert_wrong_server(&a.send_expecting_failure(&b.peer).await, "c", "b");
 
     // At most the next request still goes to c.
     *addresses.lock().unwrap() = Some(real);

@@ -1,67 +1,43 @@
 //! Complete servers over loopback TCP: elections, replication, snapshots and restarts on the same port.
 
-use std::time::Duration;
-
 use raft::Config;
-use raft::transport::{TcpOptions, TcpTransport};
+use raft::transport::SendError;
 
 use crate::support::{
-    RESTARTABLE_ADDRESS, Stores, TestServer, all_applied, bootstrap_all, propose_concurrently,
-    wait_for_leader, wait_until,
+    ClosedPort, Cluster, Stores, all_applied, no_elections, propose_concurrently, tcp_options, wait_until,
 };
 
-async fn start(id: &'static str, address: &str, stores: Stores) -> TestServer {
-    let config = Config {
-        // A long timeout, so that late heartbeats on a busy machine cause no election.
-        election_timeout: Duration::from_secs(5),
-        // Keeps few entries before a snapshot, so that a restarted server needs the snapshot.
-        snapshot_threshold: 500,
-        trailing_logs: 10,
-        ..Config::default()
-    };
-    let transport = TcpTransport::bind(address, TcpOptions::default()).await.unwrap();
-    TestServer::start(id, stores, |builder| builder.config(config).transport(transport)).await
-}
-
-async fn propose(servers: &[TestServer], from: usize, to: usize) {
-    propose_concurrently(servers, (from..to).map(|number| format!("{number:0>256}"))).await;
+async fn propose(cluster: &Cluster, from: usize, to: usize) {
+    propose_concurrently(&cluster.servers, (from..to).map(|number| format!("{number:0>256}"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tcp_cluster_replicates_and_catches_up_restarted_server() {
-    let mut servers = Vec::new();
-    for id in ["a", "b", "c"] {
-        servers.push(start(id, RESTARTABLE_ADDRESS, Stores::default()).await);
-    }
-    bootstrap_all(&servers).await;
-    propose(&servers, 0, 1000).await;
-    wait_until("replication", || all_applied(&servers, 1000)).await;
+    // Keeps few entries before a snapshot, so that a restarted server needs the snapshot.
+    let config = Config { snapshot_threshold: 500, trailing_logs: 10, ..no_elections() };
+    let mut cluster = Cluster::over_tcp(config, tcp_options()).with_voters(&["a", "b", "c"]).await;
+    propose(&cluster, 0, 1000).await;
+    wait_until("replication", || all_applied(&cluster.servers, 1000)).await;
 
-    let stopped = servers.remove((wait_for_leader(&servers).await + 1) % 3);
-    stopped.raft.shutdown().await;
-    propose(&servers, 1000, 4000).await;
-    servers.push(start(stopped.id, stopped.raft.address().as_str(), stopped.stores.clone()).await);
-    propose(&servers, 4000, 4100).await;
-    wait_until("catching up", || all_applied(&servers, 4100)).await;
+    cluster.stop("b").await;
+    propose(&cluster, 1000, 4000).await;
+    cluster.restart("b").await;
+    propose(&cluster, 4000, 4100).await;
+    wait_until("catching up", || all_applied(&cluster.servers, 4100)).await;
 
-    let old = wait_for_leader(&servers).await;
-    servers[old].raft.transfer_leadership(None).await.unwrap();
-    let is_new_leader =
-        |server: &TestServer| server.id != servers[old].id && server.raft.current_metrics().ready;
-    wait_until("the new leader", || servers.iter().any(is_new_leader)).await;
-    propose(&servers, 4100, 4200).await;
-    wait_until("replication by the new leader", || all_applied(&servers, 4200)).await;
-    for server in &servers {
-        server.raft.shutdown().await;
-    }
+    cluster["a"].raft.transfer_leadership(Some("c".into())).await.unwrap();
+    assert_eq!(cluster.leader().await.id, "c");
+    propose(&cluster, 4100, 4200).await;
+    wait_until("replication by the new leader", || all_applied(&cluster.servers, 4200)).await;
+    cluster.shutdown().await;
 }
 
+/// The metrics have only the text of the failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_report_why_peer_is_unreachable() {
-    let start = |id| start(id, RESTARTABLE_ADDRESS, Stores::default());
-    let (server, other) = (start("a").await, start("b").await);
-    let leader = &server.raft;
-    bootstrap_all(std::slice::from_ref(&server)).await;
+    let cluster = Cluster::over_tcp(no_elections(), tcp_options()).with_voters(&["a"]).await;
+    let other = cluster.start("b", Stores::default()).await;
+    let leader = &cluster["a"].raft;
     let failure = |id: &str| leader.metrics().borrow().peers.get(&id.into())?.last_failure.clone();
     let add = async |id: &str, address: &str| {
         leader
@@ -70,24 +46,19 @@ async fn metrics_report_why_peer_is_unreachable() {
             .expect("adding an unreachable non-voter should succeed");
     };
 
-    let stopped = start("gone").await;
-    stopped.raft.shutdown().await;
-    add("c", stopped.raft.address().as_str()).await;
+    let closed = ClosedPort::new();
+    add("c", closed.address().as_str()).await;
+    let unreachable = format!("cannot reach {}", closed.address());
     wait_until("a connection failure", || {
-        failure("c").is_some_and(|reason| reason.contains("cannot reach 127.0.0."))
+        failure("c").is_some_and(|reason| reason.starts_with(&unreachable))
     })
     .await;
     add("d", other.raft.address().as_str()).await;
-    wait_until("an id mismatch", || {
-        failure("d").is_some_and(|reason| reason.contains("this is server b, not d"))
-    })
-    .await;
+    let mismatch = SendError::Refused("this is server b, not d".to_owned()).to_string();
+    wait_until("an id mismatch", || failure("d").as_deref() == Some(&mismatch)).await;
     // The same id with the right address.
-    let late = start("d").await;
+    let late = cluster.start("d", Stores::default()).await;
     add("d", late.raft.address().as_str()).await;
     wait_until("the failure to clear", || failure("d").is_none()).await;
     assert!(failure("c").is_some());
-    for server in [&server, &other, &late] {
-        server.raft.shutdown().await;
-    }
 }

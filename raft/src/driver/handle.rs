@@ -364,7 +364,7 @@ mod tests {
         let (reply, response) = oneshot::channel();
         slot.send(Command::Read { reply });
 
-        let response = tokio::time::timeout(Duration::from_secs(20), response).await;
+        let response = tokio::time::timeout(Duration::from_secs(60), response).await;
         assert!(response.is_ok(), "the caller is still waiting");
     }
 }

@@ -348,8 +348,7 @@ mod tests {
         let identity = std::fs::read_to_string(path.join("identity")).expect("read identity");
         std::fs::write(path.join("identity"), identity.replace("\"format\":1", "\"format\":2"))
             .expect("write identity");
-        let error = open_error(DataDirectory::open(path)).to_string();
-        assert!(error.contains("format 2"), "{error}");
+        assert!(matches!(open_error(DataDirectory::open(path)), StorageError::Foreign { .. }));
         std::fs::write(path.join("identity"), "{}").expect("write identity");
         assert!(matches!(open_error(DataDirectory::open(path)), StorageError::Foreign { .. }));
     }
@@ -364,8 +363,8 @@ mod tests {
         drop(directory);
         let mut directory = open();
         directory.bind_id(&"a\n\"<".into()).expect("bind same id");
-        let error = directory.bind_id(&"b".into()).expect_err("another id should be rejected").to_string();
-        assert!(error.contains("belongs to server"), "{error}");
+        let error = directory.bind_id(&"b".into()).expect_err("another id should be rejected");
+        assert!(matches!(error, StorageError::Foreign { .. }), "{error}");
         assert_eq!(directory.server_id(), Some("a\n\"<".into()));
     }
 

@@ -1,12 +1,17 @@
 //! Records the events of one simulation run and checks its invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Arguments;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use raft::{Raft, ServerId, Term};
 use tokio::time::Instant;
+
+use super::Options;
+use crate::support::TIMEOUT;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -30,8 +35,8 @@ pub(crate) enum OperationKind {
 }
 
 /// Checks linearizability. The state is the list of all commands, so their order is known: a history is linearizable
-/// if and only if no operation is ordered before one that had returned when it was invoked.
-pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
+/// if and only if no operation is ordered before one that had returned when it was invoked. Returns the first that is.
+pub(crate) fn linearizable(history: &[Operation]) -> Result<(), Operation> {
     let mut events: Vec<(u64, bool, &Operation)> = Vec::new();
     for operation in history {
         events.push((operation.invoked, true, operation));
@@ -42,16 +47,8 @@ pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
     let mut observed = 0;
     for (_, is_invocation, operation) in events {
         match operation.kind {
-            OperationKind::Write(position) if is_invocation && position < observed => {
-                return Err(format!(
-                    "{operation:?} is ordered before the {observed} commands already observed"
-                ));
-            }
-            OperationKind::Read(count) if is_invocation && count < observed => {
-                return Err(format!(
-                    "{operation:?} is stale: {observed} commands were observed before it began"
-                ));
-            }
+            OperationKind::Write(position) if is_invocation && position < observed => return Err(*operation),
+            OperationKind::Read(count) if is_invocation && count < observed => return Err(*operation),
             OperationKind::Write(position) if !is_invocation => observed = observed.max(position + 1),
             OperationKind::Read(count) if !is_invocation => observed = observed.max(count),
             OperationKind::Write(_) | OperationKind::Read(_) => {}
@@ -88,7 +85,9 @@ pub(crate) struct Checker {
     timestamp: AtomicU64,
     last_value: AtomicU64,
     /// A hash of all events so far, which shows whether two runs were identical.
-    hash: AtomicU64,
+    hash: Option<AtomicU64>,
+    /// The time after which a step counts as hung.
+    pub(crate) timeout: Duration,
     /// The number of disk writes and applies that fault injection made to hang forever.
     pub(crate) hung: AtomicU64,
     /// Tells the clients to stop.
@@ -96,7 +95,7 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    pub(crate) fn new(seed: u64) -> Arc<Self> {
+    pub(crate) fn new(options: Options) -> Arc<Self> {
         Arc::new(Self {
             start: Instant::now(),
             order: Mutex::default(),
@@ -107,14 +106,15 @@ impl Checker {
             heartbeats: Mutex::default(),
             timestamp: AtomicU64::new(0),
             last_value: AtomicU64::new(0),
-            hash: AtomicU64::new(seed),
+            hash: options.hashes_events.then(AtomicU64::default),
+            timeout: if options.threads { TIMEOUT } else { Duration::from_secs(30) },
             hung: AtomicU64::new(0),
             stop: AtomicBool::new(false),
         })
     }
 
     pub(crate) fn violation(&self, message: String) {
-        self.record_event(&message);
+        self.record_event(format_args!("{message}"));
         lock(&self.violations).push(message);
     }
 
@@ -123,15 +123,11 @@ impl Checker {
     }
 
     /// Folds an event and its time into the hash of the run.
-    pub(crate) fn record_event(&self, event: &str) {
-        let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        let time = self.elapsed().as_nanos().to_le_bytes();
-        let hash = time.iter().chain(event.as_bytes()).fold(self.hash.load(Ordering::Relaxed), fold);
-        self.hash.store(hash, Ordering::Relaxed);
-    }
-
-    pub(crate) fn hash(&self) -> u64 {
-        self.hash.load(Ordering::Relaxed)
+    pub(crate) fn record_event(&self, event: Arguments<'_>) {
+        let Some(hash) = &self.hash else { return };
+        let mut hasher = DefaultHasher::new();
+        (hash.load(Ordering::Relaxed), self.elapsed(), event.to_string()).hash(&mut hasher);
+        hash.store(hasher.finish(), Ordering::Relaxed);
     }
 
     /// Returns the next logical timestamp in the order of all client events.
@@ -148,14 +144,14 @@ impl Checker {
 
     /// Records the outcome that a client received.
     pub(crate) fn record_status(&self, value: u64, status: CommandStatus) {
-        self.record_event(&format!("{value} {status:?}"));
+        self.record_event(format_args!("{value} {status:?}"));
         if let Some((_, recorded)) = lock(&self.commands).get_mut(&value) {
             *recorded = status;
         }
     }
 
     pub(crate) fn record_read(&self, invoked: u64, mode: &str, count: usize) {
-        self.record_event(&format!("{mode} {count}"));
+        self.record_event(format_args!("{mode} {count}"));
         let read = Operation { invoked, returned: Some(self.timestamp()), kind: OperationKind::Read(count) };
         lock(&self.reads).push(read);
     }
@@ -170,7 +166,7 @@ impl Checker {
                 "{id} applied {value} at {position}, but other servers applied {other:?}"
             )),
         }
-        self.record_event(&format!("{id} {position} {value}"));
+        self.record_event(format_args!("{id} {position} {value}"));
     }
 
     pub(crate) fn order(&self) -> Vec<u64> {
@@ -192,7 +188,7 @@ impl Checker {
         drop(raft);
         let mut newest = Term(0);
         while let Some(leadership) = watch.next().await {
-            self.record_event(&format!("{id} {leadership:?}"));
+            self.record_event(format_args!("{id} {leadership:?}"));
             let raft::Leadership::Leader { term } = leadership else { continue };
             if term < newest {
                 self.violation(format!("{id} leads in {term} after {newest}"));
@@ -239,12 +235,22 @@ impl Checker {
                 history.push(Operation { invoked: *invoked, returned, kind: OperationKind::Write(position) });
             }
         }
-        if let Err(message) = linearizable(&history) {
-            self.violation(message);
+        let misordered = linearizable(&history).err();
+        if let Some(operation) = misordered {
+            self.violation(format!("{operation:?} is ordered before an operation that had returned"));
         }
-        let (hash, time) = (self.hash(), self.elapsed());
+        let hash = self.hash.as_ref().map(|hash| hash.load(Ordering::Relaxed));
+        let time = self.elapsed();
         let hung = self.hung.load(Ordering::Relaxed);
-        Outcome { violations: lock(&self.violations).clone(), acknowledged, reads, hash, time, hung }
+        Outcome {
+            violations: lock(&self.violations).clone(),
+            misordered,
+            acknowledged,
+            reads,
+            hash,
+            time,
+            hung,
+        }
     }
 }
 
@@ -252,9 +258,11 @@ impl Checker {
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) violations: Vec<String>,
+    /// The first operation that is not linearizable.
+    pub(crate) misordered: Option<Operation>,
     pub(crate) acknowledged: usize,
     pub(crate) reads: usize,
-    pub(crate) hash: u64,
+    pub(crate) hash: Option<u64>,
     pub(crate) time: Duration,
     /// The number of disk writes and applies that fault injection made to hang forever.
     pub(crate) hung: u64,

@@ -13,7 +13,7 @@ use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use super::checker::{Checker, CommandStatus, lock};
-use super::{Random, SERVERS, TIMEOUT};
+use super::{Random, SERVERS};
 
 /// A running server, as clients see it.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ fn parse_position(response: &Bytes) -> usize {
 
 /// Every call must complete. Reports a violation if this one does not.
 async fn with_timeout<T>(checker: &Checker, what: &str, call: impl Future<Output = T>) -> Option<T> {
-    let result = timeout(TIMEOUT, call).await;
+    let result = timeout(checker.timeout, call).await;
     if result.is_err() {
         checker.violation(format!("{what} timed out"));
     }

@@ -4,19 +4,21 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use raft::core::Request;
 use raft::sessions::SessionStateMachine;
 use raft::storage::{DataDirectory, FileLog, FileSnapshots, LogOptions, StorageError};
 use raft::testing::{LostPages, MemoryFileSystem};
 use raft::transport::MemoryNetwork;
-use raft::{Config, Configuration, Executor, Operation, Raft, Server};
+use raft::{Config, Executor, Operation, Raft, ServerId};
 use rand::RngExt;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checker::{Checker, lock};
 use super::clients::{RunningServer, Servers, propose};
-use super::server::{CheckedMachine, Latency, RandomCrash, RecordingTransport, SimulatedLog};
-use super::{Options, Random, SERVERS, TIMEOUT, random};
+use super::server::{Latency, RandomCrash, SimulatedLog, Values};
+use super::{Options, Random, SERVERS, random};
+use crate::support::{HookedTransport, address, voters};
 
 /// The shutdown deadline: five seconds for a hung thread, plus a margin.
 const STOP_LIMIT: Duration = Duration::from_millis(5_100);
@@ -43,10 +45,6 @@ pub(crate) struct SimulatedCluster {
     hosts: Vec<Host>,
     running: Servers,
     random: Random,
-}
-
-fn address(id: &str) -> String {
-    format!("{id}:1")
 }
 
 fn config(random: &mut Random) -> Config {
@@ -107,9 +105,8 @@ impl SimulatedCluster {
         for position in 0..SERVERS.len() {
             self.start(position).await;
         }
-        let members = SERVERS.iter().map(|id| Server::voter(*id, address(id))).collect();
         if let Some(first) = self.running_server(0)
-            && let Err(error) = first.raft.bootstrap(Configuration::new(members)).await
+            && let Err(error) = first.raft.bootstrap(voters(&SERVERS)).await
         {
             self.checker.violation(format!("bootstrap failed: {error}"));
         }
@@ -139,6 +136,23 @@ impl SimulatedCluster {
         })
     }
 
+    /// A transport that reports every outgoing request to the checker.
+    fn transport(&self, id: &str) -> HookedTransport {
+        let transport = HookedTransport::new(&self.network, id);
+        let id = ServerId::from(id);
+        let checker = Arc::clone(&self.checker);
+        // Only a simulated clock bounds the interval between a leader's heartbeats.
+        let heartbeat_gap_max = (!self.options.threads).then_some(self.config.election_timeout / 2);
+        transport.set_filter(move |to, sequence, request| {
+            checker.record_event(format_args!("{id} {} {sequence:?} {request:?}", to.id));
+            if let (Request::Heartbeat { term, .. }, Some(gap_max)) = (request, heartbeat_gap_max) {
+                checker.heartbeat(&id, *term, gap_max);
+            }
+            true
+        });
+        transport
+    }
+
     async fn start(&mut self, position: usize) {
         let (log, snapshots) = match self.open(position) {
             Ok(stores) => stores,
@@ -149,17 +163,11 @@ impl SimulatedCluster {
             }
         };
         let executor = self.executor(position);
+        let transport = self.transport(SERVERS[position]);
         let host = &mut self.hosts[position];
         host.starts += 1;
-        let values = Arc::new(Mutex::new(Vec::new()));
-        let machine =
-            CheckedMachine { id: host.id, checker: Arc::clone(&self.checker), values: Arc::clone(&values) };
-        let transport = RecordingTransport {
-            inner: self.network.transport(address(host.id)),
-            id: host.id.into(),
-            checker: Arc::clone(&self.checker),
-            heartbeat_gap_max: (!self.options.threads).then_some(self.config.election_timeout / 2),
-        };
+        let machine = Values { checker: Some((host.id, Arc::clone(&self.checker))), list: Arc::default() };
+        let values = Arc::clone(&machine.list);
         let log = SimulatedLog {
             log,
             thread_latency: self.options.threads.then(|| Arc::clone(&host.latency)),
@@ -211,17 +219,17 @@ impl SimulatedCluster {
     async fn crash(&mut self, position: usize) {
         let Some(server) = lock(&self.running)[position].take() else { return };
         let host = &mut self.hosts[position];
-        self.checker.record_event(&format!("crash {}", host.id));
+        self.checker.record_event(format_args!("crash {}", host.id));
         host.fs.stop_after(Some(self.random.random_range(0..6)));
         sleep(Duration::from_millis(self.random.random_range(0..5))).await;
         let start_time = Instant::now();
-        let limit = if self.options.threads { TIMEOUT } else { STOP_LIMIT };
+        let limit = if self.options.threads { self.checker.timeout } else { STOP_LIMIT };
         if timeout(limit, server.raft.shutdown()).await.is_err() {
             self.checker.violation(format!("{} did not stop within {:?}", host.id, start_time.elapsed()));
         }
         drop(server);
         if let Some(leadership_check) = host.leadership_check.take()
-            && timeout(TIMEOUT, leadership_check).await.is_err()
+            && timeout(self.checker.timeout, leadership_check).await.is_err()
         {
             self.checker.violation(format!("the leadership watch of {} did not end", host.id));
         }
@@ -238,7 +246,7 @@ impl SimulatedCluster {
         let other = (position + self.random.random_range(1..SERVERS.len())) % SERVERS.len();
         let is_up = self.running_server(position).is_some();
         let fault = self.random.random_range(0..18);
-        self.checker.record_event(&format!("fault {fault} {position} {other}"));
+        self.checker.record_event(format_args!("fault {fault} {position} {other}"));
         let id = SERVERS[position];
         match fault {
             0..=1 => self.network.cut(address(id), address(SERVERS[other])),
@@ -256,7 +264,7 @@ impl SimulatedCluster {
             15 => lock(&self.hosts[position].latency).apply = self.random.random_range(0..100_000),
             16 => {
                 let Some(server) = self.running_server(position) else { return };
-                if timeout(TIMEOUT, server.raft.transfer_leadership(None)).await.is_err() {
+                if timeout(self.checker.timeout, server.raft.transfer_leadership(None)).await.is_err() {
                     self.checker.violation("a leadership transfer timed out".to_owned());
                 }
             }
@@ -309,7 +317,7 @@ impl SimulatedCluster {
                 self.start(position).await;
             }
         }
-        let committed = timeout(TIMEOUT, async {
+        let committed = timeout(self.checker.timeout, async {
             loop {
                 for position in 0..SERVERS.len() {
                     let Some(server) = self.running_server(position) else { continue };
@@ -325,7 +333,7 @@ impl SimulatedCluster {
                 .checker
                 .violation(format!("no command committed after the faults ended: {}", self.describe()));
         }
-        let converged = timeout(TIMEOUT, async {
+        let converged = timeout(self.checker.timeout, async {
             let complete = |server: &Option<RunningServer>| {
                 server.as_ref().is_some_and(|server| *lock(&server.values) == self.checker.order())
             };

@@ -21,14 +21,15 @@ mod cluster;
 mod repair;
 mod server;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
-use checker::{Checker, Outcome, lock};
+use checker::{Checker, OperationKind, Outcome, lock};
 use cluster::SimulatedCluster;
 
 pub(crate) type Random = Xoshiro256PlusPlus;
@@ -36,13 +37,13 @@ pub(crate) type Random = Xoshiro256PlusPlus;
 /// Takes a few seconds in a debug build.
 const SEEDS: u64 = 4;
 const SERVERS: [&str; 3] = ["a", "b", "c"];
-/// Far longer than any step takes, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
     /// Uses threads and the real clock.
     pub(crate) threads: bool,
+    /// Hashes every event, to compare runs. Formatting the events is slow.
+    pub(crate) hashes_events: bool,
     /// Planted defect: disks acknowledge writes before they are durable.
     pub(crate) early_ack: bool,
     /// Planted defect: clients read local state without confirming leadership.
@@ -54,7 +55,7 @@ fn random(seed: u64, stream: u64) -> Random {
 }
 
 async fn run_scenario(seed: u64, options: Options) -> Outcome {
-    let checker = Checker::new(seed);
+    let checker = Checker::new(options);
     let mut cluster = SimulatedCluster::new(seed, options, Arc::clone(&checker));
     cluster.bootstrap().await;
     let mut client_tasks = Vec::new();
@@ -77,7 +78,7 @@ async fn run_scenario(seed: u64, options: Options) -> Outcome {
     checker.stop.store(true, Ordering::Relaxed);
     cluster.heal_and_converge().await;
     for client in client_tasks {
-        if tokio::time::timeout(TIMEOUT, client).await.is_err() {
+        if tokio::time::timeout(checker.timeout, client).await.is_err() {
             checker.violation("a client did not finish".to_owned());
         }
     }
@@ -96,13 +97,28 @@ async fn check_no_leaked_tasks(outcome: &mut Outcome) {
     }
 }
 
-/// One run on a paused clock.
-fn run(seed: u64, options: Options) -> Outcome {
+fn on_paused_clock<T>(run: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.unwrap().block_on(async {
+    runtime.unwrap().block_on(run)
+}
+
+fn run(seed: u64, options: Options) -> Outcome {
+    on_paused_clock(async {
         let mut outcome = run_scenario(seed, options).await;
         check_no_leaked_tasks(&mut outcome).await;
         outcome
+    })
+}
+
+/// Runs the seeds on several threads.
+fn run_seeds<T: Send>(seeds: Range<u64>, run: impl Fn(u64) -> T + Sync) -> Vec<(u64, T)> {
+    let seeds = Mutex::new(seeds);
+    let next = || lock(&seeds).next();
+    let work = || std::iter::from_fn(next).map(|seed| (seed, run(seed))).collect::<Vec<_>>();
+    let threads = std::thread::available_parallelism().map_or(2, std::num::NonZeroUsize::get).min(8);
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     })
 }
 
@@ -113,23 +129,7 @@ fn env_number(name: &str) -> Option<u64> {
 #[test]
 fn acknowledged_commands_survive_network_disk_and_process_faults() {
     let count = env_number("DRIVER_SEEDS").unwrap_or(SEEDS);
-    let next = AtomicU64::new(0);
-    let outcomes = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(2, std::num::NonZeroUsize::get).min(8) {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= count {
-                        return;
-                    }
-                    let outcome = run(seed, Options::default());
-                    lock(&outcomes).push((seed, outcome));
-                }
-            });
-        }
-    });
-    let outcomes = outcomes.into_inner().unwrap();
+    let outcomes = run_seeds(0..count, |seed| run(seed, Options::default()));
     let sum =
         |field: fn(&Outcome) -> usize| outcomes.iter().map(|(_, outcome)| field(outcome)).sum::<usize>();
     let (acknowledged, reads) = (sum(|outcome| outcome.acknowledged), sum(|outcome| outcome.reads));
@@ -148,35 +148,30 @@ fn acknowledged_commands_survive_network_disk_and_process_faults() {
 
 #[test]
 fn one_seed_replays_identically() {
-    let seeds = env_number("DRIVER_SEED").map_or_else(|| vec![1], |seed| vec![seed]);
-    for seed in seeds {
-        let (first, second) = (run(seed, Options::default()), run(seed, Options::default()));
-        println!("seed {seed}: hash {:016x}, {:?}, {:?}", first.hash, first.time, first.violations);
-        assert_eq!((first.hash, first.time), (second.hash, second.time), "seed {seed} is not deterministic");
-        assert_eq!((first.acknowledged, first.reads), (second.acknowledged, second.reads));
-        assert_eq!(first.violations, [""; 0]);
-        assert_ne!(
-            run(seed + 1000, Options::default()).hash,
-            first.hash,
-            "different seeds should give different runs"
-        );
-    }
+    let seed = env_number("DRIVER_SEED").unwrap_or(1);
+    let options = Options { hashes_events: true, ..Options::default() };
+    let [first, second, other] = [seed, seed, seed + 1000].map(|seed| run(seed, options));
+    println!("seed {seed}: hash {:016x}, {:?}, {:?}", first.hash.unwrap(), first.time, first.violations);
+    assert_eq!((first.hash, first.time), (second.hash, second.time), "seed {seed} is not deterministic");
+    assert_eq!((first.acknowledged, first.reads), (second.acknowledged, second.reads));
+    assert_eq!(first.violations, [""; 0]);
+    assert_ne!(other.hash, first.hash, "different seeds should give different runs");
 }
 
-/// Returns the first seed that detects a violation, and its message.
-fn find_violation(options: Options) -> Option<(u64, String)> {
-    (0..100).find_map(|seed| run(seed, options).violations.first().map(|message| (seed, message.clone())))
+/// Returns the first run that detects a violation.
+fn find_violation(options: Options) -> Outcome {
+    let mut outcomes = (0..100).map(|seed| run(seed, options));
+    outcomes.find(|outcome| !outcome.violations.is_empty()).expect("the defect should be found")
 }
 
 #[test]
 #[ignore = "slow"]
 fn planted_defects_are_found() {
     let lost_write = find_violation(Options { early_ack: true, ..Options::default() });
-    println!("early acknowledgements: {lost_write:?}");
-    assert!(lost_write.is_some());
+    println!("early acknowledgements: {}", lost_write.violations[0]);
     let stale = find_violation(Options { reads_unconfirmed: true, ..Options::default() });
-    println!("unconfirmed reads: {stale:?}");
-    assert!(stale.is_some_and(|(_, message)| message.contains("stale")));
+    let kind = stale.misordered.map(|operation| operation.kind);
+    assert!(matches!(kind, Some(OperationKind::Read(_))), "{:?}", stale.violations);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! The parts of a simulated server: state machine, disk and transport.
+//! The parts of a simulated server: state machine and disk.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -6,54 +6,65 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::core::{Entry, ExpectedPeer, Peer, Request, Sequence, Write};
+use raft::core::{Entry, Write};
 use raft::storage::{FileLog, LogStore, Recovered, StorageError};
 use raft::testing::{CrashChoice, Kept, Torn};
-use raft::transport::{Inbox, MemoryTransport, SnapshotState, Transport};
-use raft::{Operation, ServerAddress, ServerId, SnapshotWriter, StateMachine};
+use raft::{Digester, Operation, SnapshotWriter, StateMachine};
 use rand::RngExt;
 
 use super::Random;
 use super::checker::{Checker, lock};
 
-/// The state machine of one server process: the list of all applied commands. It reports each to the `Checker`.
-#[derive(Clone)]
-pub(crate) struct CheckedMachine {
-    pub(crate) id: &'static str,
-    pub(crate) checker: Arc<Checker>,
-    pub(crate) values: Arc<Mutex<Vec<u64>>>,
+/// The values from here on are no commands: each stands for one fault in a server's memory.
+pub(crate) const DAMAGE: u64 = 1 << 32;
+
+/// The state machine of one server process: the list of all applied commands.
+#[derive(Clone, Default)]
+pub(crate) struct Values {
+    pub(crate) list: Arc<Mutex<Vec<u64>>>,
+    /// The id of the server, and the checker to which it reports each command.
+    pub(crate) checker: Option<(&'static str, Arc<Checker>)>,
 }
 
-impl StateMachine for CheckedMachine {
+impl Values {
+    /// Appends a value, and returns its position.
+    fn push(&self, list: &mut Vec<u64>, bytes: &[u8]) -> usize {
+        let value = bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        if let Some((id, checker)) = &self.checker {
+            checker.applied(id, list.len(), value);
+        }
+        list.push(value);
+        list.len() - 1
+    }
+}
+
+impl StateMachine for Values {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        let mut values = lock(&self.values);
-        let apply = |entry: &Entry| {
-            let value = entry.data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            let position = values.len();
-            self.checker.applied(self.id, position, value);
-            values.push(value);
-            Bytes::from(position.to_string())
-        };
-        commands.iter().map(apply).collect()
+        let mut list = lock(&self.list);
+        commands.iter().map(|entry| self.push(&mut list, &entry.data).to_string().into()).collect()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let values = lock(&self.values).clone();
-        Box::new(move |out: &mut dyn io::Write| {
-            values.iter().try_for_each(|value| out.write_all(&value.to_le_bytes()))
-        })
+        let list = lock(&self.list).clone();
+        Box::new(move |out| list.iter().try_for_each(|value| out.write_all(&value.to_le_bytes())))
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         state.read_to_end(&mut bytes)?;
-        let restored: Vec<u64> =
-            bytes.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
-        for (position, value) in restored.iter().enumerate() {
-            self.checker.applied(self.id, position, *value);
+        let mut list = lock(&self.list);
+        list.clear();
+        for value in bytes.as_chunks::<8>().0 {
+            self.push(&mut list, value);
         }
-        *lock(&self.values) = restored;
         Ok(())
+    }
+
+    /// The lowest bit tells the checks whether the state is damaged.
+    fn digest(&self) -> Option<Digester> {
+        let hash = raft::digest::of_snapshot(self.snapshot());
+        let is_damaged = lock(&self.list).iter().any(|value| *value >= DAMAGE);
+        Some(Box::new(move || Ok(hash()? << 1 | u64::from(is_damaged))))
     }
 }
 
@@ -125,60 +136,5 @@ impl CrashChoice for RandomCrash<'_> {
 
     fn name(&mut self, _path: &Path) -> bool {
         self.0.random_bool(0.5)
-    }
-}
-
-/// A transport that reports every outgoing request to the checker.
-pub(crate) struct RecordingTransport {
-    pub(crate) inner: MemoryTransport,
-    pub(crate) id: ServerId,
-    pub(crate) checker: Arc<Checker>,
-    /// The maximum interval between a leader's heartbeats. Only checked on a simulated clock.
-    pub(crate) heartbeat_gap_max: Option<Duration>,
-}
-
-impl RecordingTransport {
-    fn record_event(&self, to: &Peer, sequence: Sequence, request: &Request) {
-        self.checker.record_event(&format!("{} {} {sequence:?} {request:?}", self.id, to.id));
-        if let (Request::Heartbeat { term, .. }, Some(heartbeat_gap_max)) = (request, self.heartbeat_gap_max)
-        {
-            self.checker.heartbeat(&self.id, *term, heartbeat_gap_max);
-        }
-    }
-}
-
-impl Transport for RecordingTransport {
-    fn start(&self, local: Peer, inbox: Inbox) {
-        self.inner.start(local, inbox);
-    }
-
-    fn local_address(&self) -> ServerAddress {
-        self.inner.local_address()
-    }
-
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
-        self.record_event(to, sequence, &request);
-        self.inner.send(to, sequence, request, expected_peer);
-    }
-
-    fn send_snapshot(
-        &self,
-        to: &Peer,
-        sequence: Sequence,
-        request: Request,
-        expected_peer: ExpectedPeer,
-        state: SnapshotState,
-        checksum: Option<u64>,
-    ) {
-        self.record_event(to, sequence, &request);
-        self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
-    }
-
-    fn retain(&self, members: &[ServerId]) {
-        self.inner.retain(members);
-    }
-
-    fn shutdown(&self) {
-        self.inner.shutdown();
     }
 }

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use raft::core::{ExpectedPeer, Peer, Request, Sequence};
+use raft::core::Request;
 use raft::storage::LogStore;
-use raft::transport::{Inbox, MemoryNetwork, MemoryTransport, SnapshotState, Transport};
-use raft::{Config, Executor, LogIndex, ReloadError, Role, ServerAddress, ServerId};
+use raft::{Config, LogIndex, ReloadError};
 
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, TestServer, address, memory_builder, voters};
+use crate::support::{
+    Cluster, CommandRecorder, HookedTransport, RaftExt as _, Stores, TestServer, memory_builder, voters,
+};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn config_reloads_at_runtime() {
     let cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
     let raft = &cluster.servers[0].raft;
@@ -43,61 +44,20 @@ async fn config_reloads_at_runtime() {
     assert_eq!(raft.reload_config(updated).await, Err(ReloadError::Stopped));
 }
 
-/// Counts the heartbeats that are sent.
-struct CountingTransport(MemoryTransport, Arc<AtomicU64>);
-
-impl Transport for CountingTransport {
-    fn start(&self, local: Peer, inbox: Inbox) {
-        self.0.start(local, inbox);
-    }
-
-    fn local_address(&self) -> ServerAddress {
-        self.0.local_address()
-    }
-
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
-        self.1.fetch_add(u64::from(matches!(request, Request::Heartbeat { .. })), Ordering::Relaxed);
-        self.0.send(to, sequence, request, expected_peer);
-    }
-
-    fn send_snapshot(
-        &self,
-        to: &Peer,
-        sequence: Sequence,
-        request: Request,
-        expected_peer: ExpectedPeer,
-        state: SnapshotState,
-        checksum: Option<u64>,
-    ) {
-        self.0.send_snapshot(to, sequence, request, expected_peer, state, checksum);
-    }
-
-    fn retain(&self, members: &[ServerId]) {
-        self.0.retain(members);
-    }
-
-    fn shutdown(&self) {
-        self.0.shutdown();
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn heartbeats_and_elections_use_reloaded_timeouts() {
-    let network = MemoryNetwork::new();
+    let mut cluster = Cluster::in_memory(Config::default());
     let sent = Arc::<AtomicU64>::default();
-    let mut servers = Vec::new();
-    for (seed, id) in [(1, "a"), (2, "b"), (3, "c")] {
-        let raft = memory_builder(id, CommandRecorder::default())
-            .transport(CountingTransport(network.transport(address(id)), Arc::clone(&sent)))
-            .executor(Executor::tasks(|_| Duration::ZERO))
-            .seed(seed)
-            .start()
-            .await
-            .unwrap();
-        servers.push(raft);
-    }
-    servers[0].bootstrap(voters(&["a", "b", "c"])).await.unwrap();
-    servers[0].wait_for("the election", |m| m.leader.is_some()).await;
+    let counter = Arc::clone(&sent);
+    let transport = HookedTransport::new(&cluster.network, "a");
+    transport.set_filter(move |_, _, request| {
+        counter.fetch_add(u64::from(matches!(request, Request::Heartbeat { .. })), Ordering::Relaxed);
+        true
+    });
+    cluster
+        .add_with("a", Stores::default(), CommandRecorder::default(), |builder| builder.transport(transport))
+        .await;
+    let cluster = cluster.with_voters(&["b", "c"]).await;
     let heartbeats = async || {
         let before = sent.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(30)).await;
@@ -106,7 +66,7 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
     // One heartbeat to each of two followers: every 50 ms at first, every second after the reload.
     let fast_count = heartbeats().await;
     assert!((1_000..=1_400).contains(&fast_count), "{fast_count}");
-    for raft in &servers {
+    for TestServer { raft, .. } in &cluster.servers {
         let (heartbeat_interval, election_timeout) = (Duration::from_secs(1), Duration::from_secs(4));
         let updated =
             raft::ReloadableConfig { heartbeat_interval, election_timeout, ..raft.reloadable_config() };
@@ -115,13 +75,14 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
     let slow_count = heartbeats().await;
     assert!((30..=75).contains(&slow_count), "{slow_count}");
     // No follower campaigns within four seconds of its last contact with the leader.
-    let leader = servers.iter().position(|raft| raft.stats().role == Role::Leader).unwrap();
-    let old_leader = servers.remove(leader);
-    let term = old_leader.stats().term;
-    old_leader.shutdown().await;
+    let term = cluster["a"].raft.stats().term;
+    cluster.stop("a").await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(servers.iter().all(|raft| raft.stats().term == term), "an election started too early");
-    servers[0].wait_for("the election", |m| m.term > term && m.leader.is_some()).await;
+    assert!(
+        cluster.servers.iter().all(|server| server.raft.stats().term == term),
+        "an election started too early"
+    );
+    cluster["b"].raft.wait_for("the election", |m| m.term > term && m.leader.is_some()).await;
 }
 
 /// The entry count is checked between one and two intervals after the last snapshot, at a different time on each
@@ -133,7 +94,6 @@ async fn snapshot_interval_is_jittered() {
     for seed in 0..5 {
         let raft = memory_builder("a", CommandRecorder::default())
             .config(Config { snapshot_threshold: 1, snapshot_interval: interval, ..Config::default() })
-            .executor(Executor::tasks(|_| Duration::ZERO))
             .seed(seed)
             .start()
             .await
@@ -160,7 +120,7 @@ async fn snapshot_interval_is_jittered() {
     assert!(delays.iter().any(|delay| *delay > interval * 3 / 2), "{delays:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn election_timeout_cannot_be_reloaded_with_lease_reads() {
     let cluster = Cluster::bootstrapped(&["a"], Config { lease_reads: true, ..Config::default() }).await;
     let raft = &cluster.servers[0].raft;

@@ -1,13 +1,12 @@
 //! Observers receive the events that they subscribed to.
 
 use bytes::Bytes;
-use raft::core::{Entry, EntryKind, HardState, Peer, Write};
-use raft::storage::{LogStore, MemoryLog};
+use raft::core::{Entry, EntryKind, Peer};
 use raft::{Config, EntryId, LogIndex, Observation, Observer, Role, Server, ServerId, Suffrage, Term};
 
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, address, memory_builder, voters, with_timeout};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, address, voters, with_timeout};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn observers_receive_only_matching_observations() {
     let config = Config { trailing_logs: 0, ..Config::default() };
     let mut cluster = Cluster::new(&["a", "b", "c"], config).await;
@@ -78,7 +77,7 @@ async fn wait_for_observation(observer: &mut Observer, what: &str, predicate: im
     with_timeout(what, async { while !predicate(&observer.next().await.unwrap()) {} }).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn observers_see_contact_changes_and_vote_requests() {
     let mut cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
     cluster.add("b").await;
@@ -122,20 +121,17 @@ async fn observers_are_warned_before_terms_run_out() {
     for (before, expect_warning) in [((1 << 62) - 3, false), ((1 << 62) - 1, true), ((1 << 63) - 10, true)] {
         let one = voters(&["a"]);
         let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(one), Bytes::new());
-        let hard_state = Some(HardState { term: Term(before), ..HardState::default() });
-        let mut log = MemoryLog::new();
-        log.write(&[Write { hard_state, entries: vec![first], ..Write::default() }]).unwrap();
-        let raft = memory_builder("a", CommandRecorder::default()).log_store(log).start().await.unwrap();
+        let builder = Stores::with_log(before, vec![first]).builder("a", CommandRecorder::default());
+        let raft = builder.start().await.unwrap();
         let mut warnings = raft.observe(|observation| matches!(observation, Observation::TermsRunOut { .. }));
-        // No timeout: the paused clock would skip past it while the server's threads work.
-        raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+        raft.wait_until_ready().await;
         raft.propose("still possible").await.unwrap();
         raft.shutdown().await;
         assert_eq!(warnings.next().await.is_some(), expect_warning, "after term {before}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_observer_drops_oldest_and_counts_them() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
     let raft = &cluster.servers[0].raft;

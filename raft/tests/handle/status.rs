@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft::{Config, LogIndex, ReadError, Role};
+use raft::{Config, LogIndex, ProposeError, ReadError, Role};
 
 use crate::support::{Cluster, address, with_timeout};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stats_match_hashicorp_raft_format() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
@@ -14,6 +14,9 @@ async fn stats_match_hashicorp_raft_format() {
     cluster.wait_for("replication", |server| server.commands() == ["x"]).await;
     let follower = cluster.other_than(leader);
     cluster.wait_for("the metrics", |server| server.raft.stats().applied_index >= LogIndex(3)).await;
+    // The follower's last contact must lie in the past.
+    cluster.network.isolate(address(follower.id));
+    tokio::time::sleep(Duration::from_millis(1)).await;
 
     let stats = leader.raft.stats();
     assert_eq!((stats.role, stats.num_peers, stats.last_contact), (Role::Leader, 2, Some(Duration::ZERO)));
@@ -62,7 +65,10 @@ async fn verify_leader_requires_leader_with_quorum() {
     leader.raft.verify_leader().await.unwrap();
     let follower = cluster.other_than(leader);
     assert!(matches!(follower.raft.verify_leader().await, Err(ReadError::NotLeader { .. })));
+    let watch = leader.raft.metrics();
     cluster.network.isolate(address(leader.id));
     let refused = with_timeout("the verification", leader.raft.verify_leader()).await;
     assert!(matches!(refused, Err(ReadError::NotLeader { .. })), "{refused:?}");
+    assert_ne!(watch.borrow().role, Role::Leader, "the metrics should reflect the error");
+    assert!(matches!(leader.raft.propose("x").await, Err(ProposeError::NotLeader { .. })));
 }

@@ -1,207 +1,119 @@
 //! Every call completes, even if the disk, state machine or transport hangs.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft::core::{ExpectedPeer, Peer, Request, Sequence};
 use raft::storage::MemoryLog;
-use raft::transport::{Inbox, MemoryNetwork, MemoryTransport, SnapshotState, Transport};
-use raft::{
-    Applied, Config, Configuration, Observation, ProposeError, Raft, Server, ServerAddress, ServerId,
-};
-use tokio::task::JoinSet;
+use raft::{Applied, Config, Observation, ProposeError, Raft};
+use tokio::task::JoinHandle;
 
 use crate::support::{
-    Cluster, CommandRecorder, Gate, GatedLog, RaftExt as _, address, memory_builder, wait_until, with_timeout,
+    Cluster, CommandRecorder, Gate, GatedLog, HookedTransport, RaftExt as _, Stores, address, memory_builder,
+    no_elections, start_single, voters, wait_until, with_timeout,
 };
 
-/// A transport that silently drops all requests once its flag is set.
-struct HangingTransport(MemoryTransport, Arc<AtomicBool>);
-
-impl Transport for HangingTransport {
-    fn start(&self, local: Peer, inbox: Inbox) {
-        self.0.start(local, inbox);
-    }
-
-    fn local_address(&self) -> ServerAddress {
-        self.0.local_address()
-    }
-
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
-        if !self.1.load(Ordering::Relaxed) {
-            self.0.send(to, sequence, request, expected_peer);
-        }
-    }
-
-    fn send_snapshot(
-        &self,
-        to: &Peer,
-        sequence: Sequence,
-        request: Request,
-        expected_peer: ExpectedPeer,
-        state: SnapshotState,
-        checksum: Option<u64>,
-    ) {
-        if !self.1.load(Ordering::Relaxed) {
-            self.0.send_snapshot(to, sequence, request, expected_peer, state, checksum);
-        }
-    }
-
-    fn retain(&self, members: &[ServerId]) {
-        self.0.retain(members);
-    }
-
-    fn shutdown(&self) {}
-}
-
-/// A leader whose disk, state machine and transport can be made to hang.
-struct Fixture {
-    raft: Raft,
-    disk_gate: Gate,
-    apply_gate: Gate,
-    hanging: Arc<AtomicBool>,
-    _others: Vec<Raft>,
-}
-
-async fn start_fixture(others: &[&str]) -> Fixture {
-    let network = MemoryNetwork::new();
-    let (disk_gate, hanging) = (Gate::default(), Arc::<AtomicBool>::default());
+/// Starts a single voter. Also returns the gates that block its disk and its state machine.
+async fn start() -> (Raft, Gate, Gate) {
+    let disk_gate = Gate::default();
     let recorder = CommandRecorder::default();
-    let apply_gate = recorder.apply_gate.clone();
-    let raft = memory_builder("a", recorder)
-        .log_store(GatedLog(MemoryLog::new(), disk_gate.clone()))
-        .transport(HangingTransport(network.transport(address("a")), Arc::clone(&hanging)))
-        .start()
-        .await
-        .unwrap();
-    let mut running = Vec::new();
-    let mut members = vec![Server::voter("a", address("a"))];
-    for id in others {
-        members.push(Server::voter(*id, address(id)));
-        let other = memory_builder(id, CommandRecorder::default())
-            // The others vote, but never campaign during a test.
-            .config(Config {
-                election_timeout: Duration::from_secs(60),
-                disk_stall_limit: Duration::from_secs(60),
-                ..Config::default()
-            })
-            .transport(network.transport(address(id)))
-            .start()
-            .await
-            .unwrap();
-        running.push(other);
-    }
-    raft.bootstrap(Configuration::new(members)).await.unwrap();
-    raft.wait_until_ready().await;
+    let builder = memory_builder("a", recorder.clone());
+    let raft = start_single(builder.log_store(GatedLog(MemoryLog::new(), disk_gate.clone()))).await;
     raft.propose("before").await.unwrap();
-    Fixture { raft, disk_gate, apply_gate, hanging, _others: running }
+    (raft, disk_gate, recorder.apply_gate)
 }
 
-/// The number of calls that [`spawn_every_call`] makes.
-const CALL_KINDS: usize = 14;
+/// Spawns one call of every kind, and ignores the results.
+fn spawn_every_call(raft: &Raft) -> Vec<JoinHandle<()>> {
+    vec![
+        raft.spawn(async |raft| _ = raft.propose("x").await),
+        raft.spawn(async |raft| _ = raft.submit("x").await),
+        raft.spawn(async |raft| _ = raft.barrier().await),
+        raft.spawn(async |raft| _ = raft.linearizable_read().await),
+        raft.spawn(async |raft| _ = raft.verify_leader().await),
+        raft.spawn(async |raft| _ = raft.add_nonvoter("z".into(), "z:1".into(), None).await),
+        raft.spawn(async |raft| _ = raft.add_voter("y".into(), "y:1".into(), None).await),
+        raft.spawn(async |raft| _ = raft.remove_server("z".into(), None).await),
+        raft.spawn(async |raft| _ = raft.snapshot().await),
+        raft.spawn(async |raft| _ = raft.transfer_leadership(None).await),
+        raft.spawn(async |raft| _ = raft.bootstrap(voters(&["a"])).await),
+        raft.spawn(async |raft| _ = raft.lease_read().await),
+        raft.spawn(async |raft| _ = raft.change_membership(Vec::new(), None).await),
+        raft.spawn(async |raft| _ = raft.reload_config(raft.reloadable_config()).await),
+    ]
+}
 
-/// Spawns one call of every kind. Each task returns the call's name and ignores its result.
-fn spawn_every_call(calls: &mut JoinSet<&'static str>, raft: &Raft) {
-    macro_rules! call {
-        ($name:literal, $raft:ident => $call:expr) => {{
-            let $raft = raft.clone();
-            calls.spawn(async move {
-                let _ = $call.await;
-                $name
-            });
-        }};
+/// Skips the seconds for which a shutdown waits for a hung thread.
+async fn shut_down_hung_server(raft: &Raft) {
+    tokio::time::pause();
+    with_timeout("the shutdown", raft.shutdown()).await;
+    tokio::time::resume();
+}
+
+async fn assert_all_complete(calls: Vec<JoinHandle<()>>) {
+    for (number, call) in calls.into_iter().enumerate() {
+        with_timeout(&format!("call {number}"), call).await.unwrap();
     }
-    call!("propose", r => r.propose("x"));
-    call!("submit", r => r.submit("x"));
-    call!("barrier", r => r.barrier());
-    call!("linearizable_read", r => r.linearizable_read());
-    call!("verify_leader", r => r.verify_leader());
-    call!("add_nonvoter", r => r.add_nonvoter("z".into(), "z:1".into(), None));
-    call!("add_voter", r => r.add_voter("y".into(), "y:1".into(), None));
-    call!("remove_server", r => r.remove_server("z".into(), None));
-    call!("snapshot", r => r.snapshot());
-    call!("transfer_leadership", r => r.transfer_leadership(None));
-    call!("bootstrap", r => r.bootstrap(Configuration::new(vec![Server::voter("a", "a:1")])));
-    call!("lease_read", r => r.lease_read());
-    call!("change_membership", r => r.change_membership(Vec::new(), None));
-    call!("reload_config", r => r.reload_config(r.reloadable_config()));
-}
-
-async fn assert_all_complete(mut calls: JoinSet<&'static str>) {
-    let mut completed = Vec::new();
-    with_timeout("a call", async {
-        while let Some(call) = calls.join_next().await {
-            completed.push(call.unwrap());
-        }
-    })
-    .await;
-    assert!(completed.len() >= CALL_KINDS && completed.len().is_multiple_of(CALL_KINDS), "{completed:?}");
 }
 
 #[tokio::test]
 async fn shutdown_completes_with_hung_disk() {
-    let fixture = start_fixture(&[]).await;
-    fixture.disk_gate.close();
-    let mut calls = JoinSet::new();
-    spawn_every_call(&mut calls, &fixture.raft);
-    spawn_every_call(&mut calls, &fixture.raft);
-    tokio::task::yield_now().await;
-    with_timeout("the shutdown", fixture.raft.shutdown()).await;
+    let (raft, disk_gate, _) = start().await;
+    disk_gate.close();
+    let mut calls = spawn_every_call(&raft);
+    calls.extend(spawn_every_call(&raft));
+    disk_gate.reached().await;
+    shut_down_hung_server(&raft).await;
     assert_all_complete(calls).await;
-    fixture.disk_gate.open();
+    disk_gate.open();
 }
 
 #[tokio::test]
 async fn shutdown_completes_with_hung_state_machine() {
-    let fixture = start_fixture(&[]).await;
-    fixture.apply_gate.close();
-    let stuck = tokio::spawn({
-        let raft = fixture.raft.clone();
-        async move { raft.propose("stuck").await }
-    });
-    let committed = fixture.raft.metrics().borrow().commit_index;
-    fixture.raft.wait_for("the commit", |m| m.commit_index > committed).await;
-    let mut calls = JoinSet::new();
-    spawn_every_call(&mut calls, &fixture.raft);
+    let (raft, _, apply_gate) = start().await;
+    apply_gate.close();
+    let stuck = raft.spawn(async |raft| raft.propose("stuck").await);
+    apply_gate.reached().await;
+    let calls = spawn_every_call(&raft);
     tokio::task::yield_now().await;
-    with_timeout("the shutdown", fixture.raft.shutdown()).await;
+    shut_down_hung_server(&raft).await;
     assert_all_complete(calls).await;
     let stuck = with_timeout("the stuck proposal", stuck)
         .await
         .unwrap()
         .expect_err("the command should not be applied");
     assert!(stuck.may_be_applied(), "the command was committed, but the error is: {stuck}");
-    fixture.apply_gate.open();
+    apply_gate.open();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_and_shutdown_complete_with_hung_transport() {
-    let fixture = start_fixture(&["b", "c"]).await;
-    fixture.hanging.store(true, Ordering::Relaxed);
-    let mut calls = JoinSet::new();
-    spawn_every_call(&mut calls, &fixture.raft);
-    let refused = with_timeout("the proposal", fixture.raft.propose("x")).await;
+    let mut cluster = Cluster::in_memory(Config::default());
+    let transport = HookedTransport::new(&cluster.network, "a");
+    let machine = CommandRecorder::default();
+    cluster.add_with("a", Stores::default(), machine, |builder| builder.transport(transport.clone())).await;
+    // The others vote, but never campaign.
+    cluster.config = no_elections();
+    let cluster = cluster.with_voters(&["b", "c"]).await;
+    let raft = cluster["a"].raft.clone();
+    raft.propose("before").await.unwrap();
+    transport.set_filter(|_, _, _| false);
+    let calls = spawn_every_call(&raft);
+    let refused = with_timeout("the proposal", raft.propose("x")).await;
     assert!(refused.is_err(), "committed without a quorum: {refused:?}");
-    with_timeout("the shutdown", fixture.raft.shutdown()).await;
+    with_timeout("the shutdown", raft.shutdown()).await;
     assert_all_complete(calls).await;
 }
 
 #[tokio::test]
 async fn queued_log_rewrite_fails_once_the_server_has_failed() {
-    let Fixture { raft, disk_gate, apply_gate, .. } = start_fixture(&[]).await;
-    let propose = |command: &'static str| {
-        let raft = raft.clone();
-        tokio::spawn(async move { raft.propose(command).await })
-    };
-    let before = raft.current_metrics().last.index;
+    let (raft, disk_gate, apply_gate) = start().await;
+    let propose = |command: &'static str| raft.spawn(async move |raft| raft.propose(command).await);
     apply_gate.close();
     propose("panic");
-    raft.wait_for("the commit", |m| m.commit_index > before).await;
+    apply_gate.reached().await;
     // The disk thread blocks in this write, so it never takes the rewrite from its queue.
     disk_gate.close();
     propose("blocked");
-    raft.wait_for("the append", |m| m.last.index > m.commit_index).await;
+    disk_gate.reached().await;
 
     let fail_the_server = async {
         let second = raft.rewrite_log().await;
@@ -216,23 +128,21 @@ async fn queued_log_rewrite_fails_once_the_server_has_failed() {
 
 #[tokio::test]
 async fn state_machine_panic_is_reported_and_fails_calls() {
-    let fixture = start_fixture(&[]).await;
-    let mut observer =
-        fixture.raft.observe(|observation| matches!(observation, Observation::StorageFailed { .. }));
-    let lost = with_timeout("the proposal", fixture.raft.propose("panic"))
+    let (raft, ..) = start().await;
+    let mut observer = raft.observe(|observation| matches!(observation, Observation::StorageFailed { .. }));
+    let lost = with_timeout("the proposal", raft.propose("panic"))
         .await
         .expect_err("the command should not be applied");
     assert!(lost.may_be_applied(), "{lost}");
     let observation = with_timeout("the observation", observer.next()).await;
     assert!(
-        matches!(&observation, Some(Observation::StorageFailed { reason }) if reason.contains("panicked")),
+        matches!(&observation, Some(Observation::StorageFailed { reason }) if reason.contains("injected panic")),
         "{observation:?}"
     );
-    fixture.raft.wait_for("the metrics", |m| m.storage_failed).await;
-    let mut calls = JoinSet::new();
-    spawn_every_call(&mut calls, &fixture.raft);
+    raft.wait_for("the metrics", |m| m.storage_failed).await;
+    let calls = spawn_every_call(&raft);
     assert_all_complete(calls).await;
-    with_timeout("the shutdown", fixture.raft.shutdown()).await;
+    with_timeout("the shutdown", raft.shutdown()).await;
 }
 
 /// Proposes to isolated leaders until one returns `OutcomeUnknown`.
@@ -242,10 +152,8 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
         let leader = cluster.leader().await;
         cluster.network.isolate(address(leader.id));
         let data = format!("isolated {}", outcomes.len());
-        let proposal = tokio::spawn({
-            let (raft, data) = (leader.raft.clone(), data.clone());
-            async move { raft.propose(data).await }
-        });
+        let command = data.clone();
+        let proposal = leader.raft.spawn(async move |raft| raft.propose(command).await);
         let others = cluster.servers.iter().filter(|server| server.id != leader.id);
         wait_until("a new leader", || others.clone().any(|server| server.raft.metrics().borrow().ready))
             .await;
@@ -261,24 +169,20 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
 
 /// Leaders are isolated and a server stops while hundreds of calls are pending. Every client must get a response, and
 /// no command reported as rejected may be applied (R19 in `tests/simulation/catalogue.md`).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_call_completes_once_with_accurate_outcome() {
     let config = Config { snapshot_threshold: 40, trailing_logs: 5, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
-    let mut proposals = JoinSet::new();
-    let mut calls = JoinSet::new();
-    let mut number = 0;
+    let mut proposals = Vec::new();
+    let mut calls = Vec::new();
     let mut spawn_load = |cluster: &Cluster| {
         for _ in 0..20 {
             for server in &cluster.servers {
-                let (raft, data) = (server.raft.clone(), format!("proposal {number}"));
-                number += 1;
-                proposals.spawn(async move { (data.clone(), raft.propose(data).await) });
+                let data = format!("proposal {}", proposals.len());
+                proposals.push(server.raft.spawn(async move |raft| (data.clone(), raft.propose(data).await)));
             }
         }
-        for server in &cluster.servers {
-            spawn_every_call(&mut calls, &server.raft);
-        }
+        calls.extend(cluster.servers.iter().flat_map(|server| spawn_every_call(&server.raft)));
     };
     for iteration in 0..4 {
         let leader = cluster.leader().await;
@@ -289,22 +193,16 @@ async fn every_call_completes_once_with_accurate_outcome() {
         tokio::time::sleep(Duration::from_millis(600)).await;
         cluster.network.heal();
     }
-    let isolated_outcomes = with_timeout("an unknown outcome", propose_until_unknown(&cluster)).await;
+    let mut outcomes = with_timeout("an unknown outcome", propose_until_unknown(&cluster)).await;
     let stopped = cluster.leader().await;
     spawn_load(&cluster);
     stopped.raft.shutdown().await;
     spawn_load(&cluster);
     assert_all_complete(calls).await;
 
-    let mut outcomes = Vec::new();
-    with_timeout("a proposal", async {
-        while let Some(outcome) = proposals.join_next().await {
-            outcomes.push(outcome.unwrap());
-        }
-    })
-    .await;
-    assert_eq!(outcomes.len(), number);
-    outcomes.extend(isolated_outcomes);
+    for proposal in proposals {
+        outcomes.push(with_timeout("a proposal", proposal).await.unwrap());
+    }
     let stopped = stopped.id;
     let mut cluster = cluster;
     cluster.servers.retain(|server| server.id != stopped);

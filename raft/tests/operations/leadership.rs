@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::storage::MemoryLog;
 use raft::testing::{Faults, Operation};
 use raft::{Config, Leadership, ProposeError};
 
-use super::start_with_stores;
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, TestServer, memory_builder, with_timeout};
+use crate::support::{
+    Cluster, CommandRecorder, RaftExt as _, TestServer, memory_builder, start_single, with_timeout,
+};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn disk_failure_stops_participation() {
     let faults = Faults::new();
     let log = MemoryLog::new();
-    let (raft, _, _) =
-        start_with_stores(Config::default(), faults.store(log.clone()), MemorySnapshots::default()).await;
+    let builder = || memory_builder("a", CommandRecorder::default()).log_store(faults.store(log.clone()));
+    let raft = start_single(builder()).await;
     raft.propose("kept").await.unwrap();
     faults.fail(Operation::Write, 1);
     raft.propose("the last").await.expect("the fault should skip one write");
@@ -25,11 +26,11 @@ async fn disk_failure_stops_participation() {
     raft.shutdown().await;
 
     faults.fail(Operation::Recover, 0);
-    let again = memory_builder("a", CommandRecorder::default()).log_store(faults.store(log)).start().await;
+    let again = builder().start().await;
     assert!(matches!(again, Err(raft::StartError::Storage(_))), "{again:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_leadership_subscriber_sees_latest_state() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let first = cluster.leader().await;

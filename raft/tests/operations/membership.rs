@@ -1,13 +1,14 @@
 //! Adding, promoting and removing servers.
 
+use std::io;
 use std::time::Duration;
 
+use raft::transport::SendError;
 use raft::{ChangeError, Config, ConfigurationChange, LogIndex, ProposeError, ServerAddress, compat};
 
 use crate::support::{Cluster, TestServer, address, voters, wait_until, with_timeout};
 
-#[tokio::test]
-#[ignore = "slow"]
+#[tokio::test(start_paused = true)]
 async fn unreachable_server_is_not_promoted() {
     let config = Config { append_entries_max: 8, ..Config::default() };
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
@@ -27,11 +28,12 @@ async fn unreachable_server_is_not_promoted() {
     let members = leader.configuration().configuration;
     assert!(!members.is_voter(&"dead".into()) && members.server(&"dead".into()).is_some());
     let failure = leader.metrics().borrow().peers[&"dead".into()].last_failure.clone().unwrap();
-    assert!(failure.contains("cannot reach dead:1"), "{failure}");
+    let source = io::ErrorKind::ConnectionRefused.into();
+    assert_eq!(*failure, SendError::Unreachable { address: "dead:1".into(), source }.to_string());
     // A reachable server catches up and is promoted.
     cluster.add("d").await;
     with_timeout("the change", leader.add_voter("d".into(), address("d").into(), None)).await.unwrap();
-    cluster.wait_for("replication", |server| server.commands().len() >= 40).await;
+    cluster.wait_for("replication", |server| server.machine.count() >= 40).await;
 
     let vote = |id: &str| ConfigurationChange::AddVoter { id: id.into(), address: format!("{id}:1").into() };
     let both = vec![vote("dead"), ConfigurationChange::RemoveServer { id: "d".into() }];
@@ -59,7 +61,7 @@ async fn unreachable_server_is_not_promoted() {
     assert!(members.is_voter(&"e".into()) && !members.is_voter(&"dead".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn removed_server_stops_if_configured() {
     for shutdown_on_remove in [true, false] {
         let config = Config { shutdown_on_remove, ..Config::default() };
@@ -131,15 +133,13 @@ async fn snapshots_continue_through_membership_changes() {
             voters(server) == 5 && server.raft.stats().last_snapshot.index > LogIndex(200)
         })
         .await;
-    for position in 0..5 {
-        cluster.restart(position).await;
-    }
+    cluster.restart_all().await;
     cluster.leader().await;
     cluster.wait_for("recovery", |server| server.commands() == expected && voters(server) == 5).await;
 }
 
 /// In `compat`, a server's address is also its id.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn compat_changes_membership_by_address() {
     let cluster = Cluster::new(&["a:1", "b:1", "c:1"], Config::default()).await;
     let one = voters(&["a:1"]);

@@ -1,22 +1,20 @@
 //! Submitting without waiting, and proposing in a given term.
 
 use bytes::Bytes;
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::{Config, ProposeError};
 
-use super::{follower, start_with_stores};
-use crate::support::{Cluster, with_timeout};
+use super::start;
+use crate::support::{Cluster, Stores, with_timeout};
 
 #[tokio::test]
 async fn submit_returns_entry_id_before_apply() {
-    let (raft, recorder, apply_gate) =
-        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
-    apply_gate.close();
+    let (raft, recorder) = start(Config::default(), &Stores::default()).await;
+    recorder.apply_gate.close();
     let one = with_timeout("the entry id", raft.submit("one")).await.unwrap();
     let two = with_timeout("the entry id", raft.submit("two")).await.unwrap();
     assert_eq!((two.id.term, two.id.index), (one.id.term, one.id.index.next()));
     drop(one);
-    apply_gate.open();
+    recorder.apply_gate.open();
     let id = two.id;
     assert_eq!(with_timeout("the response", two.applied()).await.unwrap().id, id);
     assert_eq!(recorder.commands(), ["one", "two"]);
@@ -25,12 +23,11 @@ async fn submit_returns_entry_id_before_apply() {
     assert!(stopped == ProposeError::Stopped && !stopped.may_be_applied());
 
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    cluster.leader().await;
-    let refused = follower(&cluster).raft.submit("x").await;
+    let refused = cluster["b"].raft.submit("x").await;
     assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn proposal_for_earlier_term_is_rejected() {
     let cluster = Cluster::bootstrapped(&["a", "b"], Config::default()).await;
     let first = cluster.leader().await;

@@ -6,16 +6,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft::core::SnapshotMeta;
-use raft::storage::{MemoryLog, MemorySnapshots, SnapshotStore};
+use raft::storage::SnapshotStore;
 use raft::testing::{Faults, Operation};
 use raft::{
     Config, EntryId, Executor, LogIndex, Operation as ExecutorOperation, ProposeError, Raft, RestoreError,
     SnapshotError,
 };
+use tokio::task::JoinHandle;
 
-use super::{follower, propose_until_accepted, start_with_stores};
+use super::start;
 use crate::support::{
-    Cluster, CommandRecorder, Gate, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout,
+    Cluster, CommandRecorder, Gate, RaftExt as _, Stores, TIMEOUT, memory_builder, retry, start_single,
+    with_timeout,
 };
 
 /// A snapshot from outside the cluster.
@@ -25,7 +27,7 @@ fn external_snapshot(index: u64, state: &str) -> (SnapshotMeta, io::Cursor<Vec<u
     (meta, io::Cursor::new(state.as_bytes().to_vec()))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn external_snapshot_is_restored_on_every_server() {
     let origin = Cluster::bootstrapped(&["x"], Config::default()).await;
     for n in 0..30 {
@@ -53,9 +55,7 @@ async fn external_snapshot_is_restored_on_every_server() {
     expected.push("new".to_owned());
     cluster.wait_for("the restore", |server| server.commands() == expected).await;
     cluster.wait_for("the snapshot", |server| server.raft.stats().last_snapshot == restored).await;
-    for position in 0..3 {
-        cluster.restart(position).await;
-    }
+    cluster.restart_all().await;
     cluster.leader().await;
     cluster.wait_for("recovery", |server| server.commands() == expected).await;
     // Restores again, now from an index below the end of the log. Indexes keep increasing.
@@ -67,19 +67,20 @@ async fn external_snapshot_is_restored_on_every_server() {
     cluster.wait_for("the restore", |server| server.commands() == ["again"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_restore_changes_nothing() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     cluster.leader().await;
     cluster.wait_for("a leader", |server| server.raft.metrics().borrow().leader.is_some()).await;
     let (meta, state) = external_snapshot(9, "x\n");
-    let refused = follower(&cluster).raft.restore(meta, state).await;
+    let refused = cluster["b"].raft.restore(meta, state).await;
     assert!(matches!(refused, Err(RestoreError::NotLeader { leader: Some(_) })), "{refused:?}");
 
     let faults = Faults::new();
-    let snapshots = MemorySnapshots::default();
-    let (raft, recorder, _) =
-        start_with_stores(Config::default(), MemoryLog::new(), faults.store(snapshots.clone())).await;
+    let stores = Stores::default();
+    let recorder = CommandRecorder::default();
+    let builder = stores.builder("a", recorder.clone());
+    let raft = start_single(builder.snapshots(faults.store(stores.snapshots.clone()))).await;
     raft.propose("kept").await.unwrap();
     let (meta, _) = external_snapshot(9, "short\n");
     let refused = raft.restore(meta.clone(), io::empty()).await;
@@ -101,7 +102,7 @@ async fn failed_restore_changes_nothing() {
     assert_eq!(faults.failed(), 3);
     raft.propose("and more").await.expect("the server should keep accepting commands");
     assert_eq!(recorder.commands(), ["kept", "and more"]);
-    assert_eq!(snapshots.latest().unwrap(), None);
+    assert_eq!(stores.snapshots.latest().unwrap(), None);
     raft.shutdown().await;
     let (meta, state) = external_snapshot(9, "x\n");
     assert!(matches!(raft.restore(meta, state).await, Err(RestoreError::Stopped)));
@@ -110,20 +111,16 @@ async fn failed_restore_changes_nothing() {
 /// The server handles the stored snapshot and the request in the same iteration of its event loop.
 #[tokio::test]
 async fn snapshot_request_during_restore_does_not_stall() {
-    let snapshots = MemorySnapshots::default();
-    let (raft, recorder, _) = start_with_stores(Config::default(), MemoryLog::new(), snapshots.clone()).await;
+    let stores = Stores::default();
+    let (raft, recorder) = start(Config::default(), &stores).await;
     let reader_gate = Gate::default();
     reader_gate.close();
-    let (meta, state) = external_snapshot(9, "restored\n");
-    let restore = tokio::spawn({
-        let (raft, state) = (raft.clone(), BlockingReader(reader_gate.clone()).chain(state));
-        async move { raft.restore(meta, state).await }
-    });
+    let restore = spawn_restore(&raft, 9, BlockingReader(reader_gate.clone()).chain(&b"r\n"[..]));
     propose_until_overloaded(&raft).await;
     // The event loop shares this thread, so it does not run until the request is in its queue.
     reader_gate.open();
     let deadline = std::time::Instant::now() + TIMEOUT;
-    while snapshots.latest().unwrap().is_none() {
+    while stores.snapshots.latest().unwrap().is_none() {
         assert!(std::time::Instant::now() < deadline, "the snapshot was not stored");
         std::thread::yield_now();
     }
@@ -134,24 +131,20 @@ async fn snapshot_request_during_restore_does_not_stall() {
 
     with_timeout("the restore", restore).await.unwrap().unwrap();
     with_timeout("a proposal", raft.propose("next")).await.unwrap();
-    assert_eq!(recorder.commands(), ["restored", "next"]);
+    assert_eq!(recorder.commands(), ["r", "next"]);
 }
 
 /// A restore whose reader blocks forever stops blocking proposals once it is cancelled, and returns on shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_restore_can_be_cancelled() {
-    let (raft, recorder, _) =
-        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, recorder) = start(Config::default(), &Stores::default()).await;
     let reader_gate = Gate::default();
     reader_gate.close();
-    let restore = |index| {
-        let (raft, state) = (raft.clone(), BlockingReader(reader_gate.clone()));
-        tokio::spawn(async move { raft.restore(external_snapshot(index, "x\n").0, state).await })
-    };
+    let restore = |index| spawn_restore(&raft, index, BlockingReader(reader_gate.clone()));
     let cancelled = restore(5);
     propose_until_overloaded(&raft).await;
     cancelled.abort();
-    propose_until_accepted(&raft, "y").await;
+    retry("a proposal", async || raft.propose("y").await).await;
     let waiting = restore(9);
     propose_until_overloaded(&raft).await;
     with_timeout("the shutdown", raft.shutdown()).await;
@@ -165,19 +158,17 @@ async fn stalled_restore_can_be_cancelled() {
 /// snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_restore_stores_nothing() {
-    let snapshots = MemorySnapshots::default();
-    let (raft, recorder, _) = start_with_stores(Config::default(), MemoryLog::new(), snapshots.clone()).await;
+    let stores = Stores::default();
+    let (raft, recorder) = start(Config::default(), &stores).await;
     let reader_gate = Gate::default();
     reader_gate.close();
-    let (handle, state) =
-        (raft.clone(), io::Cursor::new(b"x\n".to_vec()).chain(BlockingReader(reader_gate.clone())));
-    let cancelled = tokio::spawn(async move { handle.restore(external_snapshot(5, "x\n").0, state).await });
+    let cancelled = spawn_restore(&raft, 5, Read::chain(&b"x\n"[..], BlockingReader(reader_gate.clone())));
     propose_until_overloaded(&raft).await;
     cancelled.abort();
-    propose_until_accepted(&raft, "y").await;
+    retry("a proposal", async || raft.propose("y").await).await;
     reader_gate.open();
     raft.shutdown().await;
-    assert_eq!(snapshots.latest().unwrap(), None);
+    assert_eq!(stores.snapshots.latest().unwrap(), None);
     assert!(recorder.commands().contains(&"y".to_owned()));
 }
 
@@ -185,7 +176,7 @@ async fn cancelled_restore_stores_nothing() {
 /// cleanup runs after the second snapshot has been installed.
 #[tokio::test(start_paused = true)]
 async fn cancelled_restore_does_not_remove_retried_snapshot() {
-    let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
+    let stores = Stores::default();
     let slow = Arc::new(AtomicBool::new(true));
     let executor = {
         let slow = Arc::clone(&slow);
@@ -194,19 +185,18 @@ async fn cancelled_restore_does_not_remove_retried_snapshot() {
             _ => Duration::ZERO,
         })
     };
-    let (raft, _) = start_simulated(log.clone(), snapshots.clone(), executor).await;
-    let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
-    let cancelled = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    let raft = start_single(stores.builder("a", CommandRecorder::default()).executor(executor)).await;
+    let cancelled = spawn_restore(&raft, 1000, io::empty());
     tokio::time::sleep(TIMEOUT / 8).await;
     cancel_restore(&raft, &cancelled).await;
     slow.store(false, Ordering::SeqCst);
     let (meta, state) = external_snapshot(1000, "x\n");
     let restored = with_timeout("the restore", raft.restore(meta, state)).await.unwrap();
     tokio::time::sleep(TIMEOUT).await;
-    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(restored));
+    assert_eq!(stores.snapshots.latest().unwrap().map(|meta| meta.last), Some(restored));
     raft.propose("y").await.unwrap();
     raft.shutdown().await;
-    let (raft, recorder) = start_simulated(log, snapshots, Executor::tasks(|_| Duration::ZERO)).await;
+    let (raft, recorder) = start(Config::default(), &stores).await;
     raft.linearizable_read().await.unwrap();
     assert_eq!(recorder.commands(), ["x", "y"]);
 }
@@ -220,13 +210,11 @@ async fn cancelled_restore_does_not_unblock_writes_during_retry() {
         ExecutorOperation::Store => store_times.lock().unwrap().pop().unwrap_or_default(),
         _ => Duration::ZERO,
     });
-    let (raft, _) = start_simulated(MemoryLog::new(), MemorySnapshots::default(), executor).await;
-    let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
-    let cancelled = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    let raft = start_single(memory_builder("a", CommandRecorder::default()).executor(executor)).await;
+    let cancelled = spawn_restore(&raft, 1000, io::empty());
     tokio::time::sleep(TIMEOUT / 8).await;
     cancel_restore(&raft, &cancelled).await;
-    let (next, (meta, state)) = (raft.clone(), external_snapshot(1000, "x\n"));
-    let restored = tokio::spawn(async move { next.restore(meta, state).await });
+    let restored = spawn_restore(&raft, 1000, &b"x\n"[..]);
     // Lets the first attempt finish.
     tokio::time::sleep(TIMEOUT / 4).await;
     assert_eq!(raft.propose("y").await, Err(ProposeError::Overloaded));
@@ -234,31 +222,26 @@ async fn cancelled_restore_does_not_unblock_writes_during_retry() {
 }
 
 /// Cancels a running restore, and waits until the server accepts commands again.
-async fn cancel_restore<T>(raft: &Raft, restore: &tokio::task::JoinHandle<T>) {
+async fn cancel_restore<T>(raft: &Raft, restore: &JoinHandle<T>) {
     assert_eq!(raft.propose("x").await, Err(ProposeError::Overloaded));
     restore.abort();
-    propose_until_accepted(raft, "gone").await;
+    retry("a proposal", async || raft.propose("gone").await).await;
 }
 
 /// Proposes until a running restore blocks proposals.
 async fn propose_until_overloaded(raft: &Raft) {
-    let retry = async {
-        while raft.propose("x").await != Err(ProposeError::Overloaded) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    with_timeout("the restore to start", retry).await;
+    let propose =
+        async || raft.propose("x").await.err().filter(|error| *error == ProposeError::Overloaded).ok_or(());
+    retry("the restore to start", propose).await;
 }
 
-/// Starts a single-voter cluster whose executor simulates latency on a paused clock.
-async fn start_simulated(
-    log: MemoryLog,
-    snapshots: MemorySnapshots,
-    executor: Executor,
-) -> (Raft, CommandRecorder) {
-    let recorder = CommandRecorder::default();
-    let builder = Stores { log, snapshots }.builder("a", recorder.clone());
-    (start_single(builder.executor(executor)).await, recorder)
+/// Starts to restore a snapshot of two bytes.
+fn spawn_restore(
+    raft: &Raft,
+    index: u64,
+    state: impl Read + Send + 'static,
+) -> JoinHandle<Result<EntryId, RestoreError>> {
+    raft.spawn(async move |raft| raft.restore(external_snapshot(index, "x\n").0, state).await)
 }
 
 /// A reader that blocks while its gate is closed, and then reports the end of the data.
@@ -281,14 +264,12 @@ impl Read for FailingReader {
 
 #[tokio::test]
 async fn restore_aborts_proposals_waiting_to_be_applied() {
-    let (raft, recorder, apply_gate) =
-        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, recorder) = start(Config::default(), &Stores::default()).await;
     raft.propose("first").await.unwrap();
-    apply_gate.close();
+    recorder.apply_gate.close();
     // The first command blocks in the state machine, and the second is queued behind it.
     let applying = raft.submit("applying").await.unwrap();
-    let index = applying.id.index;
-    raft.wait_for("the commit", |m| m.commit_index >= index).await;
+    recorder.apply_gate.reached().await;
     let waiting = raft.submit("waiting").await.unwrap();
     let index = waiting.id.index;
     raft.wait_for("the commit", |m| m.commit_index >= index).await;
@@ -298,7 +279,7 @@ async fn restore_aborts_proposals_waiting_to_be_applied() {
     let aborted =
         with_timeout("the response", waiting.applied()).await.expect_err("the command should not be applied");
     assert!(aborted == ProposeError::AbortedByRestore && aborted.may_be_applied(), "{aborted}");
-    apply_gate.open();
+    recorder.apply_gate.open();
     applying.applied().await.expect("the command being applied should succeed");
     raft.barrier().await.unwrap();
     assert_eq!(recorder.commands(), ["restored"]);

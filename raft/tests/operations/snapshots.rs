@@ -1,19 +1,22 @@
 //! Taking, reading and sending snapshots on a running server.
 
-use std::io::{self};
+use std::io;
 use std::time::Duration;
 
 use raft::core::SnapshotMeta;
-use raft::storage::{FileSnapshots, MemoryLog, MemorySnapshots, SnapshotStore, StorageError};
+use raft::storage::{FileSnapshots, MemorySnapshots, SnapshotStore, StorageError};
 use raft::testing::{DiscardSnapshots, Faults, Operation};
 use raft::{Config, EntryId, LogIndex, SnapshotError};
 
-use super::start_with_stores;
-use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, address, memory_builder, wait_until};
+use super::start;
+use crate::support::{
+    Cluster, CommandRecorder, RaftExt as _, Stores, address, memory_builder, start_single, wait_until,
+};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn open_snapshot_survives_newer_snapshots() {
-    let (raft, _, _) = start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::new(1)).await;
+    let stores = Stores { snapshots: MemorySnapshots::new(1), ..Stores::default() };
+    let (raft, _) = start(Config::default(), &stores).await;
     raft.propose("one").await.unwrap();
     let first = raft.snapshot().await.unwrap();
     let (meta, mut state) = raft.open_snapshot(first.last).await.unwrap();
@@ -33,10 +36,10 @@ async fn open_snapshot_survives_newer_snapshots() {
 }
 
 /// The server crashed after storing a leader's snapshot, but before resetting its log. No leader is left to resend it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_received_before_crash_is_installed_on_restart() {
-    let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (raft, _, _) = start_with_stores(Config::default(), log.clone(), snapshots.clone()).await;
+    let stores = Stores::default();
+    let (raft, _) = start(Config::default(), &stores).await;
     raft.propose("replaced").await.unwrap();
     let term = raft.stats().term;
     let (last, configuration) = (raft.stats().last, raft.configuration().configuration);
@@ -47,10 +50,10 @@ async fn snapshot_received_before_crash_is_installed_on_restart() {
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut sink = snapshots.create(&meta).unwrap();
+    let mut sink = stores.snapshots.create(&meta).unwrap();
     io::Write::write_all(&mut sink, b"received\n").unwrap();
     sink.finish().unwrap();
-    let (raft, recorder, _) = start_with_stores(Config::default(), log, snapshots).await;
+    let (raft, recorder) = start(Config::default(), &stores).await;
     assert_eq!(recorder.commands(), ["received"]);
     raft.propose("and more").await.unwrap();
     assert_eq!(recorder.commands(), ["received", "and more"]);
@@ -58,11 +61,11 @@ async fn snapshot_received_before_crash_is_installed_on_restart() {
     raft.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn size_threshold_ignores_snapshot_interval() {
     let config =
         Config { snapshot_threshold: 5, snapshot_interval: Duration::from_secs(3600), ..Config::default() };
-    let (raft, _, _) = start_with_stores(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, _) = start(config, &Stores::default()).await;
     for _ in 0..50 {
         raft.propose("x").await.unwrap();
     }
@@ -72,10 +75,11 @@ async fn size_threshold_ignores_snapshot_interval() {
     raft.wait_for("the snapshot", |m| m.snapshot_index > LogIndex::ZERO).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn discarding_snapshot_store_keeps_log() {
     let config = Config { trailing_logs: 0, snapshot_threshold: 3, ..Config::default() };
-    let (raft, _, _) = start_with_stores(config, MemoryLog::new(), DiscardSnapshots).await;
+    let builder = memory_builder("a", CommandRecorder::default());
+    let raft = start_single(builder.config(config).snapshots(DiscardSnapshots)).await;
     for _ in 0..20 {
         raft.propose("x").await.unwrap();
     }
@@ -86,11 +90,11 @@ async fn discarding_snapshot_store_keeps_log() {
 }
 
 /// A follower that is stopped while receiving a snapshot gets a complete one after its restart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn interrupted_snapshot_is_sent_again() {
     let directory = tempfile::tempdir().unwrap();
     let config = Config { trailing_logs: 0, ..Config::default() };
-    let cluster = Cluster::bootstrapped(&["a"], config.clone()).await;
+    let cluster = Cluster::bootstrapped(&["a"], config).await;
     let leader = cluster.leader().await.raft.clone();
     for n in 0..50 {
         leader.propose(format!("{n} {}", "x".repeat(10_000))).await.unwrap();
@@ -100,42 +104,18 @@ async fn interrupted_snapshot_is_sent_again() {
     let faults = Faults::new();
     // The state arrives in several chunks. The second start finds the leftovers of the first.
     faults.fail(Operation::WriteSnapshot, 2);
-    let mut starts = 0;
-    loop {
-        let recorder = CommandRecorder::default();
-        let store = FileSnapshots::open(&path, 2).unwrap();
-        let follower = memory_builder("b", recorder.clone())
-            .config(config.clone())
-            .snapshots(faults.store(store))
-            .transport(cluster.network.transport(address("b")))
-            .start()
-            .await
-            .unwrap();
-        starts += 1;
-        if starts == 1 {
-            leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
-            wait_until("the write failure", || faults.failed() > 0).await;
-            follower.shutdown().await;
-            std::fs::create_dir(path.join("2-9-1.tmp")).unwrap();
-            continue;
-        }
-        follower.wait_for("the snapshot", |m| m.applied_index >= LogIndex(52)).await;
-        assert_eq!(recorder.commands().len(), 50);
-        break;
-    }
-    assert!(!path.join("2-9-1.tmp").exists());
-}
-
-#[tokio::test]
-async fn new_server_gets_snapshot_after_compaction() {
-    let cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
-    let leader = &cluster.leader().await.raft;
-    leader.propose("old").await.unwrap();
-    let snapshot = leader.snapshot().await.unwrap();
-    leader.compact_log().await;
-    let added = cluster.start("b", Stores::default()).await;
+    let start_follower = async |recorder: CommandRecorder| {
+        let builder = cluster.builder("b", &Stores::default(), recorder).await;
+        builder.snapshots(faults.store(FileSnapshots::open(&path, 2).unwrap())).start().await.unwrap()
+    };
+    let follower = start_follower(CommandRecorder::default()).await;
     leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
-    let caught_up = added.raft.wait_for("catching up", |m| m.applied_index > snapshot.last.index).await;
-    let installed = caught_up.snapshot_index;
-    assert_eq!((installed, added.commands()), (snapshot.last.index, vec!["old".to_owned()]));
+    wait_until("the write failure", || faults.failed() > 0).await;
+    follower.shutdown().await;
+    std::fs::create_dir(path.join("2-9-1.tmp")).unwrap();
+    let recorder = CommandRecorder::default();
+    let follower = start_follower(recorder.clone()).await;
+    follower.wait_for("the snapshot", |m| m.applied_index >= LogIndex(52)).await;
+    assert_eq!(recorder.count(), 50);
+    assert!(!path.join("2-9-1.tmp").exists());
 }

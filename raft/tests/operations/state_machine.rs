@@ -1,32 +1,28 @@
 //! What a state machine or an apply stream receives, also after a restart.
 
-use std::io::{self, Read};
-use std::sync::{Arc, Mutex};
+use std::io::Read;
 
 use bytes::Bytes;
-use raft::core::Entry;
 use raft::sessions::{Session, SessionStateMachine};
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::stream::ApplyMessage;
-use raft::transport::MemoryNetwork;
-use raft::{Config, Configuration, LogIndex, Raft, SnapshotWriter, StateMachine};
+use raft::{Config, LogIndex, Raft, StateMachine};
 
-use super::start_with_stores;
+use super::start;
 use crate::support::{
-    CommandRecorder, Gate, RaftExt as _, Stores, address, start_single, voters, wait_until, with_timeout,
+    Cluster, CommandRecorder, RaftExt as _, Stores, address, start_single, voters, wait_until, with_timeout,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_on_start_controls_snapshot_restore() {
     for restore_on_start in [true, false] {
         let config = Config { restore_on_start, trailing_logs: 0, ..Config::default() };
-        let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-        let (raft, _, _) = start_with_stores(config.clone(), log.clone(), snapshots.clone()).await;
+        let stores = Stores::default();
+        let (raft, _) = start(config.clone(), &stores).await;
         raft.propose("in the snapshot").await.unwrap();
         raft.snapshot().await.unwrap();
         raft.propose("after it").await.unwrap();
         raft.shutdown().await;
-        let (raft, recorder, _) = start_with_stores(config, log, snapshots).await;
+        let (raft, recorder) = start(config, &stores).await;
         raft.barrier().await.unwrap();
         let expected: &[&str] =
             if restore_on_start { &["in the snapshot", "after it"] } else { &["after it"] };
@@ -41,7 +37,7 @@ async fn start_without_restore(machine: impl StateMachine, stores: &Stores) -> R
 }
 
 /// Sessions are stored in the snapshot and must still be loaded from it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sessions_survive_restart_without_restore_on_start() {
     let stores = Stores::default();
     let raft = start_without_restore(SessionStateMachine::new(CommandRecorder::default()), &stores).await;
@@ -54,7 +50,7 @@ async fn sessions_survive_restart_without_restore_on_start() {
     assert_eq!(response.response, "1", "expected one earlier command");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stream_starts_with_snapshot_without_restore_on_start() {
     let stores = Stores::default();
     let (machine, _messages) = raft::stream::channel(64);
@@ -75,50 +71,10 @@ async fn stream_starts_with_snapshot_without_restore_on_start() {
     );
 }
 
-/// A [`CommandRecorder`] that also records extensions and configurations. Its snapshot writer blocks while
-/// `snapshot_gate` is closed.
-#[derive(Clone, Default)]
-struct RecordingMachine {
-    recorder: CommandRecorder,
-    extensions: Arc<Mutex<Vec<Bytes>>>,
-    configurations: Arc<Mutex<Vec<(LogIndex, usize)>>>,
-    snapshot_gate: Gate,
-}
-
-impl StateMachine for RecordingMachine {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.extensions.lock().unwrap().extend(commands.iter().map(|c| c.extensions.clone()));
-        self.recorder.apply(commands)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let (writer, snapshot_gate) = (self.recorder.snapshot(), self.snapshot_gate.clone());
-        Box::new(move |out| {
-            snapshot_gate.wait();
-            writer(out)
-        })
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.recorder.restore(state)
-    }
-
-    fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
-        let members = configuration.servers().len();
-        self.configurations.lock().unwrap().push((index, members));
-    }
-}
-
-async fn start_recording(machine: &RecordingMachine, stores: &Stores) -> Raft {
-    let config = Config { trailing_logs: 0, ..Config::default() };
-    start_single(stores.builder("a", machine.clone()).config(config)).await
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn state_machine_sees_extensions_and_configurations() {
     let stores = Stores::default();
-    let machine = RecordingMachine::default();
-    let raft = start_recording(&machine, &stores).await;
+    let (raft, machine) = start(Config { trailing_logs: 0, ..Config::default() }, &stores).await;
     let extensions = Bytes::from_static(b"trace 7");
     raft.propose_with("x", extensions.clone()).await.unwrap();
     raft.propose("y").await.unwrap();
@@ -130,22 +86,18 @@ async fn state_machine_sees_extensions_and_configurations() {
     raft.snapshot().await.unwrap();
     raft.shutdown().await;
 
-    let machine = RecordingMachine::default();
-    let _raft = start_recording(&machine, &stores).await;
+    let (_raft, machine) = start(Config { trailing_logs: 0, ..Config::default() }, &stores).await;
     let observed = machine.configurations.lock().unwrap().clone();
     assert_eq!(observed, [(added, 2)], "expected the snapshot's configuration");
 }
 
 #[tokio::test]
 async fn commands_apply_during_snapshot_write() {
-    let machine = RecordingMachine::default();
-    let raft = start_recording(&machine, &Stores::default()).await;
+    let (raft, machine) = start(Config { trailing_logs: 0, ..Config::default() }, &Stores::default()).await;
     raft.propose("in it").await.unwrap();
     machine.snapshot_gate.close();
-    let snapshot_task = tokio::spawn({
-        let raft = raft.clone();
-        async move { raft.snapshot().await }
-    });
+    let snapshot_task = raft.spawn(async |raft| raft.snapshot().await);
+    machine.snapshot_gate.reached().await;
     for n in 0..20 {
         with_timeout("a command", raft.propose(format!("{n}"))).await.unwrap();
     }
@@ -155,28 +107,21 @@ async fn commands_apply_during_snapshot_write() {
     let (_, mut state) = raft.open_snapshot(meta.last).await.unwrap();
     let mut content = String::new();
     state.read_to_string(&mut content).unwrap();
-    assert!(content.lines().count() <= 21 && content.starts_with("in it\n"), "{content}");
-    assert_eq!(machine.recorder.commands().len(), 21);
+    assert_eq!(content, "in it\n");
+    assert_eq!(machine.count(), 21);
 }
 
 /// The application reads committed commands from a channel and keeps its own state, as with `applyCh` in MIT 6.824.
 #[tokio::test]
 async fn apply_stream_delivers_commands_and_snapshots() {
-    let network = MemoryNetwork::new();
-    let start = async |id: &'static str, log: MemoryLog, snapshots: MemorySnapshots| {
+    let cluster = Cluster::new(&[], Config { trailing_logs: 0, ..Config::default() }).await;
+    let start = async |id: &str, stores: &Stores| {
         let (machine, messages) = raft::stream::channel(64);
-        let raft = Raft::builder(id, machine)
-            .config(Config { trailing_logs: 0, ..Config::default() })
-            .log_store(log)
-            .snapshots(snapshots)
-            .transport(network.transport(address(id)))
-            .start()
-            .await
-            .unwrap();
-        (raft, messages)
+        (cluster.builder(id, stores, machine).await.start().await.unwrap(), messages)
     };
-    let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (a, mut messages) = start("a", log.clone(), snapshots.clone()).await;
+    let stores = Stores::default();
+    let log = &stores.log;
+    let (a, mut messages) = start("a", &stores).await;
     a.bootstrap(voters(&["a"])).await.unwrap();
     a.wait_until_ready().await;
     let mut ids = Vec::new();
@@ -200,9 +145,9 @@ async fn apply_stream_delivers_commands_and_snapshots() {
     wait_until("a shorter log", || log.bytes() < full_size).await;
     a.shutdown().await;
 
-    let (a, mut messages) = start("a", log, snapshots).await;
+    let (a, mut messages) = start("a", &stores).await;
     a.wait_until_ready().await;
-    let (b, mut others) = start("b", MemoryLog::new(), MemorySnapshots::default()).await;
+    let (b, mut others) = start("b", &Stores::default()).await;
     a.add_voter("b".into(), address("b").into(), None).await.unwrap();
     for stream in [&mut messages, &mut others] {
         let state = Bytes::from_static(b"zero to three");

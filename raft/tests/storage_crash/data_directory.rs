@@ -7,27 +7,25 @@ use raft::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore, StorageE
 use raft::testing::{LostPages, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Term};
 
-use super::crash_outcomes;
+use super::crashed_disks;
 use crate::support::storage::{LOSE_UNSYNCED, append, vote};
 
 #[test]
 fn crash_during_directory_creation_is_recoverable() {
     let open = |fs: &MemoryFileSystem| DataDirectory::open_on(Arc::new(fs.clone()), "srv/data");
     for operations in 0.. {
-        let mut completed = false;
-        for outcome in crash_outcomes() {
-            let fs = MemoryFileSystem::new();
-            fs.stop_after(Some(operations));
-            let run = || -> Result<(), StorageError> {
-                let mut directory = open(&fs)?;
-                directory.bind_id(&"a".into())?;
-                let mut log = directory.log(LogOptions::default())?;
-                log.recover()?;
-                directory.snapshots(2)?;
-                log.write(&[vote(1, "a")])
-            };
-            completed = run().is_ok();
-            fs.crash(&mut { outcome });
+        let fs = MemoryFileSystem::new();
+        fs.stop_after(Some(operations));
+        let run = || -> Result<(), StorageError> {
+            let mut directory = open(&fs)?;
+            directory.bind_id(&"a".into())?;
+            let mut log = directory.log(LogOptions::default())?;
+            log.recover()?;
+            directory.snapshots(2)?;
+            log.write(&[vote(1, "a")])
+        };
+        let completed = run().is_ok();
+        for (fs, outcome) in crashed_disks(&fs, "srv") {
             let mut directory = open(&fs).unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
             assert!(directory.server_id().is_none_or(|id| id == "a".into()));
             let mut log = directory.log(LogOptions::default()).unwrap();

@@ -1,11 +1,12 @@
 //! The file log under crashes, failed syncs and a full disk.
 
-use raft::storage::{LogOptions, LogStore};
+use raft::storage::{LogOptions, LogStore, StorageError};
 use raft::testing::{LostPages, MemoryFileSystem, Torn};
 
-use super::{CrashOutcome, crash_outcomes};
+use super::{CrashOutcome, crashed_disks};
 use crate::support::storage::{
-    LOSE_UNSYNCED, append, disk, expected_states, open_log, open_log_with, segment_layouts, write_script,
+    DIRECTORY, LOSE_UNSYNCED, append, disk, expected_states, open_log, open_log_with, segment_layouts,
+    write_script,
 };
 
 /// Runs the script on a disk that stops after `operations`. Returns the number of acknowledged calls, and whether the
@@ -29,14 +30,11 @@ fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (us
 #[ignore = "slow"]
 fn crash_keeps_writes_atomic_and_acknowledged_entries() {
     let states = expected_states(&write_script());
-    for options in segment_layouts() {
+    let check = |options| {
         for operations in 0.. {
-            let mut completed = false;
-            for outcome in crash_outcomes() {
-                let fs = disk();
-                let (acknowledged, done) = run_until(&fs, options, operations);
-                completed = done;
-                fs.crash(&mut { outcome });
+            let running = disk();
+            let (acknowledged, completed) = run_until(&running, options, operations);
+            for (fs, outcome) in crashed_disks(&running, DIRECTORY) {
                 let context = || format!("{options:?}, {operations} operations, {outcome:?}");
 
                 let mut log = open_log_with(&fs, options);
@@ -65,7 +63,12 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
                 break;
             }
         }
-    }
+    };
+    std::thread::scope(|scope| {
+        for options in segment_layouts() {
+            scope.spawn(move || check(options));
+        }
+    });
 }
 
 /// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename.
@@ -103,8 +106,8 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
             }
             clean_runs = 0;
             let operations = fs.operations();
-            let error = log.write(&calls[acknowledged]).expect_err("the log should be poisoned").to_string();
-            assert!(error.contains("earlier write failed"), "{}: {error}", context());
+            let refused = log.write(&calls[acknowledged]);
+            assert!(matches!(refused, Err(StorageError::Io { .. })) && !log.may_try_again(), "{}", context());
             assert_eq!(fs.operations(), operations, "{}: a poisoned log accessed the disk", context());
 
             // The process restarts without a reboot, so the page cache still shows the lost pages.

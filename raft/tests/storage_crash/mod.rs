@@ -9,9 +9,11 @@ mod log_corruption;
 mod preallocation;
 mod snapshots;
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use raft::testing::{CrashChoice, Kept, Torn};
+use raft::storage::FileSystem;
+use raft::testing::{CrashChoice, Kept, MemoryFileSystem, Torn};
 
 /// One choice of which unsynced data survives a crash.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +40,26 @@ impl CrashChoice for CrashOutcome {
         self.dir_entries_decided += 1;
         self.dir_entry_mask >> ((self.dir_entries_decided - 1) % 32) & 1 == 1
     }
+}
+
+/// Returns each distinct disk that a crash of `fs` can leave below `root`, with a choice that leads to it.
+fn crashed_disks(fs: &MemoryFileSystem, root: &str) -> Vec<(MemoryFileSystem, CrashOutcome)> {
+    let mut seen = BTreeSet::new();
+    let crash = |outcome: CrashOutcome| {
+        let crashed = fs.image();
+        crashed.crash(&mut { outcome });
+        seen.insert(tree(&crashed, Path::new(root))).then_some((crashed, outcome))
+    };
+    crash_outcomes().into_iter().filter_map(crash).collect()
+}
+
+/// Everything at and below `path`, with the contents of the files. After a crash, that is the whole state of a disk.
+fn tree(fs: &MemoryFileSystem, path: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+    if let Ok(content) = fs.content(path) {
+        return vec![(path.to_owned(), Some(content))];
+    }
+    let Ok(names) = fs.list(path) else { return Vec::new() };
+    names.iter().flat_map(|name| tree(fs, &path.join(name))).chain([(path.to_owned(), None)]).collect()
 }
 
 fn crash_outcomes() -> Vec<CrashOutcome> {

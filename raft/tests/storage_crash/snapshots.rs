@@ -2,7 +2,7 @@
 //!
 //! A crash while a snapshot is written must leave a complete one (D05 in `tests/simulation/catalogue.md`).
 
-use std::io::{Read, Write as _};
+use std::io::{ErrorKind, Read, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use raft::storage::{FileSnapshots, FileSystem, SnapshotStore, StorageError};
 use raft::testing::{LostPages, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Server};
 
-use super::crash_outcomes;
+use super::crashed_disks;
 use crate::support::storage::{DIRECTORY, KEEP_DIR_ENTRIES, LOSE_UNSYNCED, disk};
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
@@ -72,16 +72,12 @@ fn large_snapshot_is_synced_incrementally() {
 #[ignore = "slow"]
 fn d05_crash_leaves_last_finished_or_newer_snapshot() {
     for operations in 0.. {
-        let mut completed = false;
-        for outcome in crash_outcomes() {
-            let fs = disk();
-            fs.stop_after(Some(operations));
-            let mut finished = 0;
-            if let Ok(snapshots) = snapshots_on(&fs) {
-                finished = (1..=4).take_while(|index| save(&snapshots, *index).is_ok()).count() as u64;
-            }
-            completed = finished == 4;
-            fs.crash(&mut { outcome });
+        let running = disk();
+        running.stop_after(Some(operations));
+        let save_all =
+            |snapshots| (1..=4).take_while(|index| save(&snapshots, *index).is_ok()).count() as u64;
+        let finished = snapshots_on(&running).map_or(0, save_all);
+        for (fs, outcome) in crashed_disks(&running, DIRECTORY) {
             let snapshots = snapshots_on(&fs).unwrap();
             let found = load(&snapshots);
             let index = found.as_ref().map_or(0, |(index, _)| *index);
@@ -97,7 +93,7 @@ fn d05_crash_leaves_last_finished_or_newer_snapshot() {
             save(&snapshots, 9).expect("the store should be usable");
             assert_eq!(load(&snapshots), Some((9, state(9))));
         }
-        if completed {
+        if finished == 4 {
             assert!(operations > 30, "the saves used too few disk operations");
             break;
         }
@@ -142,19 +138,17 @@ fn partial_snapshots(fs: &MemoryFileSystem) -> Vec<String> {
 #[ignore = "slow"]
 fn crash_leaves_valid_partial_snapshot_or_none() {
     for operations in 0.. {
-        let mut completed = false;
-        for outcome in crash_outcomes() {
-            let fs = disk();
-            fs.stop_after(Some(operations));
-            let receive_prefix = || {
-                // Saves the progress of the transfer every 100 bytes.
-                let snapshots = snapshots_on(&fs)?.with_checkpoint(100);
-                save(&snapshots, 1)?;
-                receive(&snapshots, 3, 0..230)?;
-                receive(&snapshots, 3, 230..440)
-            };
-            completed = receive_prefix().is_ok();
-            fs.crash(&mut { outcome });
+        let running = disk();
+        running.stop_after(Some(operations));
+        let receive_prefix = || {
+            // Saves the progress of the transfer every 100 bytes.
+            let snapshots = snapshots_on(&running)?.with_checkpoint(100);
+            save(&snapshots, 1)?;
+            receive(&snapshots, 3, 0..230)?;
+            receive(&snapshots, 3, 230..440)
+        };
+        let completed = receive_prefix().is_ok();
+        for (fs, outcome) in crashed_disks(&running, DIRECTORY) {
             let snapshots = snapshots_on(&fs).unwrap();
             assert!(partial_snapshots(&fs).len() <= 1, "{:?} {outcome:?}", partial_snapshots(&fs));
             let offset = receive_rest(&snapshots, 3);
@@ -228,8 +222,11 @@ fn damaged_partial_snapshot_is_received_again() {
     let (meta, checksum) = announced(3);
     let (mut sink, offset) = snapshots.resume(&meta, checksum).expect("the store should be usable");
     sink.write_all(&vec![9; 700 - usize::try_from(offset).unwrap()]).unwrap();
-    let refused = sink.finish().expect_err("the checksum should not match").to_string();
-    assert!(refused.contains("checksum"), "{refused}");
+    let refused = sink.finish().expect_err("the checksum should not match");
+    assert!(
+        matches!(&refused, StorageError::Io { source, .. } if source.kind() == ErrorKind::InvalidData),
+        "{refused}"
+    );
     assert_eq!((load(&snapshots), partial_snapshots(&fs)), (None, Vec::new()));
     assert_eq!(receive_rest(&snapshots, 3), 0);
     // A full disk discards the partial snapshot.

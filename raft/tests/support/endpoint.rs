@@ -4,11 +4,45 @@ use std::io;
 
 use raft::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta};
 use raft::transport::{Incoming, SendError, StreamLayer, TcpOptions, TcpTransport, Transport};
-use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Term};
+use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, ServerAddress, Term};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
-use super::with_timeout;
+use super::{TIMEOUT, with_timeout};
+
+/// The default options, but with timeouts that only a hang reaches.
+pub(crate) fn tcp_options() -> TcpOptions {
+    TcpOptions {
+        connect_timeout: TIMEOUT,
+        control_timeout: TIMEOUT,
+        append_timeout: TIMEOUT,
+        io_timeout: TIMEOUT,
+        snapshot_timeout: TIMEOUT,
+        ..TcpOptions::default()
+    }
+}
+
+/// A loopback port that refuses connections. It is bound, so no other test can listen on it.
+pub(crate) struct ClosedPort(TcpSocket);
+
+impl ClosedPort {
+    pub(crate) fn new() -> Self {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        Self(socket)
+    }
+
+    pub(crate) fn address(&self) -> ServerAddress {
+        self.0.local_addr().unwrap().to_string().into()
+    }
+}
+
+/// Asserts that the server `actual` refused a request for `expected`. The wire format carries only this text.
+pub(crate) fn assert_wrong_server(error: &SendError, actual: &str, expected: &str) {
+    let text = format!("this is server {actual}, not {expected}");
+    assert!(matches!(error, SendError::Refused(reason) if *reason == text), "{error:?}");
+}
 
 /// A started transport and its inbox.
 pub(crate) struct Endpoint {
@@ -27,12 +61,12 @@ impl Endpoint {
     }
 
     pub(crate) fn over(id: &str, layer: impl StreamLayer) -> Self {
-        Self::start(id, TcpTransport::over(layer, TcpOptions::default()).unwrap())
+        Self::start(id, TcpTransport::over(layer, tcp_options()).unwrap())
     }
 
     /// A plaintext endpoint on a free loopback port.
     pub(crate) async fn plain(id: &str) -> Self {
-        Self::start(id, TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap())
+        Self::start(id, TcpTransport::bind("127.0.0.1:0", tcp_options()).await.unwrap())
     }
 
     /// Sends a small request, and returns the error with which it fails.

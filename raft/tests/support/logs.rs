@@ -1,4 +1,5 @@
 //! Captures log events, one line of text per event.
+#![cfg_attr(not(feature = "tls"), allow(dead_code, reason = "the TLS tests use the rest"))]
 
 use std::cell::OnceCell;
 use std::fmt::{Debug, Write as _};

@@ -1,21 +1,22 @@
 //! Fixtures shared by the integration tests.
 
-#![allow(dead_code, unused_imports, reason = "each test binary uses only some of the fixtures")]
-
 mod cluster;
 mod endpoint;
 pub(crate) mod logs;
-mod recorder;
+mod machines;
+pub(crate) mod process;
 mod server;
 pub(crate) mod storage;
+mod transport;
 mod wait;
 
-pub(crate) use cluster::{
-    Cluster, all_applied, bootstrap_all, propose_concurrently, steady_clock, wait_for_leader,
-};
-pub(crate) use endpoint::{Endpoint, read_to_end, round_trip};
-pub(crate) use recorder::{CommandRecorder, Gate, GatedLog};
+pub(crate) use cluster::{Cluster, all_applied, bootstrap_all, propose_concurrently, wait_for_leader};
+pub(crate) use endpoint::{ClosedPort, Endpoint, assert_wrong_server, read_to_end, round_trip, tcp_options};
+pub(crate) use machines::{CommandRecorder, Counter, Gate, GatedLog};
+pub(crate) use process::run_in_own_process;
 pub(crate) use server::{
-    RESTARTABLE_ADDRESS, Stores, TestServer, address, memory_builder, start_single, voters,
+    RESTARTABLE_ADDRESS, Stores, TestServer, address, executor, memory_builder, no_elections, start_single,
+    voters,
 };
-pub(crate) use wait::{NEVER, RaftExt, TIMEOUT, wait_until, with_timeout};
+pub(crate) use transport::HookedTransport;
+pub(crate) use wait::{NEVER, RaftExt, TIMEOUT, retry, wait_until, with_timeout};

@@ -1,9 +1,11 @@
 //! Waiting with a timeout.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft::{Metrics, Raft};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 /// Fails a test that hangs. No step is expected to take this long, even on a busy machine.
@@ -27,8 +29,26 @@ pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) 
     with_timeout(what, poll).await;
 }
 
-/// Waits on the metrics of a server.
+/// Repeats `attempt` until it succeeds, and panics after [`TIMEOUT`].
+pub(crate) async fn retry<T, E>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(_) => sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    with_timeout(what, attempts).await
+}
+
 pub(crate) trait RaftExt {
+    /// Makes a call from a task of its own.
+    fn spawn<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        call: impl FnOnce(Raft) -> F,
+    ) -> JoinHandle<F::Output>;
+
     /// Returns the first metrics that satisfy `condition`. Panics after [`TIMEOUT`] or if the server stops.
     async fn wait_for(&self, what: &str, condition: impl Fn(&Metrics) -> bool) -> Arc<Metrics>;
 
@@ -39,6 +59,15 @@ pub(crate) trait RaftExt {
 }
 
 impl RaftExt for Raft {
+    fn spawn<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        call: impl FnOnce(Self) -> F,
+    ) -> JoinHandle<F::Output> {
+        // Boxed, because tokio's task code is compiled once for each type of future.
+        let call: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(call(self.clone()));
+        tokio::spawn(call)
+    }
+
     async fn wait_for(&self, what: &str, condition: impl Fn(&Metrics) -> bool) -> Arc<Metrics> {
         let mut watch = self.metrics();
         let result = with_timeout(what, watch.wait_for(|metrics| condition(metrics))).await;

@@ -51,6 +51,10 @@ struct Cluster {
     outcomes: BTreeMap<RequestId, Outcome>,
     /// The next request id or reply token.
     next: u64,
+    /// Reused, as by a driver.
+    effects: Vec<Effect>,
+    /// The number of allocations that the cores have made.
+    allocations: u64,
 }
 
 impl Cluster {
@@ -84,6 +88,8 @@ impl Cluster {
             replies: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             next: 1,
+            effects: Vec::new(),
+            allocations: 0,
         };
         let servers = voters.iter().map(|id| Server::voter(*id, format!("{id}:1"))).collect();
         let configuration = Configuration::new(servers);
@@ -113,11 +119,14 @@ impl Cluster {
 
     fn run(&mut self) {
         while let Some((id, input)) = self.queue.pop_front() {
-            let mut effects = Vec::new();
-            self.cores.get_mut(&id).expect("a server").step(self.now, input, &mut effects);
-            for effect in effects {
+            let mut effects = std::mem::take(&mut self.effects);
+            let core = self.cores.get_mut(&id).expect("a server");
+            self.allocations +=
+                allocation_counter::measure(|| core.step(self.now, input, &mut effects)).count_total;
+            for effect in effects.drain(..) {
                 self.perform(&id, effect);
             }
+            self.effects = effects;
         }
     }
 

@@ -213,3 +213,23 @@ fn wiped_legacy_follower_is_probed_from_log_start() {
         core.step(cluster.now, Input::Response { from: "b".into(), sequence, response }, &mut effects);
     }
 }
+
+#[test]
+fn allocations_are_independent_of_batch_size() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    let mut allocations = |count: usize| {
+        let commands = vec![(Bytes::from_static(b"command"), Bytes::new()); count];
+        let before = cluster.core("a").commit_index();
+        cluster.allocations = 0;
+        cluster.request("a", |request| Input::Propose { request, commands });
+        assert_eq!(cluster.core("a").commit_index().0, before.0 + count as u64);
+        cluster.allocations
+    };
+    // The minimum is reached once the queues have their final capacity.
+    let batch = (0..40).map(|_| allocations(500)).min().expect("several batches");
+    let single = (0..20).map(|_| allocations(1)).min().expect("several batches");
+    assert!((1..=60).contains(&single), "{single} allocations for one command");
+    // The three logs may allocate new blocks.
+    assert!(batch <= single + 6, "{batch} allocations for 500 commands, {single} for one");
+}

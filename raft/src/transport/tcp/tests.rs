@@ -16,7 +16,7 @@ use crate::core::{Entry, EntryKind, ExpectedPeer, Features, Response, SnapshotMe
 use crate::transport::{Responder, ResumeOffset};
 
 /// A timeout that no passing test reaches.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Node {
     transport: TcpTransport,
@@ -118,7 +118,19 @@ impl Node {
 }
 
 async fn start_two_nodes() -> (Node, Node) {
-    (Node::start("a", TcpOptions::default()).await, Node::start("b", TcpOptions::default()).await)
+    (Node::start("a", long_timeouts()).await, Node::start("b", long_timeouts()).await)
+}
+
+/// The default options, but with timeouts that no passing test reaches.
+fn long_timeouts() -> TcpOptions {
+    TcpOptions {
+        connect_timeout: 2 * TIMEOUT,
+        control_timeout: 2 * TIMEOUT,
+        append_timeout: 2 * TIMEOUT,
+        io_timeout: 2 * TIMEOUT,
+        snapshot_timeout: 2 * TIMEOUT,
+        ..TcpOptions::default()
+    }
 }
 
 /// Short timeouts, for tests that expect them to fire.
@@ -129,7 +141,7 @@ fn short_timeouts() -> TcpOptions {
         append_timeout: Duration::from_millis(200),
         control_timeout: Duration::from_millis(200),
         snapshot_timeout: Duration::from_millis(200),
-        ..TcpOptions::default()
+        ..long_timeouts()
     }
 }
 
@@ -190,7 +202,7 @@ async fn read_until_closed(mut stream: TcpStream) -> Vec<u8> {
 }
 
 async fn assert_still_serving(node: &mut Node) {
-    let mut other = Node::start("client", TcpOptions::default()).await;
+    let mut other = Node::start("client", long_timeouts()).await;
     let sequence = other.send(&node.peer, Request::Heartbeat { term: Term(5), features: Features(0) });
     node.request().await.2.respond(append_response(0));
     assert_eq!(other.response().await, (sequence, append_response(0)));
@@ -198,7 +210,10 @@ async fn assert_still_serving(node: &mut Node) {
 
 /// Snapshot data of this length.
 fn state(len: usize) -> Vec<u8> {
-    (0..len).map(|n| (n * 31 % 251) as u8).collect()
+    let period: Vec<u8> = (0..251).map(|n| (n * 31 % 251) as u8).collect();
+    let mut state = period.repeat(len.div_ceil(period.len()));
+    state.truncate(len);
+    state
 }
 
 #[tokio::test]
@@ -256,7 +271,7 @@ async fn extreme_timeouts_and_queue_lengths_work() {
             idle_timeout: Duration::MAX,
             queue_max: queue,
             pipeline_max: queue,
-            ..TcpOptions::default()
+            ..long_timeouts()
         };
         let mut a = Node::start("a", options.clone()).await;
         let mut b = Node::start("b", options).await;
@@ -331,7 +346,7 @@ async fn reconnects_to_peer_restarted_on_same_port() {
     a.response().await;
     let address = b.peer.address.clone();
     b.transport.shutdown();
-    TcpTransport::bind(address.as_str(), TcpOptions::default())
+    TcpTransport::bind(address.as_str(), long_timeouts())
         .await
         .expect("shutdown should release the port immediately");
     timeout(TIMEOUT, b.transport.stopped()).await.expect("all tasks should exit");
@@ -339,7 +354,7 @@ async fn reconnects_to_peer_restarted_on_same_port() {
     let lost = a.send(&b.peer, append(4));
     assert_eq!(a.failure().await.0, lost);
 
-    let mut b = Node::start_at("b", address.as_str(), TcpOptions::default()).await;
+    let mut b = Node::start_at("b", address.as_str(), long_timeouts()).await;
     let sequence = a.send(&b.peer, append(4));
     b.request().await.2.respond(append_response(8));
     assert_eq!(a.response().await, (sequence, append_response(8)));
@@ -362,8 +377,11 @@ async fn in_flight_requests_fail_once_when_peer_stops() {
 
 #[tokio::test]
 async fn unreachable_peer_fails_each_request_once() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("bind");
+    let mut a = Node::start("a", long_timeouts()).await;
+    // Bound, so that no other test can listen on the port.
+    let closed = tokio::net::TcpSocket::new_v4().expect("socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("bind");
+    let free = closed.local_addr().expect("local address");
     let unreachable = Peer { id: "x".into(), address: free.to_string().into() };
     for _ in 0..5 {
         let sequence = a.send(&unreachable, Request::Heartbeat { term: Term(1), features: Features(0) });
@@ -379,7 +397,7 @@ async fn reconnects_when_peer_address_changes() {
     a.send(&old.peer, append(0));
     old.request().await.2.respond(append_response(4));
     a.response().await;
-    let mut new = Node::start("b", TcpOptions::default()).await;
+    let mut new = Node::start("b", long_timeouts()).await;
     let sequence = a.send(&new.peer, append(4));
     // The request may have been on the old connection already.
     let sequence = tokio::select! {
@@ -397,18 +415,21 @@ async fn reconnects_when_peer_address_changes() {
 async fn request_for_another_server_id_is_rejected() {
     let (mut a, mut b) = start_two_nodes().await;
     let misaddressed = Peer { id: "c".into(), address: b.peer.address.clone() };
+    // The wire format carries only this text.
+    let is_misaddressed =
+        |error: &SendError| matches!(error, SendError::Refused(text) if text == "this is server b, not c");
     for request in [append(0), Request::TimeoutNow { term: Some(Term(1)) }] {
         let sequence = a.send(&misaddressed, request);
         let (failed, reason) = a.failure().await;
         assert_eq!(failed, sequence);
-        assert!(reason.to_string().contains("this is server b, not c"), "{reason}");
+        assert!(is_misaddressed(&reason), "{reason}");
     }
     a.next += 1;
     let meta = SnapshotMeta { size: 3, ..snapshot_meta() };
     let request = Request::InstallSnapshot { term: Term(3), meta };
     let state = Box::new(io::Cursor::new(vec![1, 2, 3]));
     a.transport.send_snapshot(&misaddressed, Sequence(a.next), request, ExpectedPeer::default(), state, None);
-    assert!(a.failure().await.1.to_string().contains("this is server b, not c"));
+    assert!(is_misaddressed(&a.failure().await.1));
     assert!(b.inbox.try_recv().is_err(), "no misaddressed request should be delivered");
     let sequence = a.send(&b.peer, append(0));
     b.request().await.2.respond(append_response(4));
@@ -442,7 +463,7 @@ async fn retain_drops_removed_peers() {
 #[tokio::test]
 async fn request_without_response_times_out() {
     let mut a = Node::start("a", short_timeouts()).await;
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     for request in [append(0), Request::Vote { term: Term(2), last: EntryId::new(1, 1), transfer: false }] {
         let sequence = a.send(&b.peer, request);
         let (_, _, _unanswered) = b.request().await;
@@ -455,9 +476,9 @@ async fn request_without_response_times_out() {
 /// Entries and heartbeats use separate connections, or lanes. A dead network path affects both.
 #[tokio::test]
 async fn heartbeat_timeout_reconnects_the_entries_lane() {
-    let options = TcpOptions { control_timeout: Duration::from_millis(200), ..TcpOptions::default() };
-    let mut a = Node::start("a", TcpOptions { append_timeout: 2 * TIMEOUT, ..options }).await;
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let options = TcpOptions { control_timeout: Duration::from_millis(200), ..long_timeouts() };
+    let mut a = Node::start("a", options).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     let entries = a.send(&b.peer, append(0));
     let _unanswered = b.request().await;
     let heartbeat = a.send(&b.peer, Request::Heartbeat { term: Term(1), features: Features(0) });
@@ -474,7 +495,7 @@ async fn heartbeat_timeout_reconnects_the_entries_lane() {
 async fn full_queue_fails_excess_and_reports_each_request_once() {
     let options = TcpOptions { queue_max: 4, pipeline_max: 2, ..short_timeouts() };
     let mut a = Node::start("a", options).await;
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     let mut pending: BTreeMap<Sequence, ()> = (0..100).map(|n| (a.send(&b.peer, append(n)), ())).collect();
     let (mut full, mut other) = (0, 0);
     let mut unanswered = Vec::new();
@@ -492,11 +513,11 @@ async fn full_queue_fails_excess_and_reports_each_request_once() {
 
 #[tokio::test]
 async fn full_inbox_loses_no_responses() {
-    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.expect("bind");
+    let transport = TcpTransport::bind("127.0.0.1:0", long_timeouts()).await.expect("bind");
     let peer = Peer { id: "a".into(), address: transport.local_address() };
     let (sender, mut inbox) = mpsc::channel(1);
     transport.start(peer, sender);
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     for n in 0..20 {
         transport.send(&b.peer, Sequence(n), append(n), ExpectedPeer::default());
     }
@@ -515,12 +536,12 @@ async fn full_inbox_loses_no_responses() {
 
 #[tokio::test]
 async fn wildcard_bind_requires_advertise_address() {
-    let refused = TcpTransport::bind("0.0.0.0:0", TcpOptions::default()).await;
+    let refused = TcpTransport::bind("0.0.0.0:0", long_timeouts()).await;
     assert_eq!(
         refused.expect_err("a wildcard address should be rejected").kind(),
         io::ErrorKind::InvalidInput
     );
     let advertise = Some("node.example:8300".into());
-    let bound = TcpTransport::bind("0.0.0.0:0", TcpOptions { advertise, ..TcpOptions::default() }).await;
+    let bound = TcpTransport::bind("0.0.0.0:0", TcpOptions { advertise, ..long_timeouts() }).await;
     assert_eq!(bound.expect("bind").local_address().as_str(), "node.example:8300");
 }

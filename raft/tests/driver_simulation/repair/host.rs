@@ -1,54 +1,32 @@
 //! One machine: its disk, and the server that runs on it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, Read};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use raft::core::{Entry, SnapshotMeta};
+use raft::core::SnapshotMeta;
 use raft::repair::plan::Report;
 use raft::repair::{Effect, MemberCondition, Record, Repair};
 use raft::storage::{DataDirectory, LogOptions};
 use raft::testing::MemoryFileSystem;
 use raft::transport::{MemoryNetwork, SnapshotState};
-use raft::{
-    ClusterId, Config, Digester, EntryId, Executor, Raft, ServerId, SnapshotWriter, StartError, StateMachine,
-};
+use raft::{ClusterId, Config, EntryId, Executor, Raft, ServerId, StartError};
 
-use crate::driver_simulation::checker::lock;
+use crate::driver_simulation::server::Values;
 
-/// The values from here on are no commands: each stands for one fault in a server's memory.
-pub(super) const DAMAGE: u64 = 1 << 32;
+/// The side of a network partition. Hosts on different sides cannot reach each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Left,
+    Right,
+}
 
-#[derive(Clone, Default)]
-pub(super) struct Values(pub(super) Arc<Mutex<Vec<u64>>>);
-
-impl StateMachine for Values {
-    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        lock(&self.0)
-            .extend(commands.iter().map(|entry| u64::from_le_bytes(*entry.data.first_chunk().unwrap())));
-        vec![Bytes::new(); commands.len()]
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let values = lock(&self.0).clone();
-        Box::new(move |out| values.iter().try_for_each(|value| out.write_all(&value.to_le_bytes())))
-    }
-
-    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        state.read_to_end(&mut bytes)?;
-        *lock(&self.0) = bytes.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
-        Ok(())
-    }
-
-    /// The lowest bit tells the checks whether the state is damaged.
-    fn digest(&self) -> Option<Digester> {
-        let (hash, is_damaged) =
-            (raft::digest::of_snapshot(self.snapshot()), lock(&self.0).iter().any(|value| *value >= DAMAGE));
-        Some(Box::new(move || Ok(hash()? << 1 | u64::from(is_damaged))))
-    }
+/// How a server's process ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Crash {
+    /// Unsynced data survives.
+    Kill,
+    PowerFailure,
 }
 
 pub(super) struct Host {
@@ -57,8 +35,7 @@ pub(super) struct Host {
     pub(super) record: Record,
     /// The cluster in which it last ran.
     pub(super) cluster: Option<ClusterId>,
-    /// Hosts on different sides cannot reach each other.
-    pub(super) side: bool,
+    pub(super) side: Side,
     pub(super) server: Option<Server>,
 }
 
@@ -78,7 +55,7 @@ impl Host {
             fs: MemoryFileSystem::new(),
             record: Record::default(),
             cluster: None,
-            side: false,
+            side: Side::Left,
             server: None,
         }
     }

@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::checker::lock;
-use super::env_number;
+use super::server::DAMAGE;
+use super::{env_number, on_paused_clock, run_seeds};
+use host::Crash;
 use world::World;
 
 /// The situations that the default seeds must reach.
@@ -32,15 +34,14 @@ async fn run(seed: u64) -> BTreeMap<&'static str, u32> {
 
 #[test]
 fn repair_and_recovery_make_nothing_worse() {
-    let (start, mut reached) = (env_number("REPAIR_START").unwrap_or(0), BTreeMap::<_, u32>::new());
-    let fails = |seed: &u64| {
-        let runtime =
-            || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        let counts = std::panic::catch_unwind(|| runtime().unwrap().block_on(run(*seed)));
-        counts.iter().flatten().for_each(|(name, count)| *reached.entry(*name).or_default() += count);
-        counts.is_err()
-    };
-    let failed: Vec<u64> = (start..start + env_number("REPAIR_SEEDS").unwrap_or(24)).filter(fails).collect();
+    let start = env_number("REPAIR_START").unwrap_or(0);
+    let seeds = start..start + env_number("REPAIR_SEEDS").unwrap_or(24);
+    let mut reached = BTreeMap::<_, u32>::new();
+    let mut failed = Vec::new();
+    for (seed, counts) in run_seeds(seeds, |seed| std::panic::catch_unwind(|| on_paused_clock(run(seed)))) {
+        failed.extend(counts.is_err().then_some(seed));
+        counts.into_iter().flatten().for_each(|(name, count)| *reached.entry(name).or_default() += count);
+    }
     println!("{reached:?}");
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
     assert!(env_number("REPAIR_SEEDS").is_some() || SITUATIONS.iter().all(|name| reached.contains_key(name)));
@@ -54,12 +55,12 @@ async fn quarantined_leader_is_rebuilt_without_a_quorum() {
     let leader = world.leaders()[0];
     let [diverged, lagging] = [1, 2].map(|offset| (leader + offset) % 3);
     let [old_leader, new_leader] = [leader, diverged].map(|host| world.raft(host).unwrap());
-    lock(&world.hosts[diverged].server.as_ref().unwrap().values.0).push(host::DAMAGE);
+    lock(&world.hosts[diverged].server.as_ref().unwrap().values.list).push(DAMAGE);
     while world.hosts[diverged].server.as_ref().unwrap().repair.quarantine().is_none() {
         world.verify(leader, None).await;
     }
     new_leader.set_quarantined(true).await;
-    world.crash(lagging, false).await;
+    world.crash(lagging, Crash::Kill).await;
     let commit = async || {
         old_leader.barrier().await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -68,13 +69,13 @@ async fn quarantined_leader_is_rebuilt_without_a_quorum() {
     new_leader.snapshot().await.unwrap();
     new_leader.compact_log().await;
     commit().await;
-    world.crash(leader, false).await;
+    world.crash(leader, Crash::Kill).await;
     world.start(lagging).await;
     for _ in 0..100 {
         world.step().await;
     }
     assert!(!world.acknowledged.is_empty(), "no write commits");
     for server in world.hosts.iter().filter_map(|host| host.server.as_ref()) {
-        assert!(!lock(&server.values.0).contains(&host::DAMAGE));
+        assert!(!lock(&server.values.list).contains(&DAMAGE));
     }
 }

@@ -11,9 +11,16 @@ use raft::transport::MemoryNetwork;
 use raft::{ClusterId, Configuration, Raft, Role, Server, ServerId, StartError};
 use rand::RngExt;
 
-use super::host::{Host, fetch, newest_snapshot, report, soon};
+use super::host::{Crash, Host, fetch, newest_snapshot, report, soon};
 use crate::driver_simulation::server::RandomCrash;
 use crate::driver_simulation::{Random, random};
+
+/// Whether a survivor may lose power at any point of its step in a recovery.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Power {
+    Stable,
+    MayFail,
+}
 
 pub(super) struct World {
     pub(super) random: Random,
@@ -116,15 +123,18 @@ impl World {
         }
     }
 
-    pub(super) async fn crash(&mut self, host: usize, loses_power: bool) {
+    pub(super) async fn crash(&mut self, host: usize, crash: Crash) {
         let host = &mut self.hosts[host];
         let Some(server) = host.server.take() else { return };
         host.cluster = cluster(&server.raft);
-        if loses_power {
+        if crash == Crash::PowerFailure {
             host.fs.stop_after(Some(0));
         }
         server.raft.shutdown().await;
-        if loses_power { host.fs.crash(&mut RandomCrash(&mut self.random)) } else { host.fs.kill() }
+        match crash {
+            Crash::Kill => host.fs.kill(),
+            Crash::PowerFailure => host.fs.crash(&mut RandomCrash(&mut self.random)),
+        }
     }
 
     /// Lets some time pass. Returns the clusters that committed a write.
@@ -249,8 +259,8 @@ impl World {
         soon(rebuild.expect("every plan pauses").finish(meta.last, state)).await
     }
 
-    /// Recovers through this host. With `may_fail`, a survivor may lose power at any point of its step.
-    pub(super) async fn recover(&mut self, host: usize, may_fail: bool) -> Option<()> {
+    /// Recovers through this host.
+    pub(super) async fn recover(&mut self, host: usize, power: Power) -> Option<()> {
         let reachable = self.reachable(host);
         let responses =
             reachable.iter().map(|(_, raft)| (raft.id().clone(), Response::Report(report(raft).into())));
@@ -258,7 +268,7 @@ impl World {
         let find = |id: &ServerId| reachable.iter().find(|(_, raft)| raft.id() == id).cloned();
         for (survivor, action) in plan.stages().into_iter().flatten() {
             let (host, raft) = find(&survivor.id)?;
-            let fails = may_fail && self.random.random_bool(0.2);
+            let fails = power == Power::MayFail && self.random.random_bool(0.2);
             self.hosts[host].fs.stop_after(fails.then(|| self.random.random_range(0..30)));
             let done = match action {
                 Action::Bootstrap(members) => {
@@ -276,7 +286,7 @@ impl World {
                 }
             };
             if fails {
-                self.crash(host, true).await;
+                self.crash(host, Crash::PowerFailure).await;
                 return None;
             }
             self.count(done?);

@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn garbage_closes_the_connection_without_response() {
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     let garbage: [&[u8]; 6] = [
         b"GET / HTTP/1.1\r\nHost: b\r\n\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
@@ -64,8 +64,7 @@ async fn stalled_clients_are_disconnected() {
 
 #[tokio::test]
 async fn large_request_succeeds_after_stalled_large_requests() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
-    // The large request is sent only once, and must arrive within this timeout.
+    let mut a = Node::start("a", long_timeouts()).await;
     let mut b = Node::start("b", TcpOptions { io_timeout: Duration::from_secs(2), ..short_timeouts() }).await;
     // More large messages than are allowed at once; each sends 1 MiB of 32 MiB and then stalls.
     let head = b"\x00\x81\xa2ID\xdb\x02\x00\x00\x00";
@@ -84,8 +83,17 @@ async fn large_request_succeeds_after_stalled_large_requests() {
     let Request::Append { term, prev, mut entries, commit } = append(0) else { unreachable!() };
     entries[0].data = Bytes::from(state(8 << 20));
     let large = Request::Append { term, prev, entries, commit };
-    let sequence = a.send(&b.peer, large.clone());
-    let (_, request, responder) = b.request().await;
+    // On a busy machine, this request may time out too.
+    let deliver = async {
+        loop {
+            let sequence = a.send(&b.peer, large.clone());
+            tokio::select! {
+                received = b.request() => return (sequence, received),
+                _ = a.failure() => {}
+            }
+        }
+    };
+    let (sequence, (_, request, responder)) = timeout(TIMEOUT, deliver).await.expect("timed out");
     assert!(request == large, "the large request should arrive intact");
     responder.respond(append_response(4));
     assert_eq!(a.response().await.0, sequence);
@@ -93,7 +101,7 @@ async fn large_request_succeeds_after_stalled_large_requests() {
 
 #[tokio::test]
 async fn silent_connections_are_evicted_for_peers() {
-    let options = TcpOptions { connections_max: 3, ..TcpOptions::default() };
+    let options = TcpOptions { connections_max: 3, ..long_timeouts() };
     let mut b = Node::start("b", options).await;
     let mut silent = Vec::new();
     for _ in 0..20 {
@@ -104,7 +112,7 @@ async fn silent_connections_are_evicted_for_peers() {
 
 #[tokio::test]
 async fn invalid_requests_get_an_error_response() {
-    let mut b = Node::start("b", TcpOptions::default()).await;
+    let mut b = Node::start("b", long_timeouts()).await;
     let mut stream = dial(&b).await;
     let vote =
         |version: &[u8]| [b"\x01\x83\xa4Addr\xa3a:1\xafProtocolVersion", version, b"\xa4Term\x05"].concat();

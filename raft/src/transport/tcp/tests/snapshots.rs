@@ -53,7 +53,7 @@ async fn resumable_snapshot_is_sent_from_requested_offset() {
 async fn declined_resumable_snapshot_sends_no_state() {
     let (mut a, mut b) = start_two_nodes().await;
     let size = 64 << 20;
-    let sequence = a.send_resumable_snapshot(&b.peer, size as u64, state(size), Some(7));
+    let sequence = a.send_resumable_snapshot(&b.peer, size as u64, vec![0; size], Some(7));
     let (resume, chunks, responder) = b.resumable_snapshot().await;
     let response = snapshot_response(9, false);
     responder.respond(response);
@@ -77,7 +77,7 @@ async fn respond_with(listener: TcpListener, response: ResponseFrame) -> Vec<u8>
 
 #[tokio::test]
 async fn resume_offset_beyond_the_end_is_rejected() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
+    let mut a = Node::start("a", long_timeouts()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let receiver =
         Peer { id: "o".into(), address: listener.local_addr().expect("local address").to_string().into() };
@@ -86,14 +86,15 @@ async fn resume_offset_beyond_the_end_is_rejected() {
     let received = respond_with(listener, convert::resume_response(11)).await;
     let (failed, reason) = a.failure().await;
     assert_eq!(failed, sequence);
-    assert!(reason.to_string().contains("byte 11 of a snapshot of 10 bytes"), "{reason}");
+    let expected = convert::InvalidMessage::Offset { offset: 11, size: 10 }.to_string();
+    assert!(matches!(&reason, SendError::Refused(text) if *text == expected), "{reason}");
     decode_request(received).expect("only the request should be sent, without state");
 }
 
 /// As hashicorp/raft sends it: the request without a checksum, followed by the whole state.
 #[tokio::test]
 async fn snapshot_without_checksum_is_one_stream() {
-    let mut a = Node::start("a", TcpOptions::default()).await;
+    let mut a = Node::start("a", long_timeouts()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let hashicorp_peer =
         Peer { id: "go".into(), address: listener.local_addr().expect("local address").to_string().into() };

@@ -2,15 +2,10 @@
 //! cluster commits.
 //!
 //! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and
-//! then waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
+//! then waits for more commits. Each has its own process, so that memory growth can be attributed to it.
 
-#![cfg(unix)]
-#![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
-
-mod cluster;
+mod load;
 mod message;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -28,8 +23,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{TIMEOUT, read_to_end};
-use cluster::{LoadedCluster, exchange};
+use crate::support::{ClosedPort, TIMEOUT, logs, no_elections, read_to_end, run_in_own_process, tcp_options};
+use load::{LoadedCluster, exchange};
 use message::{
     APPEND_ENTRIES, CALLS, INSTALL_SNAPSHOT, Message, REQUEST_PRE_VOTE, REQUEST_VOTE, TIMEOUT_NOW,
 };
@@ -66,7 +61,8 @@ const HUGE_LENGTH_HEADERS: [&[u8]; 5] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_lengths_and_deep_nesting_are_rejected() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
     let mut payloads = Vec::new();
     for (_, kind) in CALLS {
         for length_header in HUGE_LENGTH_HEADERS {
@@ -101,9 +97,11 @@ fn stale_messages() -> Vec<Message> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn truncated_and_corrupted_messages_are_harmless() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    run_in_own_process!();
+    // A changed term can depose the leader.
+    let cluster = LoadedCluster::start(tcp_options(), Config::default()).await;
     // Ensures that every one-byte index is below the commit index.
-    cluster.wait_for_commits(300).await;
+    cluster.commit(300).await;
     for (number, address) in cluster.addresses().into_iter().enumerate() {
         for message in stale_messages() {
             let bytes = message.encode();
@@ -149,8 +147,10 @@ const VALUES: [&[u8]; 16] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistyped_duplicate_unknown_and_missing_fields_are_harmless() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.wait_for_commits(300).await;
+    run_in_own_process!();
+    // A changed term can depose the leader.
+    let cluster = LoadedCluster::start(tcp_options(), Config::default()).await;
+    cluster.commit(300).await;
     let mut inputs = Vec::new();
     for message in stale_messages() {
         for (position, (key, _)) in message.fields.iter().enumerate() {
@@ -209,8 +209,9 @@ fn refused(kind: usize, response: Vec<u8>) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.wait_for_commits(300).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
+    cluster.commit(300).await;
     let term = cluster.term();
     let mut forged = Vec::new();
     for message in stale_messages() {
@@ -258,7 +259,8 @@ async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_protocols_are_rejected() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
     // Types 0 to 4 and 128 are the valid RPCs.
     let mut inputs: Vec<Vec<u8>> =
         (5..=u8::MAX).filter(|kind| *kind != 128).map(|kind| [&[kind][..], b"\x80"].concat()).collect();
@@ -279,7 +281,8 @@ async fn other_protocols_are_rejected() {
 /// Sends `head`, then one byte at a time until the server closes the connection.
 async fn trickle(address: SocketAddr, head: Vec<u8>) {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(&head).await.unwrap();
+    // The server may already have closed the connection.
+    let _ = stream.write_all(&head).await;
     let trickling = async {
         while stream.write_all(b"\x00").await.is_ok() {
             sleep(Duration::from_millis(20)).await;
@@ -288,15 +291,17 @@ async fn trickle(address: SocketAddr, head: Vec<u8>) {
     timeout(TIMEOUT, trickling).await.expect("the slow connection should be closed");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On one thread, so that the servers accept between two connects. A full listen queue delays a connect by a second.
+#[tokio::test]
 async fn slow_idle_and_churning_connections_do_not_block() {
+    run_in_own_process!();
     let options = TcpOptions {
         io_timeout: Duration::from_millis(500),
         rate_min: 1 << 20,
         connections_max: 100,
-        ..TcpOptions::default()
+        ..tcp_options()
     };
-    let cluster = LoadedCluster::start(options, Config::default()).await;
+    let cluster = LoadedCluster::start(options, no_elections()).await;
     let snapshot = Message::stale(INSTALL_SNAPSHOT, "x")
         .with("Term", message::number(cluster.term()))
         .with("Size", message::number(1 << 20));
@@ -341,15 +346,16 @@ fn open_files_max() -> usize {
 
 /// Opens 10,000 connections, or as many as the file limit allows, and prints the number. Both ends are in this process,
 /// so a low limit also lowers the servers' `connections_max`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 #[ignore = "slow"]
 async fn ten_thousand_idle_connections_do_not_block() {
+    run_in_own_process!();
     let files = open_files_max();
-    let defaults = TcpOptions::default();
+    let defaults = tcp_options();
     let connections_max = defaults.connections_max.min(files / 8);
     let count = (files - 3 * connections_max - 100).min(10_000);
     println!("{count} idle connections, of which each server holds {connections_max}");
-    let cluster = LoadedCluster::start(TcpOptions { connections_max, ..defaults }, Config::default()).await;
+    let cluster = LoadedCluster::start(TcpOptions { connections_max, ..defaults }, no_elections()).await;
     let mut idle = Vec::new();
     for address in cluster.addresses().into_iter().cycle().take(count) {
         idle.push(TcpStream::connect(address).await.unwrap());
@@ -365,9 +371,10 @@ async fn ten_thousand_idle_connections_do_not_block() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_with_invalid_size_or_version_are_rejected() {
-    let options = TcpOptions { io_timeout: Duration::from_millis(500), ..TcpOptions::default() };
-    let cluster = LoadedCluster::start(options, Config::default()).await;
-    cluster.wait_for_commits(50).await;
+    run_in_own_process!();
+    let options = TcpOptions { io_timeout: Duration::from_millis(500), ..tcp_options() };
+    let cluster = LoadedCluster::start(options, no_elections()).await;
+    cluster.commit(50).await;
     let snapshot = |size: i64, version: i64, body: usize| {
         let message = Message::stale(INSTALL_SNAPSHOT, "x")
             .with("Term", message::number(cluster.term()))
@@ -409,7 +416,7 @@ async fn snapshots_with_invalid_size_or_version_are_rejected() {
 
 /// The checksum that a sender announces for this state.
 fn checksum(state: &[u8]) -> u64 {
-    let (snapshots, last) = (cluster::empty_snapshots(), EntryId::new(1, 1));
+    let (snapshots, last) = (load::empty_snapshots(), EntryId::new(1, 1));
     let mut sink = snapshots.create(&SnapshotMeta { last, ..SnapshotMeta::default() }).unwrap();
     sink.write_all(state).unwrap();
     sink.finish().unwrap();
@@ -444,8 +451,9 @@ async fn send_resumable_snapshot(address: SocketAddr, head: &Message, body: &[u8
 /// The snapshots carry the leader's id, so followers start storing them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.wait_for_commits(50).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
+    cluster.commit(50).await;
     let state = [7; 100_000];
     let (half, valid_checksum) = (&state[..50_000], checksum(&state));
     for (what, size, checksum, body) in [
@@ -456,7 +464,7 @@ async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
         let send_to_follower = async {
             loop {
                 let leader = cluster.leader().await;
-                let head = Message::stale(INSTALL_SNAPSHOT, cluster.servers[leader].raft.id().as_str())
+                let head = Message::stale(INSTALL_SNAPSHOT, cluster.inner.servers[leader].raft.id().as_str())
                     .with("Term", message::number(cluster.term()))
                     .with("LastLogIndex", message::number(1 << 40))
                     .with("Size", message::number(size as u64))
@@ -481,11 +489,8 @@ async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_peers_cannot_win_votes_or_depose_leader() {
-    // A long timeout, so that a descheduled follower still considers its leader alive.
-    let long = Duration::from_secs(10);
-    let config = Config { election_timeout: long, disk_stall_limit: long, ..Config::default() };
-    let cluster = LoadedCluster::start(TcpOptions::default(), config).await;
-    cluster.wait_for_commits(20).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
     let (leader, term) = (cluster.leader().await, cluster.term());
     let long_log = |message: Message| {
         message.with("LastLogIndex", message::number(1 << 40)).with("LastLogTerm", message::number(1 << 40))
@@ -529,9 +534,10 @@ const CLIENTS: usize = 1000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_and_excess_proposals_are_rejected() {
-    let config = Config { proposal_queue: 256, ..Config::default() };
-    let cluster = LoadedCluster::start(TcpOptions::default(), config).await;
-    let leader = cluster.servers[cluster.leader().await].raft.clone();
+    run_in_own_process!();
+    let config = Config { proposal_queue: 256, ..no_elections() };
+    let cluster = LoadedCluster::start(tcp_options(), config).await;
+    let leader = cluster.inner.leader().await.raft.clone();
     let size = 100 << 20;
     let refused = leader.propose(vec![0_u8; size]).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge { size: s, .. }) if s == size), "{refused:?}");
@@ -546,7 +552,6 @@ async fn oversized_and_excess_proposals_are_rejected() {
                 match raft.propose(&b"x"[..]).await {
                     Ok(_) => applied += 1,
                     Err(ProposeError::Overloaded) => overloaded += 1,
-                    Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => {}
                     Err(other) => panic!("{other}"),
                 }
                 tokio::task::yield_now().await;
@@ -570,35 +575,15 @@ async fn oversized_and_excess_proposals_are_rejected() {
 const NAMES: [&str; 4] =
     ["a\n2026-01-01 ERROR forged", "b\r\x1b[2J\x1b[31m", "c\u{2028}\u{85}d", "ü漢 \"<&>"];
 
-/// Adds a non-voter through the current leader. Returns false if the id or address is invalid.
-async fn add(cluster: &LoadedCluster, id: &str, address: &str) -> bool {
-    loop {
-        let leader = &cluster.servers[cluster.leader().await].raft;
-        match leader.add_nonvoter(id.into(), address.into(), None).await {
-            Ok(_) => return true,
-            Err(ChangeError::Invalid(_)) => return false,
-            Err(_) => sleep(Duration::from_millis(20)).await,
-        }
-    }
-}
-
-async fn remove(cluster: &LoadedCluster, id: &str) {
-    loop {
-        let leader = &cluster.servers[cluster.leader().await].raft;
-        match leader.remove_server(id.into(), None).await {
-            Ok(_) | Err(ChangeError::Invalid(_)) => return,
-            Err(_) => sleep(Duration::from_millis(20)).await,
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn server_names_cannot_inject_log_lines() {
-    let lines = support::logs::capture_all();
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    run_in_own_process!();
+    let lines = logs::capture_all();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
     let term = cluster.term();
     let long = "n".repeat(4096);
+    let closed = ClosedPort::new();
     for name in NAMES.into_iter().chain([long.as_str()]) {
         let forged = |kind| {
             let message = Message::stale(kind, name).with("Addr", message::text(name));
@@ -614,10 +599,14 @@ async fn server_names_cannot_inject_log_lines() {
             exchange_all(address, inputs.clone()).await;
         }
         // Such names must not become members either: the configuration entry could not be replicated.
-        for (id, address) in [(name, "127.0.0.1:1"), ("d", name)] {
-            if add(&cluster, id, address).await {
-                assert_eq!(name, NAMES[3], "an invalid name became a member");
-                remove(&cluster, id).await;
+        for (id, address) in [(name, closed.address().as_str()), ("d", name)] {
+            let leader = &cluster.inner.leader().await.raft;
+            let added = leader.add_nonvoter(id.into(), address.into(), None).await;
+            if name == NAMES[3] {
+                added.unwrap();
+                leader.remove_server(id.into(), None).await.unwrap();
+            } else {
+                assert!(matches!(added, Err(ChangeError::Invalid(_))), "{added:?}");
             }
         }
         cluster.assert_still_commits().await;
@@ -636,8 +625,9 @@ async fn server_names_cannot_inject_log_lines() {
 /// the real ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_below_commit_index_is_not_stored() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.wait_for_commits(50).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
+    cluster.commit(50).await;
     let forged = Message::stale(INSTALL_SNAPSHOT, "x")
         .with("Term", message::number(cluster.term()))
         .with("LastLogIndex", message::number(1))
@@ -653,10 +643,11 @@ async fn snapshot_below_commit_index_is_not_stored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_snapshot_does_not_block_leader_snapshot() {
-    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.wait_for_commits(50).await;
+    run_in_own_process!();
+    let cluster = LoadedCluster::start(tcp_options(), no_elections()).await;
+    cluster.commit(50).await;
     let leader = cluster.leader().await;
-    let leader_id = cluster.servers[leader].raft.id().as_str();
+    let leader_id = cluster.inner.servers[leader].raft.id().as_str();
     let follower_address = cluster.addresses()[(leader + 1) % 3];
     let snapshot = |id: &str, size: u64| {
         let message = Message::stale(INSTALL_SNAPSHOT, id).with("Term", message::number(cluster.term()));

@@ -1,8 +1,9 @@
-//! The commands of a state machine that never blocks are applied on the server's own task.
+//! The threads on which a state machine runs. One that never blocks applies commands on the server's own task.
 
 use std::io::{self, Read};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 
 use bytes::Bytes;
 use raft::core::Entry;
@@ -12,27 +13,34 @@ use crate::support::{RaftExt as _, Stores, start_single, with_timeout};
 
 /// Counts commands, and responds with the count and whether it ran on the apply thread.
 #[derive(Clone, Default)]
-struct Counter(Arc<AtomicU64>);
+struct Counter {
+    count: Arc<AtomicU64>,
+    snapshot_threads: Arc<Mutex<Vec<ThreadId>>>,
+}
 
 impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        let on_thread = std::thread::current().name() == Some("raft-apply");
+        let on_thread = thread::current().name() == Some("raft-apply");
         let respond = |command: &Entry| {
             assert_ne!(command.data, "panic");
-            format!("{} {on_thread}", self.0.fetch_add(1, Ordering::SeqCst) + 1).into()
+            format!("{} {on_thread}", self.count.fetch_add(1, Ordering::SeqCst) + 1).into()
         };
         commands.iter().map(respond).collect()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let count = self.0.load(Ordering::SeqCst);
-        Box::new(move |out| out.write_all(&count.to_le_bytes()))
+        let count = self.count.load(Ordering::SeqCst);
+        let threads = Arc::clone(&self.snapshot_threads);
+        Box::new(move |out| {
+            threads.lock().unwrap().push(thread::current().id());
+            out.write_all(&count.to_le_bytes())
+        })
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let mut count = [0; 8];
         state.read_exact(&mut count)?;
-        self.0.store(u64::from_le_bytes(count), Ordering::SeqCst);
+        self.count.store(u64::from_le_bytes(count), Ordering::SeqCst);
         Ok(())
     }
 
@@ -56,12 +64,14 @@ async fn commands_apply_once_across_snapshots_and_restart() {
             raft.snapshot().await.unwrap();
         }
     }
+    let threads = counter.snapshot_threads.lock().unwrap().clone();
+    assert_eq!(threads, [threads[0]; 2], "snapshots should share one thread");
     let large = raft.propose_all(vec![Bytes::from(vec![0; 64 << 10]); 200]).await;
     for (result, count) in large.into_iter().zip(301..) {
         assert!(result.unwrap().response.starts_with(format!("{count} ").as_bytes()));
     }
     raft.shutdown().await;
-    assert_eq!(Arc::strong_count(&counter.0), 1, "shutdown should drop the state machine");
+    assert_eq!(Arc::strong_count(&counter.count), 1, "shutdown should drop the state machine");
     let raft = start(&Counter::default(), &stores).await;
     assert!(raft.propose("x").await.unwrap().response.starts_with(b"501 "));
 }

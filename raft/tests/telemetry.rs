@@ -13,7 +13,7 @@ use raft::core::SnapshotMeta;
 use raft::telemetry::{Kind, METRICS};
 use raft::{Config, EntryId};
 
-use crate::support::{Cluster, address};
+use crate::support::{Cluster, address, run_in_own_process};
 
 /// The kind and the reported values of each metric.
 type Samples = Arc<Mutex<BTreeMap<String, (Kind, Vec<f64>)>>>;
@@ -93,6 +93,7 @@ impl Recorder for TestRecorder {
 
 #[tokio::test]
 async fn reported_metrics_match_documented_metrics() {
+    run_in_own_process!();
     let recorder = TestRecorder::default();
     let samples = Arc::clone(&recorder.0);
     metrics::set_global_recorder(recorder).expect("no other test should install a recorder");
@@ -113,7 +114,7 @@ async fn reported_metrics_match_documented_metrics() {
         let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
         METRICS.iter().map(|metric| metric.name).filter(|name| !samples.contains_key(*name)).collect()
     };
-    for n in 0..2000 {
+    for n in 0..6000 {
         if missing().is_empty() {
             break;
         }
