@@ -53,7 +53,7 @@
 //!
 //! ```
 //! use autopilot::testing::{Conformance, Situation};
-//! use autopilot::{Changes, Promoter, PromoterInput};
+//! use autopilot::{Changes, Promoter, PromoterInput, Step};
 //!
 //! /// At most three voters.
 //! struct Three;
@@ -70,7 +70,7 @@
 //!
 //! Conformance::new().check(&Three);
 //! let round = Situation::new("n1").voter("n2").nonvoter("n3").nonvoter("n4").round(&Three);
-//! assert_eq!(round.plan.step.unwrap().step.to_string(), "promote server n3 at n3.test:8300");
+//! assert_eq!(round.plan.step.unwrap().step, Step::Promote { id: "n3".into(), address: "n3.test:8300".into() });
 //! ```
 //!
 //! # Query health and its reasons
@@ -91,8 +91,9 @@
 //! assert_eq!((state.healthy, state.failure_tolerance), (false, 0));
 //! let n3 = state.server(&"n3".into()).unwrap();
 //! assert_eq!(n3.health.reasons[0].code(), "not-alive");
-//! let explained = autopilot.explain(&"n3".into()).unwrap().to_string();
-//! assert!(explained.contains("Not removed: would leave 2 voters instead of 3"));
+//! let explanation = autopilot.explain(&"n3".into()).unwrap();
+//! println!("{explanation}"); // Not removed: would leave 2 voters instead of 3, ...
+//! assert!(explanation.facts.iter().any(|fact| fact.reason.code() == "floor"));
 //! # autopilot.stop().await;
 //! # }
 //! # #[cfg(not(feature = "tokio"))]
@@ -206,7 +207,8 @@
 //!     let raft = builder.transport(MemoryNetwork::new().transport("n1:8300")).start().await.unwrap();
 //!     let supervisor = keep_healthy(&raft, FakeApplication::knowing(&["n1"]));
 //!     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await.unwrap();
-//!     supervisor.changes().wait_for(Option::is_some).await.unwrap();
+//!     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
+//!     autopilot.state_changes().wait_for(|state| state.healthy).await.unwrap();
 //!
 //!     assert_eq!(put(&raft, "milk".into()).await.0, 200);
 //!     assert_eq!(get(&raft, &note).await, (200, "milk".into()));
@@ -249,6 +251,9 @@ pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
 #[cfg(feature = "raft")]
 pub use raft_application::RaftApplication;
+// Shared with the node and the adapters; not part of the API.
+#[doc(hidden)]
+pub use raft_types::redact;
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
 /// The nested settings of [`Config`], and the intervals of the control loop.

@@ -1,4 +1,6 @@
 //! A steady-state round makes no per-server allocations: ten thousand servers need as many as ten.
+//!
+//! The allocator counts per thread, so other tests do not disturb these.
 
 use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
 use autopilot::health::NodeType;

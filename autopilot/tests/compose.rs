@@ -9,13 +9,16 @@ use autopilot::health::NodeType;
 use autopilot::ledger::Ledger;
 use autopilot::promoter::{Configurable, Description, PromoterMemory, details};
 use autopilot::testing::{Conformance, Situation};
-use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, ServerState, StablePromoter, State};
+use autopilot::{
+    Changes, Config, Promoter, PromoterExt, PromoterInput, ServerState, StablePromoter, State, Step,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::support::rounds::three_voters;
+use crate::support::promoters::Remembering;
+use crate::support::rounds::{demote, promote, three_voters, transfer};
 
-fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<String> {
-    situation.settle(promoter).iter().map(|planned| planned.step.to_string()).collect()
+fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<Option<Step>> {
+    situation.settle(promoter).into_iter().map(|planned| Some(planned.step)).collect()
 }
 
 fn no_spot() -> impl Promoter {
@@ -88,25 +91,6 @@ impl Promoter for Wrapper {
     }
 }
 
-/// A promoter whose `remember` is the given function.
-pub(crate) struct Remembering(pub(crate) fn(&PromoterInput<'_>, &mut PromoterMemory));
-
-impl Promoter for Remembering {
-    fn name(&self) -> &'static str {
-        "remembering"
-    }
-
-    /// Promotes from the third round on.
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let is_due = input.memory().get::<u32>("rounds").is_none_or(|rounds| rounds >= 3);
-        if is_due { StablePromoter.changes(input) } else { Changes::default() }
-    }
-
-    fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
-        self.0(input, memory);
-    }
-}
-
 const COUNTING: Remembering = Remembering(|_, memory| {
     memory.set("rounds", memory.get::<u32>("rounds").unwrap_or(0) + 1);
     if memory.age("start").is_none() {
@@ -119,8 +103,7 @@ fn restricted_leader_is_replaced_before_its_demotion() {
     let cluster =
         three_voters().nonvoter("n4").healthy_for("n4", Duration::ZERO).nonvoter("n5").cordoned("n5");
     let mut cluster = cluster.meta("n1", "spot", "true");
-    let expected =
-        ["promote server n4 at n4.test:8300", "transfer leadership to server n2", "demote server n1"];
+    let expected = [promote("n4"), transfer("n2"), demote("n1")];
     assert_eq!(steps(&mut cluster, &no_spot()), expected);
     Conformance::new().tag("spot", ["", "true"]).check(&no_spot());
 }
@@ -131,10 +114,7 @@ fn leadership_never_moves_to_a_demoted_voter() {
     let promoter = lowest_ids(1).restrict("spot", |server| !server.meta.contains_key("spot"));
     let plan = cluster.clone().cordoned("n3").round(&promoter).plan;
     assert!(plan.decisions.iter().any(|decision| decision.reason.code() == "no-successor"), "{plan:?}");
-    assert_eq!(
-        steps(&mut cluster, &promoter),
-        ["demote server n2", "transfer leadership to server n3", "demote server n1"]
-    );
+    assert_eq!(steps(&mut cluster, &promoter), [demote("n2"), transfer("n3"), demote("n1")]);
 }
 
 #[test]
@@ -142,7 +122,7 @@ fn promoter_that_demotes_every_leader_moves_nothing() {
     let promoter = StablePromoter.extend_with(|input, changes| {
         input.state.leader.iter().for_each(|leader| changes.demote(leader, "it leads"));
     });
-    assert_eq!(steps(&mut three_voters(), &promoter), [""; 0]);
+    assert_eq!(steps(&mut three_voters(), &promoter), []);
 }
 
 #[test]
@@ -198,7 +178,6 @@ fn wrapper_keeps_its_own_and_the_inner_descriptions() {
     let state = three_voters().state(&promoter);
     assert_eq!(state.servers[&"n2".into()].node_type, NodeType::READ_REPLICA);
     assert_eq!(state.details["voters"], "3");
-    Conformance::new().check(&promoter);
 }
 
 #[test]

@@ -6,10 +6,11 @@ use autopilot::core::{Inputs, Mode, Record, Round, explain, replay};
 use autopilot::error::ApplyError;
 use autopilot::plan::{DryRunPlan, Explanation, Topic};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation};
-use autopilot::{Config, NodeStatus, Server, StablePromoter, Step, Term};
+use autopilot::{Builder, Config, NodeStatus, StablePromoter, Step, Term};
 
-use crate::support::fakes::{autopilot_for, fake_application};
-use crate::support::id;
+use crate::support::fakes::{TERM, fakes, reference_fakes};
+use crate::support::rounds::{promote, remove_failed};
+use crate::support::{id, sleep_secs};
 
 fn explained(situation: &Situation, server: &str) -> Explanation {
     let round = situation.round(&StablePromoter);
@@ -62,11 +63,11 @@ fn dry_run_lists_all_steps_and_waits() {
     assert!(dry_run.complete);
     assert_eq!(dry_run.configuration_index, situation.inputs.view.configuration_index);
     let steps: Vec<_> =
-        dry_run.steps.iter().map(|s| (s.planned.step.to_string(), s.wait.as_secs())).collect();
-    assert_eq!(
-        steps,
-        [("remove failed voter n3".into(), 0), ("promote server n4 at n4.test:8300".into(), 7)]
-    );
+        dry_run.steps.iter().map(|s| (Some(s.planned.step.clone()), s.wait.as_secs())).collect();
+    assert_eq!(steps, [(remove_failed("n3"), 0), (promote("n4"), 7)]);
+    let text = dry_run.to_string();
+    assert!(text.contains("1. remove failed voter n3, now"), "{text}");
+    assert!(text.contains("failure tolerance: 0 before, 0 during, 0 after"), "{text}");
     let tolerances: Vec<_> =
         dry_run.steps.iter().map(|s| (s.tolerance_before, s.tolerance_during, s.tolerance_after)).collect();
     assert_eq!(tolerances, [(0, 0, 0), (0, 0, 1)]);
@@ -93,20 +94,17 @@ fn dry_run_matches_later_rounds() {
     assert_eq!(situation.round(&StablePromoter).plan.step, None);
 }
 
-fn five_voters_two_departed() -> (FakeCluster, FakeApplication) {
-    let voters = ["n1", "n2", "n3", "n4", "n5"].map(|id| Server::voter(id, format!("{id}.test:8300")));
-    let application = fake_application(&["n1", "n2", "n3", "n4", "n5"]);
-    application.set_config(Some(Config::reference()));
+fn five_voters_two_departed() -> (FakeCluster, FakeApplication, Builder) {
+    let (cluster, application, builder) = reference_fakes(5, 0);
     application.status("n4", NodeStatus::Left);
     application.status("n5", NodeStatus::Left);
-    (FakeCluster::new(voters.to_vec()), application)
+    (cluster, application, builder)
 }
 
 #[tokio::test(start_paused = true)]
 async fn apply_runs_current_plan_and_rejects_stale_plan() {
-    let (cluster, application) = five_voters_two_departed();
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
-    let autopilot = builder.start(Term(1)).await;
+    let (cluster, _, builder) = five_voters_two_departed();
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     let dry_run = autopilot.plan().await.unwrap();
     assert_eq!(dry_run.steps.len(), 2);
     assert_eq!(cluster.performed(), [], "a dry run must not change the cluster");
@@ -124,9 +122,8 @@ async fn apply_runs_current_plan_and_rejects_stale_plan() {
 
 #[tokio::test(start_paused = true)]
 async fn apply_skips_step_that_is_no_longer_due() {
-    let (cluster, application) = five_voters_two_departed();
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
-    let autopilot = builder.start(Term(1)).await;
+    let (cluster, application, builder) = five_voters_two_departed();
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     let dry_run = autopilot.plan().await.unwrap();
     application.status("n4", NodeStatus::Alive);
     let report = autopilot.apply(dry_run).await.unwrap();
@@ -138,19 +135,17 @@ async fn apply_skips_step_that_is_no_longer_due() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_removal_starts_cool_down_for_automatic_removals() {
-    let (cluster, application) = five_voters_two_departed();
+    let (cluster, application, builder) = fakes(5, 0);
     let mut config = Config { min_quorum: 1, ..Config::default() };
     config.removal.cool_down = Duration::from_secs(120);
     application.set_config(Some(config));
-    application.status("n5", NodeStatus::Alive);
-    application.status("n4", NodeStatus::Alive);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(Term(1)).await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(30).await;
     autopilot.remove_server("n5").await.unwrap();
     application.status("n4", NodeStatus::Left);
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.ids().len(), 4, "{:?}", cluster.ids());
-    tokio::time::sleep(Duration::from_secs(90)).await;
+    sleep_secs(90).await;
     assert_eq!(cluster.ids().len(), 3, "{:?}", cluster.ids());
     autopilot.stop().await;
 }
@@ -158,15 +153,14 @@ async fn requested_removal_starts_cool_down_for_automatic_removals() {
 /// Records include the changes made between rounds and the cool-down until the next removal.
 #[tokio::test(start_paused = true)]
 async fn replay_with_same_config_matches() {
-    let (cluster, application) = five_voters_two_departed();
+    let (cluster, application, builder) = five_voters_two_departed();
     let config = Config { min_quorum: 3, ..Config::default() };
     application.set_config(Some(config));
-    let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.ids().len(), 3);
     let records = autopilot.records().await.unwrap();
-    let records: Vec<Record> = records.iter().map(|record| (**record).clone()).collect();
-    let replayed = replay(&records, Config::clone, &StablePromoter);
+    let replayed = replay(records, Config::clone, &StablePromoter);
     let differing: Vec<_> = replayed.iter().filter(|round| round.differs()).collect();
     assert!(differing.is_empty(), "{differing:#?}");
     autopilot.stop().await;
@@ -176,14 +170,13 @@ async fn replay_with_same_config_matches() {
 /// would suspend removals.
 #[tokio::test(start_paused = true)]
 async fn replay_does_not_treat_slow_change_as_pause() {
-    let (cluster, application) = five_voters_two_departed();
+    let (cluster, application, builder) = five_voters_two_departed();
     let mut config = Config { min_quorum: 3, ..Config::default() };
     config.removal.cool_down = Duration::ZERO;
     application.set_config(Some(config));
     cluster.changes(Behaviour::Delay(Duration::from_secs(4)));
     let second = Duration::from_secs(1);
-    let builder = autopilot_for(cluster.clone(), application).update_interval(second);
-    let autopilot = builder.start(Term(1)).await;
+    let autopilot = builder.update_interval(second).start(TERM).await;
     tokio::time::sleep(second * 30).await;
     assert_eq!(cluster.ids().len(), 3, "both servers should be removed");
     let records = autopilot.records().await.unwrap();
@@ -244,9 +237,9 @@ fn replay_follows_ledger_loaded_mid_run() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_with_other_config_reports_differences() {
-    let (cluster, application) = five_voters_two_departed();
-    let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    let (cluster, _, builder) = five_voters_two_departed();
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(30).await;
     assert_eq!(cluster.ids().len(), 3);
     let records = autopilot.records().await.unwrap();
     let records: Vec<Record> = records.iter().map(|record| (**record).clone()).collect();
@@ -289,11 +282,8 @@ fn replay_keeps_its_own_health_history() {
 
 #[tokio::test(start_paused = true)]
 async fn apply_rejects_stale_plan_without_due_steps() {
-    let servers = [Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
-    let cluster = FakeCluster::new(servers.to_vec());
-    let application = fake_application(&["n1", "n2"]);
-    let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
-    let autopilot = builder.start(Term(1)).await;
+    let (cluster, _, builder) = fakes(1, 1);
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     let dry_run = autopilot.plan().await.unwrap();
     assert_eq!((dry_run.steps.len(), dry_run.due().count()), (1, 0), "the step should not be due yet");
     cluster.edit(|view| view.configuration_index = autopilot::LogIndex(7));

@@ -6,27 +6,14 @@
 use std::time::Duration;
 
 use autopilot::error::OverrideError;
-use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{Autopilot, Builder, Config, EventKind, NodeStatus, RequestError, Server, Term};
+use autopilot::testing::{Behaviour, FakeCluster};
+use autopilot::{Config, EventKind, NodeStatus, RequestError, Term};
 use tokio::time::sleep;
 
-use crate::support::fakes::fake_application;
+use crate::support::fakes::{TERM, fakes};
 use crate::support::{id, sleep_secs};
 
-/// Five voters, five non-voters, an application that knows them, and a builder on the paused clock.
-fn ten_servers() -> (FakeCluster, FakeApplication, Builder) {
-    let ids = ["n1", "n2", "n3", "n4", "n5", "r1", "r2", "r3", "r4", "r5"];
-    let server = |id: &str| {
-        let address = format!("{id}.test:8300");
-        if id.starts_with('n') { Server::voter(id, address) } else { Server::nonvoter(id, address) }
-    };
-    let cluster = FakeCluster::new(ids.map(server).to_vec());
-    let application = fake_application(&ids);
-    let builder = Autopilot::builder(cluster.clone(), application.clone()).clock(runtime_clock());
-    (cluster, application, builder)
-}
-
-const OTHERS: &[&str] = &["n2", "n3", "n4", "n5", "r1", "r2", "r3", "r4", "r5"];
+const OTHERS: &[&str] = &["n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10"];
 
 /// Starts a term in which no server has responded to the leader yet.
 fn elect(cluster: &FakeCluster, term: Term) {
@@ -49,13 +36,13 @@ fn respond_after(cluster: &FakeCluster, after: Duration, servers: &'static [&'st
 #[tokio::test(start_paused = true)]
 async fn new_leader_does_not_consider_itself_partitioned() {
     for ledger in [true, false] {
-        let (cluster, application, builder) = ten_servers();
+        let (cluster, application, builder) = fakes(5, 5);
         // Prevent promotions during the test.
         application.set_config(Some(Config {
             server_stabilization_time: Duration::from_secs(600),
             ..Config::default()
         }));
-        let first = builder.start(Term(1)).await;
+        let first = builder.start(TERM).await;
         sleep_secs(30).await;
         first.stop().await;
         assert!(application.ledger().is_some());
@@ -64,7 +51,7 @@ async fn new_leader_does_not_consider_itself_partitioned() {
         }
         elect(&cluster, Term(2));
         respond_after(&cluster, Duration::from_millis(50), &["n2", "n3", "n4", "n5"]);
-        respond_after(&cluster, Duration::from_millis(150), &["r1", "r2", "r3", "r4", "r5"]);
+        respond_after(&cluster, Duration::from_millis(150), &["n6", "n7", "n8", "n9", "n10"]);
         let second = builder.start(Term(2)).await;
         let state = second.state();
         assert!(state.servers.values().all(|server| server.health.healthy), "{state:#?}");
@@ -82,8 +69,8 @@ async fn new_leader_does_not_consider_itself_partitioned() {
 /// A fault of the previous leader says nothing about the new one.
 #[tokio::test(start_paused = true)]
 async fn suspension_is_not_inherited_by_next_leader() {
-    let (cluster, application, builder) = ten_servers();
-    let first = builder.start(Term(1)).await;
+    let (cluster, application, builder) = fakes(5, 5);
+    let first = builder.start(TERM).await;
     sleep_secs(9).await;
     elect(&cluster, Term(1));
     sleep_secs(2).await;
@@ -108,9 +95,9 @@ async fn suspension_is_not_inherited_by_next_leader() {
 /// The new leader's state machine lags, and the application reads from it.
 #[tokio::test(start_paused = true)]
 async fn ledger_is_loaded_only_after_committed_entries_apply() {
-    let (cluster, application, builder) = ten_servers();
-    let first = builder.start(Term(1)).await;
-    first.cordon("r1", "noisy disk").await.unwrap();
+    let (cluster, application, builder) = fakes(5, 5);
+    let first = builder.start(TERM).await;
+    first.cordon("n6", "noisy disk").await.unwrap();
     first.stop().await;
     let stored = application.ledger().map(|ledger| ledger.encode()).unwrap();
     // The outdated state: no ledger, and hashicorp/raft-autopilot's rules, which would promote every server.
@@ -123,7 +110,7 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     assert!(second.state().healthy, "health checks should continue");
     sleep_secs(60).await;
     assert_eq!((cluster.performed(), application.ledger()), (vec![], None), "nothing is changed or stored");
-    let refused = second.cordon("r2", "").await;
+    let refused = second.cordon("n7", "").await;
     assert!(matches!(refused, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
     assert!(
         matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })),
@@ -144,8 +131,8 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
         applied.set_ledger(Some(autopilot::ledger::StoredLedger { ledger: stored, age, age_min: age }));
         applied.set_config(Some(config));
     });
-    let overrides = second.cordon("r2", "").await.expect("overrides are accepted again");
-    assert_eq!(overrides.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
+    let overrides = second.cordon("n7", "").await.expect("overrides are accepted again");
+    assert_eq!(overrides.cordoned.keys().collect::<Vec<_>>(), [&id("n6"), &id("n7")]);
     assert_eq!(second.overrides().await.unwrap().cordoned, overrides.cordoned);
     sleep_secs(60).await;
     assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of stabilization");

@@ -3,41 +3,28 @@
 
 use std::time::Duration;
 
-use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{
-    Autopilot, Builder, Changes, Config, NodeStatus, Promoter, PromoterInput, Server, StablePromoter, Term,
-};
+use autopilot::testing::{FakeApplication, FakeCluster};
+use autopilot::{Builder, Changes, Config, NodeStatus, Promoter, PromoterInput, StablePromoter, Term};
 use tokio::time::{Instant, sleep};
 
-use crate::support::fakes::fake_application;
+use crate::support::fakes::{TERM, fakes};
+use crate::support::promoters::proposing;
 
 const TICK: Duration = Duration::from_millis(50);
 
 /// Keeps three healthy voters.
-struct ThreeVoters;
-
-impl Promoter for ThreeVoters {
-    fn name(&self) -> &str {
-        "three voters"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let mut failed = input.state.servers.values().filter(|it| it.is_voter() && !it.health.healthy);
-        let Some(failed) = failed.next() else { return Changes::default() };
-        let mut changes = StablePromoter.changes(input);
-        changes.demote(&failed.id, "unhealthy");
-        changes
-    }
+fn three_voters(input: &PromoterInput<'_>) -> Changes {
+    let Some(failed) = input.voters().find(|it| !it.health.healthy) else { return Changes::default() };
+    let mut changes = StablePromoter.changes(input);
+    changes.demote(&failed.id, "unhealthy");
+    changes
 }
 
 /// Voters n1 to n3 and the standby n4, on a Raft implementation with atomic swaps.
 fn cluster() -> (FakeCluster, FakeApplication, Builder) {
-    let mut servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300"))).to_vec();
-    servers.push(Server::nonvoter("n4", "n4.test:8300"));
-    let (cluster, application) = (FakeCluster::new(servers), fake_application(&["n1", "n2", "n3", "n4"]));
+    let (cluster, application, builder) = fakes(3, 1);
     cluster.atomic(true);
-    let builder = Autopilot::builder(cluster.clone(), application.clone());
-    (cluster, application, builder.promoter(ThreeVoters).clock(runtime_clock()))
+    (cluster, application, builder.promoter(proposing(three_voters)))
 }
 
 /// Keeps a server from responding to the leader for `span`. Returns the time until the membership changed, if it did.
@@ -63,7 +50,7 @@ async fn silent_voter_is_replaced_within_seconds_at_any_phase() {
     // The phase shifts the failure relative to autopilot's periodic timers.
     for phase in (0..100).step_by(7) {
         let (cluster, _, builder) = cluster();
-        let autopilot = builder.start(Term(1)).await;
+        let autopilot = builder.start(TERM).await;
         sleep(seconds(20.0 + f64::from(phase) / 10.0)).await;
         let elapsed = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
         assert!(elapsed >= seconds(2.0) && elapsed < seconds(3.5), "phase {phase}: {elapsed:?}");
@@ -76,7 +63,7 @@ async fn silent_voter_is_replaced_within_seconds_at_any_phase() {
 async fn new_leader_uses_recently_stabilized_standby() {
     let (cluster, application, builder) = cluster();
     application.set_config(Some(Config { server_stabilization_time: seconds(16.0), ..Config::default() }));
-    let first = builder.start(Term(1)).await;
+    let first = builder.start(TERM).await;
     sleep(seconds(19.0)).await;
     first.stop().await;
     cluster.edit(|view| {
@@ -93,7 +80,7 @@ async fn new_leader_uses_recently_stabilized_standby() {
 #[tokio::test(start_paused = true)]
 async fn view_lagging_election_keeps_standby_stable() {
     let (cluster, _, builder) = cluster();
-    let first = builder.start(Term(1)).await;
+    let first = builder.start(TERM).await;
     sleep(seconds(21.0)).await;
     first.stop().await;
     cluster.edit(|view| (view.term, view.is_leader, view.leader) = (Term(2), false, None));
@@ -109,7 +96,7 @@ async fn view_lagging_election_keeps_standby_stable() {
 #[tokio::test(start_paused = true)]
 async fn one_second_pause_changes_no_voter() {
     let (cluster, _, builder) = cluster();
-    let _autopilot = builder.start(Term(1)).await;
+    let _autopilot = builder.start(TERM).await;
     for _ in 0..100 {
         sleep(seconds(11.1)).await;
         assert_eq!(silence(&cluster, "n3", seconds(1.0)).await, None);
@@ -121,7 +108,7 @@ async fn one_second_pause_changes_no_voter() {
 async fn approved_ten_second_restart_changes_no_voter() {
     for phase in 0..10 {
         let (cluster, _, builder) = cluster();
-        let autopilot = builder.start(Term(1)).await;
+        let autopilot = builder.start(TERM).await;
         sleep(seconds(20.0 + f64::from(phase) * 1.1)).await;
         assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
         assert_eq!(silence(&cluster, "n3", seconds(10.0)).await, None, "phase {phase}");
@@ -143,7 +130,7 @@ async fn ineligible_cases_wait_for_regular_reconciliation() {
             "no atomic swap" => cluster.atomic(false),
             _ => {}
         }
-        let autopilot = builder.start(Term(1)).await;
+        let autopilot = builder.start(TERM).await;
         sleep(seconds(20.5)).await;
         if case == "approved stop" {
             assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
@@ -157,7 +144,7 @@ async fn ineligible_cases_wait_for_regular_reconciliation() {
 #[tokio::test(start_paused = true)]
 async fn responsive_voter_gets_no_fast_repair() {
     let (cluster, application, builder) = cluster();
-    let _autopilot = builder.start(Term(1)).await;
+    let _autopilot = builder.start(TERM).await;
     sleep(seconds(20.5)).await;
     application.status("n3", NodeStatus::Failed);
     sleep(seconds(8.0)).await;
@@ -167,7 +154,7 @@ async fn responsive_voter_gets_no_fast_repair() {
 #[tokio::test(start_paused = true)]
 async fn flapping_voter_is_replaced_only_once() {
     let (cluster, _, builder) = cluster();
-    let _autopilot = builder.start(Term(1)).await;
+    let _autopilot = builder.start(TERM).await;
     sleep(seconds(20.0)).await;
     assert!(silence(&cluster, "n3", seconds(5.0)).await.is_some());
     for _ in 0..30 {
@@ -180,7 +167,7 @@ async fn flapping_voter_is_replaced_only_once() {
 #[tokio::test(start_paused = true)]
 async fn steady_cluster_runs_no_extra_iterations() {
     let (cluster, application, builder) = cluster();
-    let autopilot = builder.start(Term(1)).await;
+    let autopilot = builder.start(TERM).await;
     let iterations_in_a_minute = async || {
         let before = application.states().len();
         sleep(seconds(60.0)).await;

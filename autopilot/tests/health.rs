@@ -5,12 +5,11 @@ use std::time::Duration;
 use autopilot::core::{Inputs, Round};
 use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{
-    Config, EventKind, HealthReason, LogIndex, NodeStatus, Promoter, ServerState, StablePromoter, Step,
-};
+use autopilot::{Config, EventKind, HealthReason, LogIndex, NodeStatus, StablePromoter, Step};
 
 use crate::support::id;
-use crate::support::rounds::{INTERVAL, decision, observe, three_with_standby};
+use crate::support::promoters::Zoned;
+use crate::support::rounds::{INTERVAL, decision, healthy, observe, three_with_standby};
 
 // One late heartbeat must not make a server unhealthy (consul#7348).
 #[test]
@@ -52,8 +51,8 @@ fn suspect_server_is_not_promoted() {
 
 #[test]
 fn recovery_uses_stricter_thresholds() {
-    let healthy = observe(&mut three_with_standby(), "n4", 190, INTERVAL);
-    assert!(healthy.health.healthy && healthy.health.doubts.is_empty());
+    let near = observe(&mut three_with_standby(), "n4", 190, INTERVAL);
+    assert!(near.health.healthy && near.health.doubts.is_empty());
     let mut situation = three_with_standby();
     observe(&mut situation, "n4", 300, INTERVAL);
     observe(&mut situation, "n4", 300, INTERVAL);
@@ -126,9 +125,9 @@ fn leadership_loss_does_not_count_as_flapping() {
 
 /// A dead voter and a dead non-voter that are due for removal, and a standby that is due for promotion.
 fn pending_cleanup() -> Situation {
-    let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5").nonvoter("n6");
+    let situation = healthy(5, 2);
     // The floor would keep the dead voter.
-    situation.nonvoter("n7").failed("n5").failed("n6").config(|config| config.removal.floor_from_size = false)
+    situation.failed("n5").failed("n6").config(|config| config.removal.floor_from_size = false)
 }
 
 #[track_caller]
@@ -208,22 +207,6 @@ fn partitioned_leader_suspends_removals() {
     assert_eq!(three_with_standby().round(&StablePromoter).memory.suspended, None);
 }
 
-struct Zones;
-
-impl Promoter for Zones {
-    fn name(&self) -> &str {
-        "zones"
-    }
-
-    fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
-        StablePromoter.changes(input)
-    }
-
-    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
-        server.meta.get("zone").map(String::as_str)
-    }
-}
-
 #[test]
 fn tolerance_is_reported_per_failure_domain() {
     let zones = |layout: &[(&str, &str)]| {
@@ -235,24 +218,24 @@ fn tolerance_is_reported_per_failure_domain() {
     };
     assert_eq!(three_with_standby().round(&StablePromoter).state.domain_tolerance, None);
     let spread = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).nonvoter("n4").meta("n4", "zone", "c");
-    let state = spread.state(&Zones);
+    let state = spread.state(&Zoned(StablePromoter));
     let tolerance = state.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.best, state.failure_tolerance), (1, 1, 1));
     assert!(tolerance.domains.values().all(|domain| domain.expendable));
     assert_eq!((tolerance.domains["c"].voters, tolerance.domains["c"].standbys), (1, 1));
     // Two of three in one zone: one server may fail, but not that zone.
-    let state = zones(&[("n1", "a"), ("n2", "a"), ("n3", "b")]).state(&Zones);
+    let state = zones(&[("n1", "a"), ("n2", "a"), ("n3", "b")]).state(&Zoned(StablePromoter));
     let tolerance = state.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.best, state.failure_tolerance), (0, 1, 1));
     assert!(!tolerance.domains["a"].expendable && tolerance.domains["b"].expendable);
-    let dead = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").state(&Zones);
+    let dead = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").state(&Zoned(StablePromoter));
     let tolerance = dead.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.domains["c"].healthy_voters), (0, 0));
     // A dead voter lowers the tolerance at once.
     assert_eq!(dead.failure_tolerance, 0);
     let stuck = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").failed("n2").nonvoter("n4");
     assert_eq!(
-        stuck.state(&Zones).optimistic_failure_tolerance,
+        stuck.state(&Zoned(StablePromoter)).optimistic_failure_tolerance,
         0,
         "no promotion is possible without a quorum"
     );

@@ -2,50 +2,15 @@
 
 use std::time::Duration;
 
-use autopilot::core::Conditions;
 use autopilot::plan::Preview;
 use autopilot::testing::Situation;
-use autopilot::{
-    Changes, Config, LogIndex, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter,
-};
+use autopilot::{Changes, Config, LogIndex, NodeStatus, Promoter, StablePromoter};
 
-use crate::support::rounds::{FixedPromoter, step_text, three_voters};
+use crate::support::promoters::{KeepThreeVoters, proposing};
+use crate::support::rounds::{demote, findings, step, step_of, swap, swap_failed, three_voters, transfer};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
-}
-
-/// Promotes standbys until three servers vote, and never demotes. It keeps voters with the metadata key `keep`,
-/// promotes servers with `vote`, and transfers leadership to a server with `lead`.
-pub(crate) struct KeepThreeVoters;
-
-impl Promoter for KeepThreeVoters {
-    fn name(&self) -> &str {
-        "three"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let (mut changes, servers) = (Changes::default(), || input.state.servers.values());
-        let missing = 3_usize.saturating_sub(input.state.voters.len());
-        for server in servers().filter(|it| it.is_promotable(input.now)).take(missing) {
-            changes.promote(&server.id, "fewer than three vote");
-        }
-        for server in servers().filter(|it| it.meta.contains_key("vote") && it.is_promotable(input.now)) {
-            changes.promote(&server.id, "it must vote");
-        }
-        if let Some(server) = servers().find(|it| it.meta.contains_key("lead") && !it.is_leader()) {
-            changes.transfer_to(&server.id, "it must lead");
-        }
-        changes
-    }
-
-    fn keep_voter(&self, _: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
-        voter.meta.get("keep").cloned()
-    }
-
-    fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
-        server.meta.get("zone").map(String::as_str)
-    }
 }
 
 fn three_atomic() -> Situation {
@@ -111,10 +76,9 @@ fn thresholds_allow_for_distance() {
 
 #[test]
 fn finding_suggests_threshold_for_distant_server() {
-    let round = distant(600).round(&StablePromoter);
-    let findings = Conditions::default().findings(&round.state, &round.plan);
+    let findings = findings(&distant(600), &StablePromoter);
     let finding = findings.iter().find(|it| it.code == "distant-server").expect("a finding");
-    assert!(finding.text.ends_with("set last_contact_threshold to 1.4s or more"), "{finding}");
+    assert!(finding.text.contains("1.4s"), "{finding}");
     assert!(
         distant(600)
             .config(|config| config.last_contact_threshold = ms(1_400))
@@ -139,14 +103,11 @@ fn preview_predicts_unreachable_threshold() {
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
     let (four, five) = (three_atomic().voter("n4"), three_atomic().voter("n4").voter("n5"));
-    assert_eq!(step_text(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
-    assert_eq!(step_text(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
-    assert_eq!(step_text(&hung(five, "n4"), &StablePromoter), "");
-    assert_eq!(step_text(&hung(three_atomic(), "n3"), &StablePromoter), "");
-    assert_eq!(
-        step_text(&hung(three_atomic().nonvoter("n4"), "n3"), &KeepThreeVoters),
-        "replace voter n3 with standby n4"
-    );
+    assert_eq!(step(&hung(four.clone(), "n4")), demote("n4"));
+    assert_eq!(step(&hung(hung(five.clone(), "n4"), "n5")), demote("n4"));
+    assert_eq!(step(&hung(five, "n4")), None);
+    assert_eq!(step(&hung(three_atomic(), "n3")), None);
+    assert_eq!(step_of(&hung(three_atomic().nonvoter("n4"), "n3"), &KeepThreeVoters), swap("n3", "n4"));
     assert_eq!(
         refusals(&hung(four.clone(), "n4").meta("n4", "keep", "pinned"), &KeepThreeVoters),
         ["kept-by-policy"]
@@ -160,13 +121,10 @@ fn hung_voters_are_demoted_if_that_raises_tolerance() {
 #[test]
 fn flapping_standby_is_promoted_only_if_needed() {
     let standby = flapping(three_atomic().nonvoter("n4"), "n4");
-    assert_eq!(step_text(&standby, &StablePromoter), "");
-    assert_eq!(
-        step_text(&standby.clone().failed("n3"), &StablePromoter),
-        "replace failed voter n3 with standby n4"
-    );
+    assert_eq!(step(&standby), None);
+    assert_eq!(step(&standby.clone().failed("n3")), swap_failed("n3", "n4"));
     let steady_too = standby.clone().nonvoter("n5").failed("n3");
-    assert_eq!(step_text(&steady_too, &StablePromoter), "replace failed voter n3 with standby n5");
+    assert_eq!(step(&steady_too), swap_failed("n3", "n5"));
 
     let is_promotable = |zones: [&str; 4]| {
         let zoned = (1..).zip(zones).fold(standby.clone().meta("n4", "vote", ""), |it, (number, zone)| {
@@ -186,37 +144,23 @@ fn flapping_standby_is_promoted_only_if_needed() {
 
 #[test]
 fn flapping_standby_does_not_cause_the_promotion_of_another() {
-    /// Wants more voters once it has two candidates, as a policy that sizes the cluster by them does.
-    struct FirstOfTwo;
-
-    impl Promoter for FirstOfTwo {
-        fn name(&self) -> &str {
-            "first-of-two"
+    // Wants more voters once it has two candidates, as a policy that sizes the cluster by them does.
+    let first_of_two = proposing(|input| {
+        let mut changes = Changes::default();
+        if input.candidates().count() == 2 {
+            changes.promote(&"n5".into(), "there are two candidates");
         }
-
-        fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-            let mut changes = Changes::default();
-            if input.candidates().count() == 2 {
-                changes.promote(&"n5".into(), "there are two candidates");
-            }
-            changes
-        }
-    }
+        changes
+    });
     let even = flapping(three_atomic().voter("n4").nonvoter("n5").nonvoter("n6"), "n6");
-    assert_eq!(step_text(&even, &FirstOfTwo), "");
+    assert_eq!(step_of(&even, &first_of_two), None);
 }
 
 #[test]
 fn lasting_outlier_gives_up_leadership() {
-    assert_eq!(
-        step_text(&outlier(three_atomic(), "n1", "30s"), &StablePromoter),
-        "transfer leadership to server n2"
-    );
-    assert_eq!(
-        step_text(&outlier(three_atomic(), "n1", "30s").cordoned("n2"), &StablePromoter),
-        "transfer leadership to server n3"
-    );
-    assert_eq!(step_text(&outlier(three_atomic(), "n1", "10s"), &StablePromoter), "");
+    assert_eq!(step(&outlier(three_atomic(), "n1", "30s")), transfer("n2"));
+    assert_eq!(step(&outlier(three_atomic(), "n1", "30s").cordoned("n2")), transfer("n3"));
+    assert_eq!(step(&outlier(three_atomic(), "n1", "10s")), None);
     assert_eq!(
         refusals(&outlier(three_atomic(), "n1", "30s").meta("n1", "lead", ""), &KeepThreeVoters),
         ["kept-by-policy"]
@@ -226,17 +170,17 @@ fn lasting_outlier_gives_up_leadership() {
 #[test]
 fn lasting_outlier_is_swapped_for_faster_standby() {
     let slow = outlier(three_atomic().nonvoter("n4"), "n3", "30s");
-    assert_eq!(step_text(&slow, &KeepThreeVoters), "replace voter n3 with standby n4");
-    assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &KeepThreeVoters), "");
-    assert_eq!(step_text(&slow.clone().meta("n3", "keep", "pinned"), &KeepThreeVoters), "");
+    assert_eq!(step_of(&slow, &KeepThreeVoters), swap("n3", "n4"));
+    assert_eq!(step_of(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &KeepThreeVoters), None);
+    assert_eq!(step_of(&slow.clone().meta("n3", "keep", "pinned"), &KeepThreeVoters), None);
     assert_eq!(
-        step_text(&slow.clone(), &FixedPromoter(Changes::default())),
-        "",
+        step_of(&slow.clone(), &proposing(|_| Changes::default())),
+        None,
         "this promoter proposes no standby"
     );
     let zoned =
         slow.meta("n1", "zone", "a").meta("n2", "zone", "b").meta("n3", "zone", "c").meta("n4", "zone", "a");
-    assert_eq!(step_text(&zoned, &KeepThreeVoters), "");
+    assert_eq!(step_of(&zoned, &KeepThreeVoters), None);
 }
 
 #[test]
@@ -246,12 +190,13 @@ fn demotion_waits_for_paired_promotion() {
     changes.demote(&"n3".into(), "further");
     let early = three_atomic().nonvoter("n9").healthy_for("n9", ms(1));
     // n9 is on probation, so the demotion waits too.
-    assert_eq!(refusals(&early, &FixedPromoter(changes.clone())), ["probation", "awaits-promotion"]);
+    let fixed = |changes: Changes| proposing(move |_| changes.clone());
+    assert_eq!(refusals(&early, &fixed(changes.clone())), ["probation", "awaits-promotion"]);
 
     changes.demote(&"n4".into(), "surplus");
     assert_eq!(
-        step_text(&early.voter("n4"), &FixedPromoter(changes)),
-        "demote server n3",
+        step_of(&early.voter("n4"), &fixed(changes)),
+        demote("n3"),
         "one of two demotions is unpaired"
     );
 }

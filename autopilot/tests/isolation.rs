@@ -1,7 +1,8 @@
 //! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the fault
 //! is reported, rounds continue without acting on the data, and `stop` completes.
 //!
-//! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
+//! The tests that block a thread use real time, because such a thread keeps a paused clock from advancing. On a busy
+//! machine any call can miss its short deadline, so they wait for whatever needs a response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Capabilities, Changes, Cluster, ClusterError,
     ClusterView, Config, Event, KnownServer, LogIndex, Overrides, Promoter, PromoterInput, RequestError,
-    Server, ServerAddress, ServerId, ServerState, StablePromoter, State, Status, Term, Time,
+    ServerAddress, ServerId, ServerState, StablePromoter, State, Status, Term, Time,
 };
 use parking_lot::{Condvar, Mutex};
 
-use crate::support::fakes::{TERM, fake_application};
+use crate::support::fakes::{TERM, autopilot_for, fakes};
 use crate::support::{TIMEOUT, wait_until};
 
 /// Blocks and counts the threads that try to pass while it is closed.
@@ -251,16 +252,11 @@ impl Promoter for InvalidPromoter {
     }
 }
 
-fn server(id: &str) -> Server {
-    Server::voter(id, format!("{id}.test:8300"))
-}
-
 /// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot.
 fn five_servers() -> (FakeCluster, FakeApplication) {
-    let nonvoters = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
-    let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(nonvoters).collect());
+    let (cluster, application, _) = fakes(3, 2);
     cluster.silent("n5", Duration::from_secs(3_600));
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
+    application.forget("n5");
     let short = Duration::from_millis(100);
     application.set_config(Some(Config { server_stabilization_time: short, ..Config::reference() }));
     (cluster, application)
@@ -268,8 +264,9 @@ fn five_servers() -> (FakeCluster, FakeApplication) {
 
 fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> autopilot::Builder {
     let short = Duration::from_millis(40);
-    let intervals = Intervals { update: short, reconcile: short * 2, query: short, change: short };
-    Autopilot::builder(cluster, application).intervals(intervals)
+    // A change that times out is retried only after a long cool-down.
+    let intervals = Intervals { update: short, reconcile: short * 2, query: short, ..Intervals::default() };
+    autopilot_for(cluster, application).intervals(intervals)
 }
 
 async fn assert_stops(autopilot: &Autopilot) {
@@ -296,6 +293,11 @@ async fn dry_run(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
     tokio::time::timeout(TIMEOUT, retry).await.expect("the engine and the application should respond")
 }
 
+async fn assert_rounds_continue(autopilot: &Autopilot) {
+    let later = autopilot.now() + Duration::from_millis(400);
+    wait_until("rounds continue", async || autopilot.state().at > later).await;
+}
+
 fn reports_promoter_fault(autopilot: &Autopilot) -> bool {
     autopilot.last_plan().decisions.iter().any(|decision| decision.reason.code() == "promoter-fault")
 }
@@ -308,8 +310,7 @@ async fn blocked_application_is_skipped_and_retried() {
     guard.0.set_closed(true);
     let autopilot = builder(cluster.clone(), application.clone()).start(TERM).await;
     wait_until("the state lists the engine's servers", async || autopilot.state().servers.len() == 5).await;
-    let before = autopilot.state().at;
-    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
+    assert_rounds_continue(&autopilot).await;
     assert!(!autopilot.state().healthy && cluster.performed().is_empty());
     // At most one call of each kind is blocked, however many rounds ran.
     assert!(guard.0.waiting() <= 7, "{} threads are blocked", guard.0.waiting());
@@ -336,6 +337,7 @@ async fn blocked_engine_does_not_prevent_stop() {
     assert_eq!(guard.0.waiting(), 1, "repeated requests should block only one thread");
     guard.0.set_closed(false);
     wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
+    wait_until("no change is in flight", async || autopilot.state().voters.len() == 4).await;
     guard.0.set_closed(true);
     assert!(autopilot.add_server("n6", "n6:1").await.is_err());
     assert_stops(&autopilot).await;
@@ -351,13 +353,13 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         let promoter = FaultyPromoter { method, fault: Box::new(move || gate.pass()) };
         let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
         wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
-        let before = autopilot.state().at;
-        wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400))
-            .await;
-        let state = autopilot.state();
-        let nonvoter = state.server(&"n4".into()).unwrap();
-        assert!(nonvoter.health.healthy, "health checks should continue");
-        assert_eq!(nonvoter.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
+        assert_rounds_continue(&autopilot).await;
+        wait_until("only the fault blocks the healthy non-voter", async || {
+            let state = autopilot.state();
+            let nonvoter = state.server(&"n4".into()).filter(|it| it.health.healthy);
+            nonvoter.and_then(|it| it.blocked_by.as_ref()).is_some_and(|it| it.code() == "promoter-fault")
+        })
+        .await;
         assert_eq!(cluster.performed(), [], "no change without the promoter: {method:?}");
         wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
         assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {method:?}");
@@ -375,7 +377,7 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tokio::test(start_paused = true)]
 async fn panicking_or_invalid_promoter_is_reported() {
     for method in METHODS {
         let (cluster, application) = five_servers();
@@ -393,8 +395,7 @@ async fn panicking_or_invalid_promoter_is_reported() {
     let (cluster, application) = five_servers();
     let autopilot = builder(cluster.clone(), application).promoter(InvalidPromoter).start(TERM).await;
     wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
-    let before = autopilot.state().at;
-    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
+    assert_rounds_continue(&autopilot).await;
     assert_stops(&autopilot).await;
     let view = cluster.view().await.unwrap();
     assert!(view.is_leader && view.configuration.is_voter(&"n1".into()), "the leader stays: {view:?}");
@@ -441,13 +442,12 @@ impl ApplicationIntegration for InvalidApplication {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tokio::test(start_paused = true)]
 async fn invalid_application_data_causes_no_changes() {
     let (cluster, _) = five_servers();
     let autopilot =
         builder(cluster.clone(), InvalidApplication { config_calls: AtomicUsize::new(0) }).start(TERM).await;
-    let before = autopilot.state().at;
-    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
+    assert_rounds_continue(&autopilot).await;
     let state = autopilot.state();
     assert_eq!((state.servers.len(), state.healthy), (5, false), "unknown servers must not become members");
     assert_eq!(state.healthy_voters_count(), 1, "only the leader should be healthy");

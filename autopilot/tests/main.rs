@@ -1,6 +1,7 @@
-//! The library's integration tests, in one binary. Only `allocations` and `supervisor_restart` need their own process.
+//! The library's integration tests, in one binary.
 #![allow(clippy::disallowed_methods, reason = "tests spawn tasks, sleep and read the runtime's clock")]
 
+mod allocations;
 mod compose;
 mod docs;
 mod driver;
@@ -19,8 +20,7 @@ mod policy_change;
 mod probes;
 mod promoter_faults;
 mod raft_adapter;
-mod raft_application;
-mod raft_faults;
+mod raft_conformance;
 mod random_calls;
 mod reference;
 mod rejoin;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use autopilot::core::Replay;
-use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
+use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Changes, Config, KnownServer, Promoter,
-    PromoterInput, Server, StablePromoter, Term,
+    PromoterInput, StablePromoter,
 };
 use parking_lot::Mutex;
 
-use crate::support::fakes::fake_application;
+use crate::support::fakes::{TERM, autopilot_for, reference_fakes};
 use crate::support::sleep_secs;
 
 /// Promotes the servers whose ids are listed.
@@ -41,21 +41,11 @@ struct Application {
     policy: Arc<Mutex<Option<Allowlist>>>,
 }
 
-impl Application {
-    fn new(policy: Option<Allowlist>) -> Self {
-        let inner = fake_application(&["n1", "n2", "n3"]);
-        inner.set_config(Some(Config::reference()));
-        Self { inner, policy: Arc::new(Mutex::new(policy)) }
-    }
-
-    async fn start_leader(&self) -> (FakeCluster, Autopilot) {
-        let [n1, n2, n3] = ["n1", "n2", "n3"].map(|id| (id, format!("{id}.test:8300")));
-        let members =
-            vec![Server::voter(n1.0, n1.1), Server::nonvoter(n2.0, n2.1), Server::nonvoter(n3.0, n3.1)];
-        let cluster = FakeCluster::new(members);
-        let builder = Autopilot::builder(cluster.clone(), self.clone()).clock(runtime_clock());
-        (cluster, builder.start(Term(1)).await)
-    }
+async fn start(policy: Option<Allowlist>) -> (FakeCluster, Application, Autopilot) {
+    let (cluster, inner, _) = reference_fakes(1, 2);
+    let application = Application { inner, policy: Arc::new(Mutex::new(policy)) };
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    (cluster, application, autopilot)
 }
 
 #[async_trait]
@@ -79,8 +69,7 @@ impl ApplicationIntegration for Application {
 
 #[tokio::test(start_paused = true)]
 async fn next_round_uses_the_current_policy() {
-    let application = Application::new(Some(Allowlist("n1 n2")));
-    let (cluster, autopilot) = application.start_leader().await;
+    let (cluster, application, autopilot) = start(Some(Allowlist("n1 n2"))).await;
     sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into(), "n2".into()]);
     *application.policy.lock() = Some(Allowlist("n1 n2 n3"));
@@ -114,8 +103,7 @@ async fn next_round_uses_the_current_policy() {
 
 #[tokio::test(start_paused = true)]
 async fn no_promotion_until_application_provides_policy() {
-    let application = Application::new(None);
-    let (cluster, autopilot) = application.start_leader().await;
+    let (cluster, application, autopilot) = start(None).await;
     sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into()]);
     *application.policy.lock() = Some(Allowlist("n1 n2 n3"));

@@ -7,16 +7,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use autopilot::membership::Configuration;
 use autopilot::overrides::LeaveResponse;
-use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
+use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{
     Autopilot, Cluster, ClusterError, ClusterView, Config, Finding, HealthReason, KnownServer, LogIndex,
-    NodeStatus, Reason, Server, ServerAddress, ServerId, Severity, StablePromoter, Term,
+    NodeStatus, Reason, ServerAddress, ServerId, Severity, StablePromoter,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::support::fakes::fake_application;
-use crate::support::sleep_secs;
+use crate::support::fakes::{TERM, alive, autopilot_for, fakes};
+use crate::support::{finding_codes, sleep_secs};
 
 const HUNG: Duration = Duration::from_secs(1_000_000);
 const SLOW: Duration = Duration::from_millis(1_500);
@@ -103,25 +103,20 @@ impl Cluster for Engine {
     }
 }
 
-/// Starts autopilot with default settings on the voters n1 (the leader), n2 and n3, and these non-voters.
-async fn start(nonvoters: &[&str]) -> (Arc<Engine>, FakeApplication, Autopilot) {
-    let voters = ["n1", "n2", "n3"];
-    let servers = voters.iter().map(|id| Server::voter(*id, *id));
-    let inner =
-        FakeCluster::new(servers.chain(nonvoters.iter().map(|id| Server::nonvoter(*id, *id))).collect());
-    let (latency, appended, alarms) = Default::default();
-    let engine = Arc::new(Engine { inner, latency, appended, alarms });
-    let application = fake_application(&[&voters, nonvoters].concat());
-    let builder = Autopilot::builder(engine.clone(), application.clone()).clock(runtime_clock());
-    (engine, application, builder.start(Term(1)).await)
+/// Starts autopilot with default settings on the voters n1 (the leader), n2 and n3, and some non-voters.
+async fn start(nonvoters: usize) -> (Arc<Engine>, FakeApplication, Autopilot) {
+    let (inner, application, _) = fakes(3, nonvoters);
+    let engine = Arc::new(Engine {
+        inner,
+        latency: Mutex::default(),
+        appended: Mutex::default(),
+        alarms: Mutex::default(),
+    });
+    (engine.clone(), application.clone(), autopilot_for(engine, application).start(TERM).await)
 }
 
 fn health_codes(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
     autopilot.server_health(&id.into()).unwrap().reasons.iter().map(HealthReason::code).collect()
-}
-
-fn findings(autopilot: &Autopilot) -> Vec<String> {
-    autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }
 
 /// Returns the codes of the reasons why this server must not stop.
@@ -133,7 +128,7 @@ async fn stop_blockers(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
 
 #[tokio::test(start_paused = true)]
 async fn idle_cluster_detects_hung_disk_and_recovery() {
-    let (engine, _, autopilot) = start(&[]).await;
+    let (engine, _, autopilot) = start(0).await;
     engine.set_disk_latency("n3", HUNG);
     sleep_secs(17).await;
     assert_eq!(health_codes(&autopilot, "n3"), ["stalled"]);
@@ -145,7 +140,7 @@ async fn idle_cluster_detects_hung_disk_and_recovery() {
 
 #[tokio::test(start_paused = true)]
 async fn server_installing_snapshot_is_not_stalled() {
-    let (engine, _, autopilot) = start(&[]).await;
+    let (engine, _, autopilot) = start(0).await;
     engine.set_disk_latency("n3", HUNG);
     engine.inner.edit(|view| view.installing = ["n3".into()].into());
     sleep_secs(60).await;
@@ -156,7 +151,7 @@ async fn server_installing_snapshot_is_not_stalled() {
 #[tokio::test(start_paused = true)]
 async fn requests_detect_recently_hung_disk() {
     let hung = || async {
-        let (engine, _, autopilot) = start(&[]).await;
+        let (engine, _, autopilot) = start(0).await;
         engine.set_disk_latency("n2", HUNG);
         autopilot
     };
@@ -168,13 +163,14 @@ async fn requests_detect_recently_hung_disk() {
         "{response:?}"
     );
     let refusal = hung().await.transfer_leadership(Some("n2".into())).await.unwrap_err();
-    assert!(refusal.to_string().contains("n2 did not persist"), "{refusal}");
+    let unproven = Reason::Unproven { servers: vec!["n2".into()] };
+    assert!(refusal.to_string().contains(&unproven.to_string()), "{refusal}");
     assert_eq!(hung().await.transfer_leadership(None).await, Ok("n3".into()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn standby_with_newly_hung_disk_is_not_promoted() {
-    let (engine, _, autopilot) = start(&["n4", "n5"]).await;
+    let (engine, _, autopilot) = start(2).await;
     sleep_secs(9).await;
     engine.set_disk_latency("n4", HUNG);
     sleep_secs(30).await;
@@ -186,7 +182,7 @@ async fn standby_with_newly_hung_disk_is_not_promoted() {
 
 #[tokio::test(start_paused = true)]
 async fn standby_is_promoted_although_probe_outlasts_update_interval() {
-    let (engine, _, _autopilot) = start(&["n4"]).await;
+    let (engine, _, _autopilot) = start(1).await;
     engine.set_disk_latency("n4", Duration::from_millis(2_500));
     sleep_secs(15).await;
     assert_eq!(engine.inner.voters().len(), 4);
@@ -194,21 +190,21 @@ async fn standby_is_promoted_although_probe_outlasts_update_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_disk_is_reported_and_blocks_stopping_others() {
-    let (engine, _, autopilot) = start(&[]).await;
+    let (engine, _, autopilot) = start(0).await;
     engine.set_disk_latency("n3", SLOW);
     sleep_secs(15).await;
     assert!(autopilot.state().healthy);
-    assert_eq!(findings(&autopilot), ["slow-disk"]);
+    assert_eq!(finding_codes(&autopilot), ["slow-disk"]);
     assert_eq!(stop_blockers(&autopilot, "n2").await, ["slow-disk"]);
     assert!(stop_blockers(&autopilot, "n3").await.is_empty());
     engine.set_disk_latency("n3", Duration::ZERO);
     sleep_secs(15).await;
-    assert!(findings(&autopilot).is_empty());
+    assert!(finding_codes(&autopilot).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_with_hung_disk_transfers_leadership() {
-    let (engine, _, _autopilot) = start(&[]).await;
+    let (engine, _, _autopilot) = start(0).await;
     engine.set_disk_latency("n1", HUNG);
     sleep_secs(19).await;
     assert_eq!(engine.view().await.unwrap().leader, Some("n2".into()));
@@ -216,12 +212,12 @@ async fn leader_with_hung_disk_transfers_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn alarm_makes_cluster_unhealthy_and_blocks_changes() {
-    let (engine, _, autopilot) = start(&["n4"]).await;
+    let (engine, _, autopilot) = start(1).await;
     engine.alarms.lock().push(Finding::new("no-space", "the quota is exhausted"));
     sleep_secs(31).await;
     let state = autopilot.compute_state().await.unwrap();
     assert_eq!((state.healthy, state.severity, state.failure_tolerance), (false, Severity::QuorumAtRisk, 0));
-    assert_eq!(findings(&autopilot), ["no-space"]);
+    assert_eq!(finding_codes(&autopilot), ["no-space"]);
     assert_eq!(stop_blockers(&autopilot, "n2").await, ["alarm"]);
     assert_eq!(engine.inner.performed(), []);
     engine.alarms.lock().clear();
@@ -231,7 +227,7 @@ async fn alarm_makes_cluster_unhealthy_and_blocks_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn abandoned_joint_configuration_is_reported_and_finished() {
-    let (engine, _, autopilot) = start(&[]).await;
+    let (engine, _, autopilot) = start(0).await;
     autopilot.disable_reconciliation();
     engine.inner.edit(|view| {
         let servers = view.configuration.servers();
@@ -239,7 +235,7 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
     });
     sleep_secs(31).await;
     assert!(!autopilot.state().healthy);
-    assert_eq!(findings(&autopilot), ["joint-configuration"]);
+    assert_eq!(finding_codes(&autopilot), ["joint-configuration"]);
     assert!(engine.appended.lock().is_empty(), "no writes while reconciliation is disabled");
     autopilot.enable_reconciliation();
     sleep_secs(4).await;
@@ -248,9 +244,9 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
 
 #[tokio::test(start_paused = true)]
 async fn stop_approval_ends_on_restart_not_network_fault() {
-    let (engine, application, autopilot) = start(&[]).await;
+    let (engine, application, autopilot) = start(0).await;
     let boot = |number| {
-        application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") });
+        application.know(KnownServer { incarnation: Some(number), ..alive("n2") });
     };
     boot(1);
     assert!(stop_blockers(&autopilot, "n2").await.is_empty());
@@ -271,7 +267,7 @@ async fn stop_approval_ends_on_restart_not_network_fault() {
 
 #[tokio::test(start_paused = true)]
 async fn grace_period_starts_at_last_sign_of_liveness() {
-    let (engine, application, _autopilot) = start(&["n4"]).await;
+    let (engine, application, _autopilot) = start(1).await;
     engine.inner.silent("n4", Duration::from_secs(600));
     sleep_secs(119).await;
     application.status("n4", NodeStatus::Failed);

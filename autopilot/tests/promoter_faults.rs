@@ -8,10 +8,10 @@ use autopilot::promoter::PromoterMemory;
 use autopilot::testing::Conformance;
 use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, RequestError, StablePromoter};
 
-use crate::compose::Remembering;
-use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use crate::support::fakes::{TERM, fakes};
+use crate::support::promoters::Remembering;
+use crate::support::rounds::{findings, stable};
 use crate::support::wait_until;
-use crate::wanted_voters::{cluster, findings};
 
 fn editing(edit: fn(&PromoterInput<'_>, &mut Changes)) -> Arc<dyn Promoter> {
     Arc::new(StablePromoter.extend_with(edit))
@@ -35,7 +35,7 @@ fn faulty() -> [(Arc<dyn Promoter>, &'static str); 4] {
     ]
 }
 
-pub(crate) fn failure(test: impl FnOnce()) -> String {
+fn failure(test: impl FnOnce()) -> String {
     let panic = catch_unwind(AssertUnwindSafe(test)).expect_err("the test should fail");
     panic
         .downcast_ref::<&str>()
@@ -45,12 +45,12 @@ pub(crate) fn failure(test: impl FnOnce()) -> String {
 #[test]
 fn fault_fails_the_fixtures_and_is_a_finding() {
     for (promoter, expected) in faulty() {
-        let mut cluster = cluster(3, 1);
+        let mut cluster = stable(3, 1);
         let message = failure(|| drop(cluster.settle(&promoter)));
         assert!(message.contains(expected), "{message}");
         let findings = findings(&cluster, &promoter);
         assert!(
-            findings.iter().any(|it| it.starts_with("promoter-fault") && it.contains(expected)),
+            findings.iter().any(|it| it.code == "promoter-fault" && it.text.contains(expected)),
             "{findings:?}"
         );
         failure(|| Conformance::new().check(&promoter));
@@ -60,15 +60,13 @@ fn fault_fails_the_fixtures_and_is_a_finding() {
 #[test]
 fn timeout_is_a_finding() {
     let silent = UnresponsivePromoter { name: "slow".into(), fault: "timed out".into() };
-    let cluster = cluster(3, 0).with(|inputs| inputs.silent_promoter = Some(silent));
-    assert!(findings(&cluster, &StablePromoter).concat().starts_with("promoter-fault"));
+    let cluster = stable(3, 0).with(|inputs| inputs.silent_promoter = Some(silent));
+    assert_eq!(findings(&cluster, &StablePromoter)[0].code, "promoter-fault");
 }
 
 #[tokio::test(start_paused = true)]
 async fn fault_fails_the_preview() {
-    let (cluster, application) =
-        (fake_cluster(&["n1", "n2", "n3"], &["n4"]), fake_application(&["n1", "n2", "n3", "n4"]));
-    let autopilot = autopilot_for(cluster, application).start(TERM).await;
+    let autopilot = fakes(3, 1).2.start(TERM).await;
     for (promoter, expected) in faulty() {
         let result = autopilot.preview(Config::default(), Some(promoter)).await.map(drop);
         assert!(
@@ -81,19 +79,25 @@ async fn fault_fails_the_preview() {
 #[test]
 fn standby_is_blocked_by_the_fault() {
     for promoter in [editing(|_, _| panic!("no cost")), contradicting()] {
-        let round = cluster(3, 1).round(&promoter);
+        let round = stable(3, 1).round(&promoter);
         assert_eq!(round.plan.step, None);
         assert_eq!(round.state.servers[&"n4".into()].blocked_by.as_ref().unwrap().code(), "promoter-fault");
     }
 }
 
+// In real time, because a blocked thread keeps a paused clock from advancing.
 #[tokio::test]
 async fn preview_of_a_hanging_promoter_leaves_the_current_one_running() {
-    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), fake_application(&["n1"])).start(TERM).await;
+    let autopilot = fakes(1, 0).2.start(TERM).await;
     let (_release, released) = std::sync::mpsc::channel::<()>();
     let released = parking_lot::Mutex::new(released);
-    let hanging = StablePromoter.extend_with(move |_, _| _ = released.lock().recv());
-    autopilot.preview(Config::default(), Some(Arc::new(hanging))).await.unwrap_err();
+    let hanging = Arc::new(StablePromoter.extend_with(move |_, _| _ = released.lock().recv()));
+    // On a busy machine, the engine may time out before the promoter is called.
+    wait_until("the preview blames the promoter", async || {
+        let preview = autopilot.preview(Config::default(), Some(hanging.clone())).await;
+        matches!(preview, Err(RequestError::Promoter { .. }))
+    })
+    .await;
     wait_until("the current promoter responds", async || {
         autopilot.preview(Config::default(), None).await.is_ok()
     })

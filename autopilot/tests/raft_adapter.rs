@@ -1,182 +1,171 @@
-//! Autopilot on real `raft` servers with an in-memory network and storage.
+//! Autopilot and its ready-made application on real `raft` servers.
 
-use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use autopilot::config::RemovalPolicy;
 use autopilot::error::OverrideError;
-use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::ledger::LedgerStateMachine;
 use autopilot::membership::{Configuration, ConfigurationChange};
-use autopilot::plan::Plan;
-use autopilot::testing::{FakeApplication, TestCluster, cluster_conformance};
+use autopilot::overrides::Actor;
+use autopilot::testing::FakeApplication;
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Cluster, Config, EventKind, KnownServer, NodeStatus,
-    RequestError, Server, ServerId, State, Status, supervise,
+    Cluster, ClusterError, Config, EventKind, NodeStatus, RaftApplication, RequestError, Server, Severity,
+    State, Status, supervise,
 };
-use bytes::Bytes;
-use raft::transport::MemoryNetwork;
-use raft::{Raft, SnapshotWriter, StateMachine, WeakRaft};
+use raft::storage::MemoryLog;
+use raft::{Operation, Raft};
 use tokio::time::timeout;
 
-use crate::support::fakes::fake_application;
-use crate::support::server::TestServer;
-use crate::support::{TIMEOUT, poll, wait_until};
+use crate::support::fakes::{address, application, autopilot_for};
+use crate::support::servers::{Ping, Servers, TestServer};
+use crate::support::{TIMEOUT, finding_codes, first_run, id, wait_until};
 
-/// Waits until a running autopilot has a state that meets `condition`. Returns it, and the index of its server.
-async fn wait_for_state(
-    servers: &[TestServer],
-    description: &str,
-    condition: impl Fn(&State) -> bool,
-) -> (usize, Autopilot) {
-    let running =
-        || servers.iter().enumerate().filter_map(|(index, it)| Some((index, it.supervisor().current()?)));
-    let found = poll(async || running().find(|(_, autopilot)| condition(&autopilot.state()))).await;
-    found.unwrap_or_else(|| {
-        let states: Vec<_> = running().map(|(_, autopilot)| autopilot.state()).collect();
-        panic!("timed out waiting for {description:?}: {states:#?}")
-    })
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Three voters and the spare n4, with autopilot on whichever leads.
+async fn supervised(config: Config) -> (Servers, FakeApplication) {
+    let application = application(4);
+    application.set_config(Some(Config { server_stabilization_time: SECOND, ..config }));
+    let servers = Servers::start(3, 1).await;
+    servers.supervise(|_| application.clone());
+    (servers, application)
 }
 
-fn is_voter(state: &State, id: &str) -> bool {
-    state.server(&ServerId::from(id)).is_some_and(|server| server.is_voter())
+fn ready_made(server: &TestServer) -> RaftApplication {
+    RaftApplication::new(&server.raft, SECOND).ledger(server.ledger.clone())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+fn led_by(server: &str) -> impl Fn(&State) -> bool {
+    move |state| state.healthy && state.leader == Some(id(server))
+}
+
+#[tokio::test(start_paused = true)]
 async fn autopilot_promotes_removes_and_follows_leadership() {
-    let network = MemoryNetwork::new();
-    let application = FakeApplication::default();
-    application.set_config(Some(Config {
-        // Generous: the machine that runs the tests may be busy.
-        last_contact_threshold: Duration::from_secs(3),
-        server_stabilization_time: Duration::from_millis(300),
-        ..Config::reference()
-    }));
-    let mut servers = Vec::new();
-    for id in ["n1", "n2", "n3", "n4"] {
-        application.know(KnownServer::alive(id, format!("{id}:1")));
-        servers.push(TestServer::start(&network, id).await.supervised(application.clone()));
-    }
-    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    servers[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
+    let (servers, application) = supervised(Config::reference()).await;
+    let first = servers.wait_for("three voters are healthy", led_by("n1")).await;
+    assert_eq!(first.state().failure_tolerance, 1);
+    assert_eq!(first.voters_count().await, Ok(3));
+    first.add_server("n4", address("n4")).await.unwrap();
+    servers.wait_for("n4 votes", |state| state.voters.contains(&id("n4"))).await;
 
-    let (leader, autopilot) = wait_for_state(&servers, "three healthy voters", |state| state.healthy).await;
-    assert_eq!(autopilot.state().failure_tolerance, 1);
-    assert_eq!(autopilot.voters_count().await, Ok(3));
-    autopilot.add_server("n4", "n4:1").await.unwrap();
-    let (_, _) = wait_for_state(&servers, "n4 votes", |state| is_voter(state, "n4")).await;
+    servers["n2"].raft.shutdown().await;
+    application.status("n2", NodeStatus::Failed);
+    servers.wait_for("n2 is removed", |state| state.healthy && state.server(&id("n2")).is_none()).await;
+    assert_eq!(application.forgotten(), [id("n2")]);
 
-    let victim = (0..3).find(|number| *number != leader).unwrap();
-    let dead = servers[victim].raft.id().clone();
-    servers[victim].raft.shutdown().await;
-    application.status(dead.as_str(), NodeStatus::Failed);
-    let (leader, _) = wait_for_state(&servers, "the dead voter is removed", |state| {
-        state.healthy && state.server(&dead).is_none()
-    })
-    .await;
-    assert_eq!(application.forgotten(), std::slice::from_ref(&dead));
-
-    let before = servers[leader].supervisor().current().unwrap();
-    let successor = (0..4).find(|number| *number != leader && *number != victim).unwrap();
-    servers[leader].raft.transfer_leadership(Some(servers[successor].raft.id().clone())).await.unwrap();
-    let successor_id = servers[successor].raft.id().clone();
-    let moved = |state: &State| state.healthy && state.leader.as_ref() == Some(&successor_id);
-    let (running_on, after) = wait_for_state(&servers, "autopilot runs on the new leader", moved).await;
-    assert_eq!(running_on, successor);
-    assert!(after.term() > before.term());
-    for server in &servers {
-        server.shutdown().await;
-    }
-    assert!(before.state().is_empty() && after.state().is_empty());
+    servers["n1"].raft.transfer_leadership(Some(id("n3"))).await.unwrap();
+    let second = servers.wait_for("autopilot runs on the new leader", led_by("n3")).await;
+    assert!(second.term() > first.term());
+    assert_eq!(first.status(), Status::NotRunning);
+    servers["n3"].shutdown().await;
+    assert!(first.state().is_empty() && second.state().is_empty());
 }
 
 /// Records each change in the number of voters on this server, until it stops.
 fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
     let mut metrics = raft.metrics();
     tokio::spawn(async move {
-        let mut counts = Vec::new();
-        loop {
-            let count = metrics.borrow_and_update().configuration.voters_count();
-            if counts.last() != Some(&count) {
-                counts.push(count);
-            }
-            if metrics.changed().await.is_err() {
-                return counts;
-            }
+        let mut counts = vec![metrics.borrow_and_update().configuration.voters_count()];
+        while metrics.changed().await.is_ok() {
+            counts.push(metrics.borrow_and_update().configuration.voters_count());
         }
+        counts.dedup();
+        counts
     })
 }
 
-/// A dead voter stays until a non-voter can be promoted, and the two are then swapped in one joint change. There are
-/// never two or four voters.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// A dead voter stays until a non-voter can be promoted, and the two are then swapped in one joint change.
+#[tokio::test(start_paused = true)]
 async fn new_server_replaces_dead_voter_atomically() {
-    let network = MemoryNetwork::new();
-    let application = FakeApplication::default();
     let removal = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
-    application.set_config(Some(Config {
-        last_contact_threshold: Duration::from_secs(3),
-        server_stabilization_time: Duration::from_millis(300),
-        removal,
-        ..Config::reference()
-    }));
-    let mut servers = Vec::new();
-    for id in ["n1", "n2", "n3", "n4"] {
-        application.know(KnownServer::alive(id, format!("{id}:1")));
-        servers.push(TestServer::start(&network, id).await.supervised(application.clone()));
-    }
-    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    servers[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
-    let stable = |state: &State| state.healthy && state.stable_size == Some(3);
-    let (leader, autopilot) = wait_for_state(&servers, "three stable voters", stable).await;
-    let counts = record_voter_counts(&servers[leader].raft);
+    let (servers, application) = supervised(Config { removal, ..Config::reference() }).await;
+    let autopilot = servers.wait_for("three voters are stable", |state| state.stable_size == Some(3)).await;
+    let counts = record_voter_counts(&servers["n1"].raft);
 
-    let victim = (0..3).find(|number| *number != leader).unwrap();
-    let dead = servers[victim].raft.id().clone();
-    servers[victim].raft.shutdown().await;
-    application.status(dead.as_str(), NodeStatus::Failed);
-    // Wait until only the floor prevents the removal.
-    let is_kept_by_floor =
-        |plan: &Plan| plan.decisions.iter().any(|d| d.server == dead && d.reason.code() == "floor");
-    wait_until("the floor keeps the dead voter", async || {
-        is_kept_by_floor(&autopilot.last_plan()) && !responded_recently(&autopilot.state(), &dead)
+    servers["n2"].raft.shutdown().await;
+    application.status("n2", NodeStatus::Failed);
+    wait_until("only the floor keeps the dead voter", async || {
+        let contact = autopilot.state().servers[&id("n2")].stats.last_contact;
+        contact > Some(2 * SECOND) && autopilot.last_plan().decisions[0].reason.code() == "floor"
     })
     .await;
-    autopilot.add_server("n4", "n4:1").await.unwrap();
-    let replaced = |state: &State| state.healthy && is_voter(state, "n4") && state.server(&dead).is_none();
-    let (_, running) = wait_for_state(&servers, "n4 replaces the dead voter", replaced).await;
-    assert_eq!(running.voters_count().await, Ok(3));
-    let changes: Vec<EventKind> = running.audit().await.unwrap().iter().map(|event| event.what).collect();
-    assert_eq!(changes, [EventKind::Added, EventKind::Swapped], "the same leader should swap in one step");
-    let configuration = servers[leader].raft.metrics().borrow().configuration.clone();
-    assert!(!configuration.is_joint() && configuration.server(&dead).is_none());
-    for server in &servers {
-        server.shutdown().await;
-    }
+    autopilot.add_server("n4", address("n4")).await.unwrap();
+    servers.wait_for("n2 is gone", |state| state.healthy && state.server(&id("n2")).is_none()).await;
+    assert_eq!(autopilot.state().voters, ["n1", "n3", "n4"].map(id));
+    let changes: Vec<EventKind> = autopilot.audit().await.unwrap().iter().map(|event| event.what).collect();
+    assert_eq!(changes, [EventKind::Added, EventKind::Swapped]);
+    let configuration = servers["n1"].raft.configuration().configuration;
+    assert!(!configuration.is_joint() && configuration.server(&id("n2")).is_none());
+    servers["n1"].shutdown().await;
     drop(servers);
     assert_eq!(counts.await.unwrap(), [3], "there must never be two or four voters");
 }
 
-/// Whether the server responded to the leader within the contact threshold plus the grace period.
-fn responded_recently(state: &State, id: &ServerId) -> bool {
-    let contact = state.server(id).and_then(|server| server.stats.last_contact);
-    contact.is_some_and(|contact| contact < Duration::from_millis(3_500))
+#[tokio::test(start_paused = true)]
+async fn removal_of_the_leader_returns_its_index() {
+    // The response races with the end of the run.
+    for _ in 0..3 {
+        let (servers, _) = supervised(Config::default()).await;
+        let autopilot = servers.wait_for("the cluster is healthy", led_by("n1")).await;
+        let index = autopilot.remove_server("n1").await.unwrap();
+        let follower = &servers["n2"].raft;
+        wait_until("the removal is replicated", async || follower.configuration().index == index).await;
+        assert!(follower.configuration().configuration.server(&id("n1")).is_none());
+    }
+}
+
+/// Consul's pattern: autopilot runs on every server, and changes members only while that server leads.
+#[tokio::test(start_paused = true)]
+async fn one_run_per_server_follows_leadership() {
+    let servers = Servers::start(3, 1).await;
+    let application = application(4);
+    application.set_config(Some(Config { server_stabilization_time: SECOND, ..Config::default() }));
+    let start = async |server: &str| {
+        let term = servers[server].raft.current_metrics().term;
+        servers[server].autopilot(application.clone()).reconciliation(false).start(term).await
+    };
+    let runs = [start("n1").await, start("n2").await];
+    wait_until("the follower has a finding", async || finding_codes(&runs[1]) == ["health-unknown"]).await;
+    let state = runs[1].state();
+    assert!(!state.is_health_known() && !state.healthy);
+    assert_eq!(state.severity, Severity::Informational);
+
+    // Each leader must see the previous leader's audit log and operator overrides, also when it leads again.
+    for (turn, next) in ["n2", "n1", "n2", "n1"].into_iter().enumerate() {
+        let run = runs[turn % 2].acting_as(Actor::named("ops"));
+        run.enable_reconciliation();
+        wait_until("the cordon is accepted", async || run.cordon(format!("gone{turn}"), "").await.is_ok())
+            .await;
+        assert_eq!(run.overrides().await.unwrap().cordoned.len(), turn + 1);
+        let audit = run.inherited_audit();
+        let inherited = |kind| audit.iter().filter(|it| it.kind == kind && it.actor == "ops").count();
+        assert!(inherited("cordoned") == turn && inherited("transferring") >= turn, "{audit:?}");
+        wait_until("leadership is transferred", async || {
+            let _ = run.transfer_leadership(Some(id(next))).await;
+            servers[next].raft.verify_leader().await.is_ok()
+        })
+        .await;
+        run.disable_reconciliation();
+    }
+    runs[0].enable_reconciliation();
+    wait_until("n4 joins", async || runs[0].add_server("n4", address("n4")).await.is_ok()).await;
+    let leader = &servers["n1"].raft;
+    wait_until("n4 votes", async || leader.configuration().configuration.is_voter(&id("n4"))).await;
+    assert!(runs[0].state().is_health_known());
 }
 
 /// As the README shows, only the application's own handles keep a server running.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dropping_last_handle_stops_server_and_supervisor() {
-    let network = MemoryNetwork::new();
-    let server = TestServer::start(&network, "n1").await.supervised(fake_application(&["n1"]));
-    let (raft, supervisor) = (server.raft, server.supervisor.unwrap());
-    raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
+    let servers = Servers::start(1, 0).await;
+    let supervisor = servers["n1"].supervise(application(1)).clone();
+    let run = first_run(&supervisor).await;
     let mut runs = supervisor.changes();
-    let run = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    let mut metrics = raft.metrics();
-    let weak = raft.downgrade();
+    let mut metrics = servers["n1"].raft.metrics();
+    let weak = servers["n1"].raft.downgrade();
     let other = weak.upgrade().expect("the server is running");
-    drop(raft);
+    drop(servers.by_id);
     other.linearizable_read().await.expect("one handle is left");
     drop(other);
     let ended = async {
@@ -187,200 +176,93 @@ async fn dropping_last_handle_stops_server_and_supervisor() {
     assert_eq!((run.status(), weak.upgrade().is_none()), (Status::NotRunning, true));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn server_owned_by_autopilot_runs_until_supervisor_stops() {
-    let raft = TestServer::start(&MemoryNetwork::new(), "n1").await.raft;
-    raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
-    let (mut metrics, weak) = (raft.metrics(), raft.downgrade());
-    let leadership = raft.leadership();
-    let supervisor = supervise(leadership, Autopilot::builder(raft, fake_application(&["n1"])));
-    let mut runs = supervisor.changes();
-    let run = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    let raft = Servers::start(1, 0).await["n1"].raft.clone();
+    let mut metrics = raft.metrics();
+    let weak = raft.downgrade();
+    let supervisor = supervise(raft.leadership(), autopilot_for(raft, application(1)));
+    let run = first_run(&supervisor).await;
     assert_eq!((run.voters_count().await, weak.upgrade().is_some()), (Ok(1), true));
     supervisor.stop().await;
     let ended = async { while metrics.changed().await.is_ok() {} };
     timeout(TIMEOUT, ended).await.expect("the server should stop with its last handle");
 }
 
-/// A state machine that stores the latest ledger. `apply` blocks while `gate` is write-locked.
-#[derive(Clone, Default)]
-struct LedgerMachine {
-    newest: Arc<Mutex<Option<Vec<u8>>>>,
-    gate: Arc<RwLock<()>>,
-}
-
-impl StateMachine for LedgerMachine {
-    fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
-        let _open = self.gate.read();
-        if let Some(last) = commands.last() {
-            *self.newest.lock().unwrap() = Some(last.data.to_vec());
-        }
-        vec![Bytes::new(); commands.len()]
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        Box::new(|_: &mut dyn Write| Ok(()))
-    }
-
-    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Reads the ledger from its local state machine, without checking that it is up to date.
-struct ReplicatedApplication {
-    raft: WeakRaft,
-    machine: LedgerMachine,
-    inner: FakeApplication,
-}
-
-#[async_trait]
-impl ApplicationIntegration for ReplicatedApplication {
-    async fn config(&self) -> Option<Config> {
-        self.inner.config().await
-    }
-
-    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        self.inner.known_servers().await
-    }
-
-    async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let newest = self.machine.newest.lock().unwrap().clone();
-        let age = Duration::from_secs(9);
-        Ok(newest.map(|ledger| StoredLedger { ledger, age, age_min: Duration::ZERO }))
-    }
-
-    async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        self.raft.upgrade().ok_or("the server has stopped")?.propose(ledger.encode()).await?;
-        Ok(())
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The application reads the ledger from its local state machine, without checking that it is up to date.
+#[tokio::test(start_paused = true)]
 async fn override_survives_failover_to_lagging_state_machine() {
-    let (network, inner) = (MemoryNetwork::new(), fake_application(&["n1", "n2", "n3"]));
-    let mut servers = Vec::new();
-    for id in ["n1", "n2", "n3"] {
-        let machine = LedgerMachine::default();
-        let server = TestServer::with_machine(&network, id, machine.clone()).await;
-        let application = ReplicatedApplication {
-            raft: server.raft.downgrade(),
-            machine: machine.clone(),
-            inner: inner.clone(),
-        };
-        servers.push((machine, server.supervised(application)));
-    }
-    let members = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    servers[0].1.raft.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
-    let run = async |server: &TestServer| {
-        let mut runs = server.supervisor().changes();
-        let run = timeout(TIMEOUT, runs.wait_for(Option::is_some)).await;
-        run.expect("the server should become leader").unwrap().clone().unwrap()
-    };
-    let first = run(&servers[0].1).await;
-    let (machine, successor) = &servers[1];
-    let gate = machine.gate.clone();
-    let (release, released) = std::sync::mpsc::channel::<()>();
-    let (locked, is_locked) = tokio::sync::oneshot::channel();
-    let lock_holder = std::thread::spawn(move || {
-        let _guard = gate.write();
-        let _ = locked.send(());
-        let _ = released.recv();
-    });
-    is_locked.await.unwrap();
-    wait_until("the cordon is acknowledged", async || first.cordon("n3", "noisy disk").await.is_ok()).await;
-    servers[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
-    let second = run(successor).await;
+    let servers = Servers::start(3, 0).await;
+    servers.supervise(ready_made);
+    let first = servers.wait_for("n1 leads", led_by("n1")).await;
+    servers["n2"].delay(Operation::Apply, 10 * SECOND);
+    first.cordon("n3", "noisy disk").await.unwrap();
+    servers["n1"].raft.transfer_leadership(Some(id("n2"))).await.unwrap();
+    let second = servers.wait_for("n2 leads", led_by("n2")).await;
     let early = second.cordon("n1", "").await;
     assert!(matches!(early, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{early:?}");
-    drop(release);
-    lock_holder.join().unwrap();
-    wait_until("the new leader has the cordon", async || {
-        second.last_overrides().cordoned.contains_key(&ServerId::from("n3"))
-    })
-    .await;
-    for (_, server) in &servers {
-        server.shutdown().await;
-    }
+    servers["n2"].delay(Operation::Apply, Duration::ZERO);
+    wait_until("n2 has the cordon", async || second.last_overrides().cordoned.contains_key(&id("n3"))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
+async fn next_leader_has_the_overrides_and_detects_the_failure() {
+    let servers = Servers::start(3, 0).await;
+    let config = Config { server_stabilization_time: 7 * SECOND, ..Config::default() };
+    servers.supervise(|it| ready_made(it).config(config.clone()).tags(|id| [("rack", format!("r-{id}"))]));
+    servers.wait_for("n1 leads", led_by("n1")).await.cordon("n3", "noisy").await.unwrap();
+    servers["n1"].raft.shutdown().await;
+
+    let has_failed =
+        |state: &State| state.server(&id("n1")).is_some_and(|it| it.node_status == NodeStatus::Failed);
+    let next = servers.wait_for("the next leader sees the failure", has_failed).await;
+    assert!(next.overrides().await.unwrap().cordoned.contains_key(&id("n3")));
+    let state = next.state();
+    assert_eq!(state.servers[&id("n1")].meta["rack"], "r-n1");
+    assert_eq!(state.server_stabilization_time, 7 * SECOND);
+    let leader = &servers[state.leader.as_ref().unwrap().as_str()].raft;
+    assert_eq!(leader.propose("ping").await.unwrap().response, "pong");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ledger_of_an_unused_state_machine_is_refused() {
+    let servers = Servers::start(1, 0).await;
+    let application = ready_made(&servers["n1"]).ledger(LedgerStateMachine::new(Ping).1);
+    let refused = first_run(servers["n1"].supervise(application)).await.cordon("n2", "").await;
+    let Err(OverrideError::Request(RequestError::NotStored { why })) = refused else { panic!("{refused:?}") };
+    assert!(why.contains("`LedgerStateMachine`"), "the error should name the mistake: {why}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn raft_refusals_explain_foreign_and_unreachable_servers() {
-    let network = MemoryNetwork::new();
-    let single_node = async |id: &str| {
-        let server = TestServer::start(&network, id).await.supervised(fake_application(&[id]));
-        server.raft.bootstrap(Configuration::new(vec![Server::voter(id, format!("{id}:1"))])).await.unwrap();
-        server.raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
-        server
-    };
-    let servers = [single_node("n1").await, single_node("x").await];
-    let [raft, foreign] = [&servers[0].raft, &servers[1].raft];
-    let mut runs = servers[0].supervisor().changes();
-    let autopilot = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    let mut servers = Servers::start(1, 0).await;
+    servers.start_server("x", MemoryLog::new()).await;
+    let [raft, foreign] = [&servers["n1"].raft, &servers["x"].raft];
+    foreign.bootstrap(Configuration::new(vec![Server::voter("x", address("x"))])).await.unwrap();
+    foreign.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+    let autopilot = first_run(servers["n1"].supervise(application(1))).await;
     let before = raft.configuration();
-    let refused = autopilot.add_server("x", "x:1").await.unwrap_err().to_string();
-    for expected in [
-        raft.stats().cluster.unwrap().to_string(),
-        foreign.stats().cluster.unwrap().to_string(),
-        "clear its data directory".to_owned(),
-    ] {
-        assert!(refused.contains(&expected), "{expected} is not in: {refused}");
+    let refused = autopilot.add_server("x", address("x")).await.unwrap_err().to_string();
+    let [ours, theirs] = [raft, foreign].map(|it| it.stats().cluster.unwrap().to_string());
+    for expected in [&ours, &theirs, "clear its data directory"] {
+        assert!(refused.contains(expected), "{expected} is not in: {refused}");
     }
     assert_eq!(raft.configuration(), before);
 
     // No server runs at n2's address. Call `raft` directly, because autopilot would not promote n2.
-    servers[0].supervisor().stop().await;
-    raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.unwrap();
+    autopilot.stop().await;
+    raft.add_nonvoter(id("n2"), "n2:1".into(), None).await.unwrap();
     // n2 must lag by more entries than one append request holds.
     for _ in 0..raft::Config::default().append_entries_max {
-        raft.submit("").await.unwrap();
+        raft.submit("ping").await.unwrap();
     }
+    raft.barrier().await.unwrap();
     let silent = |metrics: &Arc<raft::Metrics>| {
-        metrics.peers.get(&"n2".into()).is_some_and(|peer| peer.last_failure.is_some())
+        metrics.peers.get(&id("n2")).is_some_and(|it| it.last_failure.is_some())
     };
     raft.metrics().wait_for(silent).await.unwrap();
-    let vote = ConfigurationChange::AddVoter { id: "n2".into(), address: "n2:1".into() };
-    let refused = Cluster::change_members(raft, vec![vote], None).await.unwrap_err();
-    assert!(!refused.may_have_changed());
-    assert!(refused.to_string().contains("cannot reach n2:1"), "{refused}");
-    for server in &servers {
-        server.shutdown().await;
-    }
-}
-
-/// `raft` servers for the adapter conformance suite.
-struct RaftCluster {
-    network: MemoryNetwork,
-    running: Vec<TestServer>,
-}
-
-#[async_trait]
-impl TestCluster for RaftCluster {
-    fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.iter().map(TestServer::adapter).collect()
-    }
-
-    fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {
-        ("n4".into(), "n4:1".into())
-    }
-
-    async fn start_newcomer(&mut self) {
-        self.running.push(TestServer::start(&self.network, "n4").await);
-    }
-
-    async fn kill(&mut self, server: &Server) {
-        let index = self.running.iter().position(|running| *running.raft.id() == server.id).unwrap();
-        self.running.remove(index).shutdown().await;
-    }
-}
-
-#[tokio::test]
-async fn raft_passes_cluster_conformance() {
-    let mut cluster = RaftCluster { network: MemoryNetwork::new(), running: Vec::new() };
-    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    for voter in &voters {
-        cluster.running.push(TestServer::start(&cluster.network, voter.id.as_str()).await);
-    }
-    cluster.running[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
-    cluster_conformance(&mut cluster).await;
+    let vote = ConfigurationChange::AddVoter { id: id("n2"), address: "n2:1".into() };
+    let refused = Cluster::change_members(raft, vec![vote], None).await;
+    let Err(ClusterError::Refused { reason }) = refused else { panic!("{refused:?}") };
+    assert!(reason.contains("cannot reach n2:1"), "{reason}");
 }

@@ -9,13 +9,13 @@ use autopilot::ledger::StoredLedger;
 use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{
-    Autopilot, Builder, ClusterError, Config, Leadership, LogIndex, NodeStatus, Server, ServerId, Status,
-    Term, WatchedLeadership, supervise,
+    Autopilot, Builder, ClusterError, Config, Leadership, LogIndex, NodeStatus, ServerId, Status, Term,
+    WatchedLeadership, supervise,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::support::fakes::{autopilot_for, fake_application};
+use crate::support::fakes::{alive, fakes};
 
 /// The default number of histories (call sequences, one per seed). The environment variable `HISTORIES` overrides it.
 const HISTORIES: u64 = 100;
@@ -155,10 +155,8 @@ fn is_leader(cluster: &FakeCluster) -> bool {
 /// Returns the number of leadership transfers.
 async fn run_history(seed: u64) -> usize {
     let mut rng = Rng(seed);
-    let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
-    let cluster = FakeCluster::new(servers.to_vec());
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = fakes(3, 0);
+    application.know(alive("n4"));
     let (mut term, mut transfers) = (1, 0);
     let mut autopilot = builder.start(Term(term)).await;
     for number in 0..CALLS {
@@ -219,10 +217,8 @@ async fn random_calls_never_deadlock() {
 async fn supervisor_follows_random_leadership_changes() {
     for seed in 0..100 {
         let mut rng = Rng(seed);
-        let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
-        let application = fake_application(&["n1"]);
+        let (cluster, application, builder) = fakes(1, 0);
         let (leadership, watched) = watch::channel(Leadership::Follower);
-        let builder = autopilot_for(cluster.clone(), application.clone());
         let supervisor = supervise(WatchedLeadership::from(watched), builder);
         for term in 1..10 {
             inject_fault(&mut rng, &cluster, &application);

@@ -5,26 +5,23 @@ use std::time::Duration;
 use autopilot::config::RemovalPolicy;
 use autopilot::error::RemoveServerError;
 use autopilot::overrides::Actor;
-use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{Autopilot, Config, EventKind, KnownServer, NodeStatus, Server, ServerId, Term};
+use autopilot::testing::{FakeApplication, FakeCluster};
+use autopilot::{Autopilot, Config, EventKind, KnownServer, ServerId};
 use tokio::time::sleep;
 
-use crate::support::fakes::fake_application;
+use crate::support::fakes::{TERM, fakes, kill};
+use crate::support::sleep_secs;
 
 /// Five voters, of which autopilot has removed the failed n5.
 async fn four_of_five() -> (FakeCluster, FakeApplication, Autopilot) {
-    let ids = ["n1", "n2", "n3", "n4", "n5"];
-    let cluster = FakeCluster::new(ids.map(|id| Server::voter(id, format!("{id}.test:8300"))).to_vec());
-    let application = fake_application(&ids);
+    let (cluster, application, builder) = fakes(5, 0);
     // Let cleanup shrink the cluster below its stable size.
     let removal = RemovalPolicy { floor_from_size: false, ..RemovalPolicy::default() };
     application.set_config(Some(Config { removal, ..Config::default() }));
-    let builder = Autopilot::builder(cluster.clone(), application.clone()).clock(runtime_clock());
-    let autopilot = builder.start(Term(1)).await;
-    sleep(Duration::from_secs(20)).await;
-    application.status("n5", NodeStatus::Failed);
-    cluster.silent("n5", Duration::from_secs(60));
-    sleep(Duration::from_secs(60)).await;
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(20).await;
+    kill(&cluster, &application, "n5");
+    sleep_secs(60).await;
     assert_eq!(cluster.voters().len(), 4, "n5 should be removed");
     (cluster, application, autopilot)
 }

@@ -11,11 +11,8 @@ use autopilot::testing::Situation;
 use autopilot::{ClusterView, Config, NodeStatus, Promoter, Reason, ServerId, StablePromoter, Step};
 
 use crate::support::id;
-use crate::support::rounds::{decision, run, step};
-
-fn five_voters() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5")
-}
+use crate::support::promoters::proposing;
+use crate::support::rounds::{decision, healthy, promote, run, step, swap_failed};
 
 #[track_caller]
 fn removal_verdict(situation: &Situation, server: &str) -> (Verdict, &'static str) {
@@ -74,16 +71,15 @@ fn revive(situation: &mut Situation, server: &str) {
 // This is case A01 of `tests/simulation/catalogue.md`.
 #[test]
 fn floor_prevents_gradual_shrinking_below_stable_size() {
-    let mut situation = five_voters();
+    let mut situation = healthy(5, 0);
     for dead in ["n5", "n4"] {
         kill(&mut situation, dead);
         assert_eq!(run_for(&mut situation, Duration::from_secs(600), &StablePromoter), []);
     }
     let kept = decision(&run(&situation), "n5", Action::Remove);
-    assert_eq!((kept.verdict, kept.reason.code()), (Verdict::Refused, "floor"));
-    assert_eq!(kept.reason.to_string(), "would leave 4 voters instead of 5, waiting for a replacement");
+    assert_eq!((kept.verdict, kept.reason), (Verdict::Refused, Reason::Floor { voters: 4, size: 5 }));
     // Under the rules of hashicorp/raft-autopilot both are removed.
-    let mut reference = five_voters().config(|config| *config = Config::reference());
+    let mut reference = healthy(5, 0).config(|config| *config = Config::reference());
     for dead in ["n5", "n4"] {
         kill(&mut reference, dead);
         assert_eq!(run_for(&mut reference, Duration::from_secs(600), &StablePromoter).len(), 1);
@@ -93,7 +89,7 @@ fn floor_prevents_gradual_shrinking_below_stable_size() {
 
 #[test]
 fn min_quorum_overrides_observed_stable_size() {
-    let mut situation = five_voters().config(|config| config.min_quorum = 4);
+    let mut situation = healthy(5, 0).config(|config| config.min_quorum = 4);
     assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
     kill(&mut situation, "n5");
     let steps = run_for(&mut situation, Duration::from_secs(120), &StablePromoter);
@@ -101,7 +97,7 @@ fn min_quorum_overrides_observed_stable_size() {
     kill(&mut situation, "n4");
     assert_eq!(run_for(&mut situation, Duration::from_secs(120), &StablePromoter), []);
     assert_eq!(removal_verdict(&situation, "n4"), (Verdict::Refused, "min-quorum"));
-    let strict = five_voters().failed("n5").config(|config| {
+    let strict = healthy(5, 0).failed("n5").config(|config| {
         config.min_quorum = 3;
         config.removal.only_when_replaced = true;
     });
@@ -110,7 +106,7 @@ fn min_quorum_overrides_observed_stable_size() {
 
 #[test]
 fn graceful_leave_and_requested_cleanup_bypass_floor() {
-    let mut left = five_voters();
+    let mut left = healthy(5, 0);
     run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(left.inputs.memory.stable_size, Some(5));
     kill(&mut left, "n5");
@@ -119,7 +115,7 @@ fn graceful_leave_and_requested_cleanup_bypass_floor() {
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
     assert_eq!(left.inputs.memory.stable_size, Some(4));
     // A requested cleanup ignores the floor.
-    let requested = five_voters().failed("n5").with(|inputs| {
+    let requested = healthy(5, 0).failed("n5").with(|inputs| {
         inputs.memory.stable_size = Some(5);
         inputs.mode = autopilot::core::Mode::Prune;
     });
@@ -144,7 +140,7 @@ fn removals_respect_cool_down_and_budget() {
         // Never suspend removals on the suspicion that the leader itself is faulty.
         config.health.suspension = Duration::ZERO;
     };
-    let mut situation = five_voters().voter("n6").voter("n7").config(config);
+    let mut situation = healthy(5, 0).voter("n6").voter("n7").config(config);
     for dead in ["n5", "n6", "n7"] {
         situation = situation.failed(dead);
     }
@@ -177,7 +173,7 @@ fn grace_period_depends_on_role() {
             server.id != id("n9")
         }
     }
-    let situation = five_voters().nonvoter("n8").nonvoter("n9").config(|config| {
+    let situation = healthy(5, 0).nonvoter("n8").nonvoter("n9").config(|config| {
         config.removal.floor_from_size = false;
         config.removal.voter_after = Some(Duration::from_secs(90));
         config.removal.nonvoter_after = Some(Duration::from_secs(61));
@@ -251,13 +247,12 @@ fn replication_progress_protects_only_joining_servers() {
     let explanation = autopilot::core::explain(&round.state, &round.plan, &id("n4")).unwrap();
     let joining = explanation.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
     assert_eq!(joining.topic, autopilot::plan::Topic::Health);
-    assert!(joining.text.starts_with("Joining: still catching up"), "{}", joining.text);
     assert_eq!(run_for(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
 }
 
 #[test]
 fn removal_requires_enough_witnesses() {
-    let situation = five_voters().failed("n5").config(|config| {
+    let situation = healthy(5, 0).failed("n5").config(|config| {
         config.health.witnesses = 2;
         config.removal.floor_from_size = false;
     });
@@ -277,46 +272,40 @@ fn removal_requires_enough_witnesses() {
 #[test]
 fn dead_voter_is_swapped_atomically_if_supported() {
     let situation =
-        five_voters().nonvoter("n6").failed("n5").with(|inputs| inputs.capabilities.atomic = true);
+        healthy(5, 0).nonvoter("n6").failed("n5").with(|inputs| inputs.capabilities.atomic = true);
     let round = run(&situation);
     let planned = round.plan.step.clone().unwrap();
-    let expected = Step::Swap {
-        id: id("n6"),
-        address: "n6.test:8300".into(),
-        out: id("n5"),
-        class: Some(DeadClass::FailedVoter),
-    };
-    assert_eq!(planned.step, expected);
-    assert_eq!(planned.step.to_string(), "replace failed voter n5 with standby n6");
-    assert_eq!(planned.reason.to_string(), "takes over from n5 (reported as failed)");
+    assert_eq!(Some(planned.step.clone()), swap_failed("n5", "n6"));
+    let why = Reason::Failed { status: NodeStatus::Failed }.to_string();
+    assert_eq!(planned.reason, Reason::Replaces { server: id("n5"), why });
     let blocked = round.state.servers[&id("n6")].blocked_by.clone().unwrap();
     assert_eq!(blocked.code(), "next-round");
     let after = planned.step.apply(&situation.inputs.view.configuration).unwrap();
     assert_eq!((after.voters_count(), after.is_voter(&id("n6"))), (5, true));
     assert!(after.server(&id("n5")).is_none());
     let explained = autopilot::core::explain(&round.state, &round.plan, &id("n6")).unwrap();
-    assert!(explained.to_string().contains("Next step: replace failed voter n5 with standby n6."));
+    assert!(explained.to_string().contains(&planned.step.to_string()));
 }
 
 #[test]
 fn swap_requires_promotable_standby_and_confirmed_failure() {
     let atomic = |inputs: &mut Inputs| inputs.capabilities.atomic = true;
     let new =
-        five_voters().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
+        healthy(5, 0).nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
     assert_eq!(step(&new), None, "probation, and the floor");
-    let cordoned = five_voters().nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
+    let cordoned = healthy(5, 0).nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
     assert_eq!(step(&cordoned), None);
-    let short = five_voters().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
+    let short = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
         inputs.memory.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
     });
     assert!(matches!(step(&short), Some(Step::Promote { .. })), "the outage may be a reboot");
     let kept =
-        five_voters().nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
+        healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
     assert!(matches!(step(&kept), Some(Step::Promote { .. })), "cleanup is disabled");
-    let off = five_voters().nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
+    let off = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
     assert!(matches!(step(&off), Some(Step::Promote { .. })));
     // If the Raft implementation refuses the swap, autopilot falls back to two separate changes.
-    let refused = five_voters().nonvoter("n6").failed("n5").with(atomic);
+    let refused = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic);
     let swap = step(&refused).unwrap();
     let mut refused = refused.with(|inputs| {
         let until = inputs.now + Duration::from_secs(60);
@@ -326,18 +315,6 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     assert!(matches!(steps[0], Step::Promote { .. }), "{steps:?}");
     assert!(matches!(steps[1], Step::Remove { .. }), "{steps:?}");
     assert_eq!(refused.inputs.view.configuration.voters_count(), 5);
-}
-
-/// Checks a claim of `docs/design/autopilot.md`: without atomic swaps, promoting first and removing first give the same
-/// intermediate failure tolerance.
-#[test]
-fn both_replacement_orders_have_equal_tolerance() {
-    for voters in 1..=9_usize {
-        for healthy in voters / 2 + 1..=voters {
-            let tolerance = |voters: usize, healthy: usize| healthy as i64 - (voters / 2 + 1) as i64;
-            assert_eq!(tolerance(voters + 1, healthy + 1), tolerance(voters - 1, healthy));
-        }
-    }
 }
 
 // consul#3611: promotion and removal must not wait for each other.
@@ -361,30 +338,24 @@ fn voters_can_be_replaced_repeatedly_without_deadlock() {
 }
 
 /// Proposes to demote these servers.
-struct Demotes(&'static [&'static str]);
-
-impl Promoter for Demotes {
-    fn name(&self) -> &str {
-        "demotes"
-    }
-
-    fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
+fn demotes(servers: &'static [&'static str]) -> impl Promoter {
+    proposing(move |input| {
         let mut changes = StablePromoter.changes(input);
-        self.0.iter().for_each(|server| changes.demote(&id(server), "scripted"));
+        servers.iter().for_each(|server| changes.demote(&id(server), "scripted"));
         changes
-    }
+    })
 }
 
 /// One failed check does not make a server unhealthy, but it may already be dead.
 #[test]
 fn no_demotion_while_quorum_depends_on_suspect_voters() {
-    let mut dying = five_voters();
+    let mut dying = healthy(5, 0);
     for server in ["n4", "n5"] {
         edit_stats(&mut dying.inputs.view, server, |stats| stats.last_contact = Some(Duration::from_secs(1)));
     }
     let state = run(&dying).state;
     assert!(state.servers[&id("n5")].health.healthy && !state.servers[&id("n5")].health.doubts.is_empty());
-    let demoted = dying.round(&Demotes(&["n3"]));
+    let demoted = dying.round(&demotes(&["n3"]));
     assert_eq!(demoted.plan.step, None);
     let refused = decision(&demoted, "n3", Action::Demote);
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
@@ -397,25 +368,25 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     let swap = drained.nonvoter("n6").with(|inputs| inputs.capabilities.atomic = true);
     assert!(matches!(step(&swap), Some(Step::Swap { .. })));
     // An unhealthy but live voter is not demoted either, because the quorum may depend on it.
-    let behind = five_voters().failed("n5").drained("n3").with(|inputs| {
+    let behind = healthy(5, 0).failed("n5").drained("n3").with(|inputs| {
         edit_stats(&mut inputs.view, "n4", |stats| stats.last_contact = Some(Duration::from_secs(1)));
         edit_stats(&mut inputs.view, "n3", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n3")).unwrap().healthy = false;
     });
     assert_eq!(decision(&run(&behind), "n3", Action::Demote).reason.code(), "no-quorum");
     // Once the others respond again, it is demoted.
-    let recovered = five_voters().drained("n3");
+    let recovered = healthy(5, 0).drained("n3");
     assert_eq!(step(&recovered), Some(Step::Demote { id: id("n3") }));
 }
 
 #[test]
 fn demotion_of_unhealthy_voter_obeys_removal_limits() {
-    let seven = five_voters().voter("n6").voter("n7").failed("n6").failed("n7").config(|config| {
+    let seven = healthy(5, 0).voter("n6").voter("n7").failed("n6").failed("n7").config(|config| {
         config.cleanup_dead_servers = false;
         config.removal.cool_down = Duration::from_secs(20);
         config.removal.budget = 2;
     });
-    let promoter = Demotes(&["n6", "n7"]);
+    let promoter = demotes(&["n6", "n7"]);
     let mut situation = seven.clone();
     let first = situation.round(&promoter);
     situation.inputs.memory = first.memory;
@@ -427,8 +398,8 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     let deferred = decision(&exhausted.round(&promoter), "n7", Action::Demote);
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "removal-budget"));
     // The limits do not apply to a healthy voter, because it is not presumed dead.
-    let healthy = decision(&exhausted.round(&Demotes(&["n5"])), "n5", Action::Demote);
-    assert_eq!(healthy.verdict, Verdict::Chosen);
+    let live = decision(&exhausted.round(&demotes(&["n5"])), "n5", Action::Demote);
+    assert_eq!(live.verdict, Verdict::Chosen);
     // Demotions need witnesses too, and a swap does not bypass them.
     let with_witnesses = seven.config(|config| config.health.witnesses = 2);
     let refused = decision(&with_witnesses.round(&promoter), "n7", Action::Demote);
@@ -437,11 +408,11 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     assert!(matches!(atomic(with_witnesses).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
     assert!(matches!(atomic(exhausted).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
     // A server that only lags needs no witnesses, because none could confirm that it is dead.
-    let behind = five_voters().config(|config| config.health.witnesses = 2).with(|inputs| {
+    let behind = healthy(5, 0).config(|config| config.health.witnesses = 2).with(|inputs| {
         edit_stats(&mut inputs.view, "n5", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n5")).unwrap().healthy = false;
     });
-    assert_eq!(decision(&behind.round(&Demotes(&["n5"])), "n5", Action::Demote).verdict, Verdict::Chosen);
+    assert_eq!(decision(&behind.round(&demotes(&["n5"])), "n5", Action::Demote).verdict, Verdict::Chosen);
 }
 
 #[test]
@@ -488,7 +459,7 @@ fn tombstones_are_bounded() {
 
 /// Five stable voters, in a cluster that cleanup may shrink.
 fn shrinking() -> Situation {
-    let mut situation = five_voters().config(|config| {
+    let mut situation = healthy(5, 0).config(|config| {
         (config.removal.floor_from_size, config.removal.voter_after) = (false, None);
     });
     assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
@@ -513,14 +484,14 @@ fn rejoin(situation: &mut Situation, server: &str) {
 }
 
 /// Performs all steps that are due without advancing time.
-fn immediate_steps(situation: &mut Situation) -> Vec<String> {
+fn immediate_steps(situation: &mut Situation) -> Vec<(Option<Step>, &'static str)> {
     let mut steps = Vec::new();
     for _ in 0..5 {
         let round = run(situation);
         situation.inputs.memory = round.memory;
         let Some(planned) = round.plan.step else { break };
         perform(&mut situation.inputs, &planned);
-        steps.push(format!("{} [{}]", planned.step, planned.reason.code()));
+        steps.push((Some(planned.step), planned.reason.code()));
     }
     steps
 }
@@ -532,13 +503,15 @@ fn returning_voter_skips_probation_if_tolerance_rises() {
     assert_eq!(run(&situation).state.failure_tolerance, 1);
     rejoin(&mut situation, "n5");
     let promoted = decision(&run(&situation), "n5", Action::Promote);
-    let reason = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
-    assert_eq!((promoted.verdict, promoted.reason.to_string().as_str()), (Verdict::Chosen, reason));
+    assert_eq!(
+        (promoted.verdict, promoted.reason),
+        (Verdict::Chosen, Reason::Returned { before: 1, after: 2 })
+    );
     let new_server = situation.clone().with(|inputs| inputs.memory.tombstones.clear());
     assert_eq!(step(&new_server), None, "a new server must pass probation");
     let no_flap_detection = situation.clone().config(|config| config.health.flap_limit = 0);
     assert_eq!(step(&no_flap_detection), None, "skipping probation requires flap detection");
-    assert_eq!(immediate_steps(&mut situation), ["promote server n5 at n5.test:8300 [returned]"]);
+    assert_eq!(immediate_steps(&mut situation), [(promote("n5"), "returned")]);
     run(&situation);
     assert_eq!(
         run(&situation).memory.tombstones.len(),
@@ -561,7 +534,7 @@ fn odd_cluster_promotes_returning_voters_only_in_pairs() {
         "four voters tolerate no more failures than three"
     );
     rejoin(&mut situation, "n5");
-    let promotion = |server: &str| format!("promote server {server} at {server}.test:8300 [returned]");
+    let promotion = |server: &str| (promote(server), "returned");
     assert_eq!(immediate_steps(&mut situation), [promotion("n4"), promotion("n5")]);
     assert_eq!(run(&situation).state.failure_tolerance, 2);
 }

@@ -2,41 +2,32 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Conditions, Run};
-use autopilot::core::{CoolDown, Performed};
+use autopilot::core::{CoolDown, Performed, Run};
 use autopilot::health::Witnesses;
 use autopilot::membership::DeadClass;
 use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::Situation;
-use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, Reason, StablePromoter, Step};
+use autopilot::{NodeStatus, Promoter, Reason, StablePromoter, Step};
 
-use crate::support::rounds::step_text;
+use crate::support::promoters::proposing;
+use crate::support::rounds::{
+    demote, findings, promote, remove_failed, step, step_of, swap, swap_failed, three_voters, transfer,
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Promotes stable servers and demotes unhealthy voters.
-struct ReplaceUnhealthy;
-
-impl Promoter for ReplaceUnhealthy {
-    fn name(&self) -> &str {
-        "replacing"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+fn replace_unhealthy() -> impl Promoter {
+    proposing(|input| {
         let mut changes = StablePromoter.changes(input);
-        for server in input.state.servers.values().filter(|it| it.is_voter() && !it.health.healthy) {
-            changes.demote(&server.id, "unhealthy");
-        }
+        input.voters().filter(|it| !it.health.healthy).for_each(|it| changes.demote(&it.id, "unhealthy"));
         changes
-    }
+    })
 }
 
 /// Three voters, on a Raft implementation that cannot swap a voter atomically.
 fn three() -> Situation {
-    Situation::new("n1")
-        .voter("n2")
-        .voter("n3")
-        .with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
+    three_voters().with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
 }
 
 /// Three voters, with the removal budget and the rate limit on all changes used up. The removal cool-down has just
@@ -48,32 +39,27 @@ fn exhausted() -> Situation {
     })
 }
 
-fn findings(situation: &Situation) -> String {
-    let round = situation.round(&StablePromoter);
-    Conditions::default().findings(&round.state, &round.plan).into_iter().map(|it| it.text + "\n").collect()
-}
-
 #[test]
 fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
-    assert_eq!(step_text(&broken, &ReplaceUnhealthy), "promote server n4 at n4.test:8300");
+    assert_eq!(step_of(&broken, &replace_unhealthy()), promote("n4"));
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
-    assert_eq!(step_text(&atomic, &ReplaceUnhealthy), "replace voter n3 with standby n4");
-    assert_eq!(step_text(&atomic, &StablePromoter), "replace failed voter n3 with standby n4");
+    assert_eq!(step_of(&atomic, &replace_unhealthy()), swap("n3", "n4"));
+    assert_eq!(step(&atomic), swap_failed("n3", "n4"));
     let replaced = exhausted().failed("n3").voter("n4");
-    assert_eq!(step_text(&replaced, &ReplaceUnhealthy), "demote server n3");
-    assert_eq!(step_text(&replaced, &StablePromoter), "remove failed voter n3");
+    assert_eq!(step_of(&replaced, &replace_unhealthy()), demote("n3"));
+    assert_eq!(step(&replaced), remove_failed("n3"));
     let promoted_early =
         three().failed("n3").voter("n4").config(|config| config.min_quorum = 3).with(|inputs| {
             (inputs.memory.stable_size, inputs.memory.removals) = (Some(4), vec![inputs.now; 5]);
         });
-    assert_eq!(step_text(&promoted_early, &StablePromoter), "remove failed voter n3");
+    assert_eq!(step(&promoted_early), remove_failed("n3"));
 }
 
 #[test]
 fn exhausted_limits_still_delay_growth_and_shrinking() {
-    assert_eq!(step_text(&exhausted().nonvoter("n4"), &ReplaceUnhealthy), "");
-    assert_eq!(step_text(&exhausted().failed("n3"), &ReplaceUnhealthy), "");
+    assert_eq!(step_of(&exhausted().nonvoter("n4"), &replace_unhealthy()), None);
+    assert_eq!(step_of(&exhausted().failed("n3"), &replace_unhealthy()), None);
 }
 
 #[test]
@@ -82,8 +68,8 @@ fn failed_repair_is_retried_if_nothing_else_is_due() {
         let step = Step::Promote { id: "n4".into(), address: "n4.test:8300".into() };
         inputs.cool_downs.push(CoolDown { step, until: inputs.now + MINUTE, error: String::new() });
     });
-    assert_eq!(step_text(&failed, &StablePromoter), "promote server n4 at n4.test:8300");
-    assert_eq!(step_text(&failed.nonvoter("n5"), &StablePromoter), "promote server n5 at n5.test:8300");
+    assert_eq!(step(&failed), promote("n4"));
+    assert_eq!(step(&failed.nonvoter("n5")), promote("n5"));
 }
 
 #[test]
@@ -116,11 +102,12 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
         ),
         (four, "set min_quorum"),
     ] {
-        let text = findings(&situation);
-        assert!(text.starts_with("failure tolerance is 0 and could be 1") && text.contains(remedy), "{text}");
+        let finding = findings(&situation, &StablePromoter).remove(0);
+        assert!(finding.code == "low-tolerance" && finding.text.contains(remedy), "{finding}");
+        assert!(finding.text.starts_with("failure tolerance is 0 and could be 1"), "{finding}");
     }
     for situation in [three(), three().failed("n3"), three().failed("n3").nonvoter("n4")] {
-        assert_eq!(findings(&situation), "");
+        assert_eq!(findings(&situation, &StablePromoter), []);
     }
 }
 
@@ -129,12 +116,12 @@ fn unreachable_leader_transfers_leadership() {
     let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };
-    assert_eq!(step_text(&witnessed(1, 1), &StablePromoter), "");
+    assert_eq!(step(&witnessed(1, 1)), None);
     let unreachable = witnessed(2, 0);
     assert_eq!(
         unreachable.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(),
         "unreachable"
     );
-    assert_eq!(step_text(&unreachable.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
-    assert_eq!(step_text(&witnessed(1, 0).failed("n3"), &StablePromoter), "", "n2 alone is not a quorum");
+    assert_eq!(step(&unreachable.cordoned("n2")), transfer("n3"));
+    assert_eq!(step(&witnessed(1, 0).failed("n3")), None, "n2 alone is not a quorum");
 }

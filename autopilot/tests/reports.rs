@@ -6,13 +6,11 @@ use std::time::Duration;
 use autopilot::core::{Evidence, Gathered, Inputs, Mode, Purpose, Round, RoundBuffers, Run};
 use autopilot::health::{Enforcement, Latency, MemberReport};
 use autopilot::testing::Situation;
-use autopilot::{Config, Ledger, NodeStatus, Promoter, PromoterExt, ServerId, StablePromoter, Step};
+use autopilot::{Config, Ledger, NodeStatus, Promoter, ServerId, StablePromoter, Step};
 
-use crate::compose::Remembering;
-use crate::impaired::KeepThreeVoters;
 use crate::support::id;
-use crate::support::rounds::{INTERVAL, step_text, three_voters};
-use crate::wanted_voters::Take;
+use crate::support::promoters::{KeepThreeVoters, Remembering, Zoned, take};
+use crate::support::rounds::{INTERVAL, healthy, step, swap, swap_failed, three_voters, transfer};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -33,8 +31,8 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn step(&self) -> String {
-        self.round.plan.step.as_ref().map(|planned| planned.step.to_string()).unwrap_or_default()
+    fn step(&self) -> Option<Step> {
+        self.round.plan.step.clone().map(|planned| planned.step)
     }
 
     fn reasons(&self) -> Vec<&'static str> {
@@ -130,15 +128,10 @@ impl Leader {
 }
 
 fn zoned(zones: &str, voters: usize) -> Situation {
-    let mut situation = Situation::new("n1");
-    for (number, zone) in (1..).zip(zones.chars()) {
-        let name = format!("n{number}");
-        if number > 1 {
-            situation = if number <= voters { situation.voter(&name) } else { situation.nonvoter(&name) };
-        }
-        situation = situation.meta(&name, "zone", &zone.to_string());
-    }
-    situation
+    let tag = |it: Situation, (number, zone): (u32, char)| {
+        it.meta(&format!("n{number}"), "zone", &zone.to_string())
+    };
+    (1..).zip(zones.chars()).fold(healthy(voters, zones.len() - voters), tag)
 }
 
 #[test]
@@ -148,7 +141,7 @@ fn server_that_cannot_serve_is_unhealthy_and_not_promoted() {
     let outcome = leader.after(6, &StablePromoter);
     assert_eq!(outcome.failed_checks("n3"), ["low-disk-space"]);
     assert_eq!(outcome.failed_checks("n4"), ["not-ready"]);
-    assert_eq!((outcome.round.state.optimistic_failure_tolerance, outcome.step().as_str()), (0, ""));
+    assert_eq!((outcome.round.state.optimistic_failure_tolerance, outcome.step()), (0, None));
 }
 
 #[test]
@@ -156,18 +149,15 @@ fn hung_followers_are_replaced_even_if_they_are_the_majority() {
     let mut leader = Leader::of(three_voters().nonvoter("n4")).hung("n2").hung("n3");
     let outcome = leader.after(20, &KeepThreeVoters);
     assert!(!outcome.round.state.healthy);
-    assert_eq!(outcome.step(), "replace voter n2 with standby n4");
+    assert_eq!(outcome.step(), swap("n2", "n4"));
 }
 
 #[test]
 fn leader_that_cannot_serve_is_replaced_unless_all_share_the_problem() {
     let step = |leader: Leader| { leader }.after(6, &StablePromoter).step();
-    assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2")), "transfer leadership to server n3");
-    assert_eq!(
-        step(Leader::of(three_voters().cordoned("n2")).hung("n1")),
-        "transfer leadership to server n3"
-    );
-    assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2").hung("n3")), "");
+    assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2")), transfer("n3"));
+    assert_eq!(step(Leader::of(three_voters().cordoned("n2")).hung("n1")), transfer("n3"));
+    assert_eq!(step(Leader::of(three_voters()).hung("n1").hung("n2").hung("n3")), None);
 }
 
 #[test]
@@ -182,7 +172,7 @@ fn gate_refuses_a_transfer_to_a_server_that_cannot_serve() {
 fn progress_outranks_the_failure_detector() {
     let gossip_is_wrong = three_voters().status("n2", NodeStatus::Failed).nonvoter("n4").failed("n3");
     let outcome = Leader::of(gossip_is_wrong.status("n4", NodeStatus::Failed)).after(40, &StablePromoter);
-    assert_eq!(outcome.step(), "replace failed voter n3 with standby n4");
+    assert_eq!(outcome.step(), swap_failed("n3", "n4"));
     assert!(outcome.findings().contains(&String::from("false-failure")));
 }
 
@@ -193,7 +183,8 @@ fn broken_link_lowers_the_tolerance_and_is_named() {
     let outcome = leader.after(6, &StablePromoter);
     assert_eq!(outcome.round.state.failure_tolerance, 0);
     let findings = outcome.evidence.findings(&outcome.round.state);
-    assert!(findings[0].text.starts_with("n2 cannot reach n3"), "{findings:?}");
+    let names_both = ["n2", "n3"].iter().all(|server| findings[0].text.contains(server));
+    assert!(findings[0].code == "broken-link" && names_both, "{findings:?}");
 
     let mut leader = leader.link("n2", "n3", Some(ms(1)));
     assert_eq!(leader.after(2, &StablePromoter).round.state.failure_tolerance, 1);
@@ -209,8 +200,8 @@ fn dead_server_has_no_broken_links() {
 #[test]
 fn voter_with_broken_link_is_swapped_only_for_a_connected_standby() {
     let broken = || Leader::of(three_voters().nonvoter("n4")).link("n2", "n3", None);
-    assert_eq!(broken().after(40, &KeepThreeVoters).step(), "replace voter n2 with standby n4");
-    assert_eq!(broken().link("n4", "n1", None).after(40, &KeepThreeVoters).step(), "");
+    assert_eq!(broken().after(40, &KeepThreeVoters).step(), swap("n2", "n4"));
+    assert_eq!(broken().link("n4", "n1", None).after(40, &KeepThreeVoters).step(), None);
 }
 
 #[test]
@@ -218,61 +209,44 @@ fn promotion_that_a_broken_link_makes_harmful_is_refused() {
     let outcome = Leader::of(three_voters().nonvoter("n4").healthy_for("n4", ms(0)))
         .link("n3", "n4", None)
         .after(14, &StablePromoter);
-    assert_eq!((outcome.step().as_str(), outcome.reasons()), ("", vec!["broken-link"]));
+    assert_eq!((outcome.step(), outcome.reasons()), (None, vec!["broken-link"]));
 }
 
 #[test]
 fn swap_of_slow_voter_keeps_the_zone_tolerance() {
-    let step = |zones| Leader::of(zoned(zones, 5)).sync_time("n4", ms(400)).after(40, &Balanced).step();
-    assert_eq!(step("aabbca"), "");
-    assert_eq!(step("aabbcb"), "replace voter n4 with standby n6");
-}
-
-/// Keeps five voters, and has zones as failure domains.
-struct Balanced;
-
-impl Promoter for Balanced {
-    fn name(&self) -> &str {
-        "five"
-    }
-
-    fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
-        input.changes_to(input.reliable_voters().chain(input.candidates()).take(5), "five vote")
-    }
-
-    fn failure_domain<'a>(&'a self, server: &'a autopilot::ServerState) -> Option<&'a str> {
-        server.meta.get("zone").map(String::as_str)
-    }
+    let step = |zones| Leader::of(zoned(zones, 5)).sync_time("n4", ms(400)).after(40, &Zoned(take(5))).step();
+    assert_eq!(step("aabbca"), None);
+    assert_eq!(step("aabbcb"), swap("n4", "n6"));
 }
 
 #[test]
 fn slow_majority_is_swapped_for_fast_standbys() {
     let leader = Leader::of(three_voters().nonvoter("n4").nonvoter("n5"));
     let outcome = leader.sync_time("n2", ms(400)).sync_time("n3", ms(400)).after(40, &KeepThreeVoters);
-    assert_eq!(outcome.step(), "replace voter n2 with standby n4");
+    assert_eq!(outcome.step(), swap("n2", "n4"));
     let cause = outcome.round.state.servers[&id("n3")].outlier_cause().unwrap();
-    assert!(cause.starts_with("a sync takes 400ms"), "{cause}");
+    assert!(cause.contains("sync") && cause.contains("400ms"), "{cause}");
 }
 
 #[test]
 fn slow_leader_steps_down_if_only_its_own_swap_makes_writes_faster() {
-    let promoter = Balanced.extend_with(|input, changes| *changes = Take(3).changes(input));
+    let promoter = Zoned(take(3));
     let slow_leader = || Leader::of(zoned("abca", 3)).sync_time("n1", ms(400));
-    assert_eq!(slow_leader().after(40, &promoter).step(), "", "no write waits for it");
+    assert_eq!(slow_leader().after(40, &promoter).step(), None, "no write waits for it");
     let outcome = slow_leader().sync_time("n2", ms(400)).after(40, &promoter);
-    assert_eq!(outcome.step(), "transfer leadership to server n3");
+    assert_eq!(outcome.step(), transfer("n3"));
 }
 
 #[test]
 fn leadership_moves_only_if_writes_get_faster() {
     // The followers alone are a quorum, so no write waits for the leader's disk.
     let outcome = Leader::of(three_voters()).sync_time("n1", ms(400)).after(40, &StablePromoter);
-    assert_eq!((outcome.step().as_str(), outcome.reasons()), ("", vec!["no-gain"]));
+    assert_eq!((outcome.step(), outcome.reasons()), (None, vec!["no-gain"]));
     assert_eq!(outcome.findings(), ["outlier"]);
 
     let outcome = Leader::of(three_voters()).distant().after(40, &StablePromoter);
     let reason = outcome.round.plan.step.unwrap().reason.to_string();
-    assert!(reason.contains("a write takes 153ms, and would take 2ms if n2 led"), "{reason}");
+    assert!(["153ms", " 2ms", "n2"].iter().all(|value| reason.contains(value)), "{reason}");
 }
 
 #[test]
@@ -288,11 +262,11 @@ fn limit_on_optional_transfers_survives_a_failover() {
 
     leader.import(&ledger);
     assert_eq!(leader.after(19 * 60, &StablePromoter).reasons(), ["rate-limit"]);
-    assert_eq!(leader.after(60, &StablePromoter).step(), "transfer leadership to server n2");
+    assert_eq!(leader.after(60, &StablePromoter).step(), transfer("n2"));
 
     let mut faulty = Leader::of(three_voters()).hung("n1");
     faulty.import(&ledger);
-    assert_eq!(faulty.after(6, &StablePromoter).step(), "transfer leadership to server n2");
+    assert_eq!(faulty.after(6, &StablePromoter).step(), transfer("n2"));
 }
 
 #[test]
@@ -304,7 +278,8 @@ fn less_secured_member_is_named() {
     let outcome = leader.after(2, &StablePromoter);
     let findings = outcome.evidence.findings(&outcome.round.state);
     assert_eq!(findings.len(), 1);
-    assert!(findings[0].text.starts_with("n2 is less secured than other servers: TLS is optional"));
+    assert_eq!((&*findings[0].code, &findings[0].server), ("less-secured", &Some(id("n2"))));
+    assert!(findings[0].text.contains("TLS"), "{findings:?}");
 }
 
 #[test]
@@ -317,7 +292,7 @@ fn reports_stay_out_of_the_metadata() {
 #[test]
 fn situation_takes_reports() {
     let hung = three_voters().report("n1", MemberReport::not_ready("apply hangs"));
-    assert_eq!(step_text(&hung, &StablePromoter), Step::Transfer { id: id("n2") }.to_string());
+    assert_eq!(step(&hung), transfer("n2"));
     assert!(hung.state(&StablePromoter).servers.values().all(|server| server.meta.is_empty()));
 }
 

@@ -420,7 +420,7 @@ mod tests {
     use super::*;
     use crate::driver::state::{Published, Subscriptions};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn request_left_in_closed_queue_fails() {
         let (requests, mut queue) = mpsc::channel(1);
         let (_published, Subscriptions { state, plan, status, overrides, findings }) = Published::new();

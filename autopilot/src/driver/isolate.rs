@@ -116,23 +116,26 @@ mod tests {
         assert_eq!(slot.call(TIMEOUT, async { 8 }).await, Ok(8), "a dropped call frees its slot");
     }
 
-    #[tokio::test]
+    /// A blocked thread keeps the paused clock from advancing by itself, so the test advances it.
+    #[tokio::test(start_paused = true)]
     async fn blocking_call_times_out_and_blocks_its_slot() {
-        // Long enough for a thread to start on a busy machine. A call that has not started is dropped and
-        // blocks nothing.
-        let timeout = TIMEOUT * 100;
         let slot = CallSlot::default();
         let (release, released) = mpsc::channel::<()>();
-        let blocking = slot.call(timeout, async move { released.recv() });
-        assert_eq!(blocking.await, Err(CallError::TimedOut(timeout)));
-        assert_eq!(slot.call(timeout, async {}).await, Err(CallError::Blocked));
-        assert_eq!(
-            CallSlot::default().call(TIMEOUT * 1_000, async { 9 }).await,
-            Ok(9),
-            "other slots are unaffected"
-        );
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let blocking = slot.call(TIMEOUT, async move {
+            started.send(()).unwrap();
+            released.recv()
+        });
+        let expire = async {
+            has_started.await.unwrap();
+            tokio::time::advance(TIMEOUT * 2).await;
+        };
+        assert_eq!(tokio::join!(blocking, expire).0, Err(CallError::TimedOut(TIMEOUT)));
+        let (next, ()) = tokio::join!(biased; slot.call(TIMEOUT, async {}), tokio::time::advance(TIMEOUT));
+        assert_eq!(next, Err(CallError::Blocked));
+        assert_eq!(CallSlot::default().call(TIMEOUT, async { 9 }).await, Ok(9), "other slots are unaffected");
         release.send(()).unwrap();
-        assert_eq!(slot.call(TIMEOUT * 1_000, async { 5 }).await, Ok(5));
+        assert_eq!(slot.call(TIMEOUT, async { 5 }).await, Ok(5));
     }
 
     #[tokio::test(start_paused = true)]

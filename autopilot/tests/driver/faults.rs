@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::config::Intervals;
 use autopilot::testing::{Behaviour, FakeApplication};
-use autopilot::{ApplicationIntegration, Config, EventKind, KnownServer, NodeStatus, RequestError, ServerId};
+use autopilot::{ApplicationIntegration, Config, EventKind, KnownServer, RequestError, ServerId};
 use tokio::time::{sleep, timeout};
 
-use super::{drain_events, reference_application};
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use super::drain_events;
+use crate::support::fakes::{TERM, autopilot_for, kill, reference_fakes};
 use crate::support::{poll, sleep_secs, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_application_only_delays_autopilot() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+        let (cluster, application, builder) = reference_fakes(3, 1);
+        application.forget("n4");
         cluster.silent("n4", Duration::from_secs(60));
-        let application = reference_application(&["n1", "n2", "n3"]);
         application.behave(behaviour);
-        let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
         sleep_secs(60).await;
         assert_eq!(cluster.performed(), [], "no removal while the application does not respond");
@@ -37,10 +37,8 @@ async fn hung_or_panicking_application_only_delays_autopilot() {
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_engine_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = fake_cluster(&["n1"], &["n2"]);
-        let application = reference_application(&["n1", "n2"]);
+        let (cluster, _, builder) = reference_fakes(1, 1);
         cluster.views(behaviour);
-        let builder = autopilot_for(cluster.clone(), application);
         let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
         assert!(autopilot.state().is_empty());
         assert!(matches!(autopilot.compute_state().await, Err(RequestError::Cluster(_))));
@@ -62,8 +60,8 @@ async fn hung_or_panicking_engine_does_not_prevent_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_engine_clears_state() {
-    let cluster = fake_cluster(&["n1"], &[]);
-    let autopilot = autopilot_for(cluster.clone(), reference_application(&["n1"])).start(TERM).await;
+    let (cluster, _, builder) = reference_fakes(1, 0);
+    let autopilot = builder.start(TERM).await;
     assert!(autopilot.state().healthy);
     cluster.views(Behaviour::Hang);
     sleep_secs(30).await;
@@ -108,16 +106,12 @@ impl ApplicationIntegration for SlowApplication {
 #[tokio::test(start_paused = true)]
 async fn slow_application_only_delays_steps() {
     let half = Duration::from_millis(500);
-    let short = autopilot::config::Intervals { update: half, ..autopilot::config::Intervals::default() };
+    let short = Intervals { update: half, ..Intervals::default() };
     let slow = Duration::from_millis(700);
-    let cases = [
-        (autopilot::config::Intervals::default(), slow, slow),
-        (short, Duration::ZERO, Duration::from_secs(3_600)),
-    ];
+    let cases = [(Intervals::default(), slow, slow), (short, Duration::ZERO, Duration::from_secs(3_600))];
     for (intervals, query_delay, notify_delay) in cases {
-        let cluster = fake_cluster(&["n1"], &["n2"]);
-        let application =
-            SlowApplication { inner: reference_application(&["n1", "n2"]), query_delay, notify_delay };
+        let (cluster, inner, _) = reference_fakes(1, 1);
+        let application = SlowApplication { inner, query_delay, notify_delay };
         let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
         sleep_secs(60).await;
         assert_eq!(cluster.voters().len(), 2, "{query_delay:?} {notify_delay:?}");
@@ -127,20 +121,14 @@ async fn slow_application_only_delays_steps() {
 
 #[tokio::test(start_paused = true)]
 async fn outdated_step_is_skipped_and_reported() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
-    application.status("n5", NodeStatus::Failed);
-    cluster.silent("n5", Duration::from_secs(60));
+    let (cluster, application, _) = reference_fakes(3, 2);
+    kill(&cluster, &application, "n5");
     let (query_delay, notify_delay) = (Duration::from_millis(700), Duration::ZERO);
     let application = SlowApplication { inner: application, query_delay, notify_delay };
     // A round takes longer than the interval, so its inputs are outdated by the time it plans a change. Two in a row do
     // not yet count as a process pause.
     let short = Duration::from_secs(1);
-    let intervals = autopilot::config::Intervals {
-        update: short,
-        reconcile: short,
-        ..autopilot::config::Intervals::default()
-    };
+    let intervals = Intervals { update: short, reconcile: short, ..Intervals::default() };
     let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
     let is_outdated = |decision: &autopilot::plan::Decision| decision.reason.code() == "outdated";
     let outdated_plan =
@@ -160,9 +148,8 @@ async fn outdated_step_is_skipped_and_reported() {
 #[tokio::test(start_paused = true)]
 async fn retried_change_is_audited_once() {
     for hangs_for in [25, 45] {
-        let cluster = fake_cluster(&["n1"], &["n2"]);
-        let autopilot =
-            autopilot_for(cluster.clone(), reference_application(&["n1", "n2"])).start(TERM).await;
+        let (cluster, _, builder) = reference_fakes(1, 1);
+        let autopilot = builder.start(TERM).await;
         cluster.changes(Behaviour::Hang);
         sleep_secs(hangs_for).await;
         cluster.changes(Behaviour::Answer);
@@ -177,11 +164,9 @@ async fn retried_change_is_audited_once() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_change_does_not_restart_stabilization_time() {
-    let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
+    let (cluster, _, builder) = reference_fakes(1, 2);
     let short = Duration::from_millis(500);
-    let autopilot =
-        autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).update_interval(short);
-    let autopilot = autopilot.start(TERM).await;
+    let autopilot = builder.update_interval(short).start(TERM).await;
     cluster.changes(Behaviour::Delay(short * 4));
     wait_until("the first non-voter is promoted", async || cluster.voters().len() >= 2).await;
     sleep_secs(4).await;

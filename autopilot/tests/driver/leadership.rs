@@ -1,27 +1,27 @@
-//! Changes that coincide with a loss of leadership or a new term in the engine.
+//! Changes that coincide with a loss of leadership, a new term or another change in the engine.
 
 use std::time::Duration;
 
 use autopilot::error::{AddServerError, RemoveServerError};
 use autopilot::membership::AddServerOutcome;
-use autopilot::testing::FakeCluster;
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{
-    Capabilities, Cluster, ClusterError, ClusterView, EventKind, Leadership, LogIndex, RequestError,
-    ServerAddress, ServerId, Term, WatchedLeadership, supervise,
+    Autopilot, Cluster, ClusterError, ClusterView, EventKind, Leadership, Reason, RequestError, Status, Term,
+    WatchedLeadership, supervise,
 };
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{drain_events, reference_application};
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
-use crate::support::{id, sleep_secs};
+use super::remove_member;
+use crate::support::fakes::{TERM, reference_fakes};
+use crate::support::{first_run, id, sleep_secs, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn no_changes_after_term_change_or_leadership_loss() {
     for (term, is_leader) in [(Term(2), true), (TERM, false)] {
-        let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
-        let application = reference_application(&["n1", "n2"]);
-        let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+        let (cluster, application, builder) = reference_fakes(1, 2);
+        application.forget("n3");
+        let autopilot = builder.start(TERM).await;
         cluster.edit(|view| (view.term, view.is_leader) = (term, is_leader));
         sleep_secs(60).await;
         assert_eq!(cluster.performed(), []);
@@ -36,128 +36,58 @@ async fn no_changes_after_term_change_or_leadership_loss() {
     }
 }
 
-/// An engine that loses leadership during a removal or transfer, and never responds to the request.
-struct StepsDownEngine {
-    inner: FakeCluster,
-    leadership: watch::Sender<Leadership>,
-}
-
-impl StepsDownEngine {
-    async fn step_down(&self, edit: impl FnOnce(&mut ClusterView)) {
-        self.inner.edit(|view| {
-            edit(view);
+/// Supervises the leader of three voters, on an engine that never responds to a change. It steps down after three
+/// seconds, with `effect` applied to its view, and learns of the new leader n2 shortly afterwards.
+async fn steps_down_during_change(effect: fn(&mut ClusterView)) -> (FakeApplication, Autopilot) {
+    let (cluster, application, builder) = reference_fakes(3, 0);
+    cluster.changes(Behaviour::Hang);
+    let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
+    let autopilot = first_run(&supervise(WatchedLeadership::from(watched), builder)).await;
+    tokio::spawn(async move {
+        sleep_secs(3).await;
+        cluster.edit(|view| {
+            effect(view);
             view.is_leader = false;
+            view.leader = None;
         });
-        self.leadership.send_replace(Leadership::Follower);
-        std::future::pending::<()>().await;
-    }
-}
-
-#[async_trait::async_trait]
-impl Cluster for StepsDownEngine {
-    async fn view(&self) -> Result<ClusterView, ClusterError> {
-        self.inner.view().await
-    }
-
-    async fn add_voter(
-        &self,
-        id: ServerId,
-        address: ServerAddress,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        self.inner.add_voter(id, address, expected).await
-    }
-
-    async fn add_nonvoter(
-        &self,
-        id: ServerId,
-        address: ServerAddress,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        self.inner.add_nonvoter(id, address, expected).await
-    }
-
-    async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
-        self.inner.demote_voter(id, expected).await
-    }
-
-    async fn remove_server(
-        &self,
-        id: ServerId,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        self.inner.remove_server(id, expected).await?;
-        self.step_down(|view| view.leader = None).await;
-        Ok(LogIndex(0))
-    }
-
-    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        let inner = self.inner.clone();
-        tokio::spawn(async move {
-            sleep(Duration::from_millis(300)).await;
-            inner.edit(|view| view.leader = Some(to));
-        });
-        self.step_down(|view| view.leader = None).await;
-        Ok(())
-    }
+        leadership.send_replace(Leadership::Follower);
+        sleep(Duration::from_millis(300)).await;
+        cluster.edit(|view| view.leader = Some(id("n2")));
+    });
+    (application, autopilot)
 }
 
 #[tokio::test(start_paused = true)]
 async fn change_that_ends_leadership_still_emits_event() {
-    for drained in [false, true] {
-        let inner = fake_cluster(&["n1", "n2", "n3"], &[]);
-        let application = reference_application(&["n1", "n2", "n3"]);
-        let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
-        let engine = StepsDownEngine { inner: inner.clone(), leadership };
-        let supervisor =
-            supervise(WatchedLeadership::from(watched), autopilot_for(engine, application.clone()));
-        let mut changes = supervisor.changes();
-        let autopilot = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
-        let expected = match drained {
-            true => {
-                // Draining the leader makes it transfer leadership.
-                autopilot.drain("n1", "").await.unwrap();
-                EventKind::Transferred
-            }
-            false => {
-                drop(autopilot.remove_server("n1").await);
-                EventKind::Removed
-            }
-        };
-        changes.wait_for(Option::is_none).await.unwrap();
-        autopilot.stop().await;
-        let events = application.events();
-        let last = events.last().unwrap();
+    let (removing, autopilot) = steps_down_during_change(|view| remove_member(view, "n1")).await;
+    drop(autopilot.remove_server("n1").await);
+    let (draining, autopilot) = steps_down_during_change(|_| ()).await;
+    // Draining the leader makes it transfer leadership.
+    autopilot.drain("n1", "").await.unwrap();
+    wait_until("the run ends", async || autopilot.status() == Status::NotRunning).await;
+    for (application, expected) in [(removing, EventKind::Removed), (draining, EventKind::Transferred)] {
+        let last = application.events().pop().unwrap();
         assert_eq!(last.what, expected);
         assert!(last.decided_on.is_some() && last.inputs.is_some());
-        supervisor.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn leadership_transfer_responds_although_run_ends() {
-    let inner = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
-    let engine = StepsDownEngine { inner: inner.clone(), leadership };
-    let builder = autopilot_for(engine, reference_application(&["n1", "n2", "n3"]));
-    let supervisor = supervise(WatchedLeadership::from(watched), builder);
-    let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    let bob = autopilot.acting_as(autopilot::overrides::Actor::named("bob"));
-    assert_eq!(bob.transfer_leadership(None).await, Ok(id("n2")));
-    supervisor.stop().await;
+    let (_, autopilot) = steps_down_during_change(|_| ()).await;
+    assert_eq!(autopilot.transfer_leadership(None).await, Ok(id("n2")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn uncommitted_configuration_blocks_changes() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let autopilot =
-        autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).start(TERM).await;
+    let (cluster, _, builder) = reference_fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     cluster.edit(|view| view.configuration_committed = false);
     let index = cluster.view().await.unwrap().configuration_index;
     let added = autopilot.add_server("n4", "n4.test:8300").await.unwrap_err();
-    assert!(added.to_string().contains("not committed"), "{added}");
     let removed = autopilot.remove_server("n3").await;
     let refused = RequestError::Cluster(ClusterError::ChangeInProgress { index });
+    assert_eq!(added, AddServerError::Request(refused.clone()));
     assert_eq!(removed, Err(RemoveServerError::Request(refused)));
     assert_eq!(cluster.performed(), []);
     // Adding an existing member needs no change.
@@ -166,81 +96,42 @@ async fn uncommitted_configuration_blocks_changes() {
     autopilot.stop().await;
 }
 
-// The change is planned before the leader is deposed, and reaches the engine after its re-election.
+/// Makes the promotion of n4 take two seconds to reach the engine, and applies `meanwhile` to the engine's view in that
+/// time. Returns the engine, and the reasons of the changes that have failed.
+async fn promote_during(meanwhile: fn(&mut ClusterView)) -> (FakeCluster, Autopilot, Vec<Reason>) {
+    let (cluster, _, builder) = reference_fakes(3, 1);
+    cluster.changes(Behaviour::Delay(Duration::from_secs(2)));
+    let autopilot = builder.start(TERM).await;
+    wait_until("the promotion is planned", async || autopilot.last_plan().step.is_some()).await;
+    sleep_secs(1).await;
+    cluster.edit(meanwhile);
+    let audit = autopilot.audit().await.unwrap();
+    let failures =
+        audit.iter().filter(|it| it.what == EventKind::Failed).map(|it| it.reason.clone()).collect();
+    (cluster, autopilot, failures)
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_planned_on_outdated_configuration_is_rejected() {
+    let (cluster, _autopilot, failures) = promote_during(|view| remove_member(view, "n3")).await;
+    assert_eq!(cluster.voters(), ["n1", "n2"].map(id));
+    let index = cluster.view().await.unwrap().configuration_index;
+    let error = ClusterError::ConfigurationMoved { index }.to_string();
+    assert_eq!(failures, [Reason::EngineRefused { error }]);
+    sleep_secs(15).await;
+    assert_eq!(cluster.voters(), ["n1", "n2", "n4"].map(id), "the step should be planned again");
+}
+
+/// The leader is deposed and re-elected while the change is in flight.
 #[tokio::test(start_paused = true)]
 async fn change_from_earlier_term_requires_unchanged_configuration() {
-    for configuration_changed in [false, true] {
-        let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-        let engine = ReelectedEngine { inner: cluster.clone(), configuration_changed };
-        let autopilot =
-            autopilot_for(engine, reference_application(&["n1", "n2", "n3", "n4"])).start(TERM).await;
-        let mut events = autopilot.events();
-        let before = cluster.view().await.unwrap();
-        sleep_secs(30).await;
-        let view = cluster.view().await.unwrap();
-        let refused = drain_events(&mut events).into_iter().any(|(what, ..)| what == EventKind::Failed);
-        assert_eq!(
-            (refused, view.configuration.is_voter(&id("n4"))),
-            (configuration_changed, !configuration_changed)
-        );
-        assert_eq!(view.configuration.voters_count(), if configuration_changed { 2 } else { 4 });
-        assert!(view.term > before.term);
-        autopilot.stop().await;
-    }
-}
-
-/// An engine that is deposed and re-elected while a change is in flight. If `configuration_changed`, the interim leader
-/// removes a voter.
-struct ReelectedEngine {
-    inner: FakeCluster,
-    configuration_changed: bool,
-}
-
-#[async_trait::async_trait]
-impl Cluster for ReelectedEngine {
-    fn capabilities(&self) -> Capabilities {
-        self.inner.capabilities()
-    }
-
-    async fn view(&self) -> Result<ClusterView, ClusterError> {
-        self.inner.view().await
-    }
-
-    async fn add_voter(
-        &self,
-        id: ServerId,
-        address: ServerAddress,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        if self.configuration_changed {
-            self.inner.remove_server("n3".into(), None).await?;
-        }
-        self.inner.edit(|view| view.term = Term(3));
-        self.inner.add_voter(id, address, expected).await
-    }
-
-    async fn add_nonvoter(
-        &self,
-        id: ServerId,
-        address: ServerAddress,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        self.inner.add_nonvoter(id, address, expected).await
-    }
-
-    async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
-        self.inner.demote_voter(id, expected).await
-    }
-
-    async fn remove_server(
-        &self,
-        id: ServerId,
-        expected: Option<LogIndex>,
-    ) -> Result<LogIndex, ClusterError> {
-        self.inner.remove_server(id, expected).await
-    }
-
-    async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        self.inner.transfer_leadership(to).await
-    }
+    let (cluster, _, failures) = promote_during(|view| view.term = Term(3)).await;
+    assert_eq!((cluster.voters().len(), failures.len()), (4, 0));
+    let (cluster, _autopilot, failures) = promote_during(|view| {
+        remove_member(view, "n3");
+        view.term = Term(3);
+    })
+    .await;
+    sleep_secs(15).await;
+    assert_eq!((cluster.voters().len(), failures.len()), (2, 1));
 }

@@ -3,11 +3,13 @@
 //! A test name that starts with an id such as `s2_` guards against that defect of hashicorp/raft-autopilot (listed in
 //! `../reference/README.md`), and goes on to state the correct behaviour.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use autopilot::config::Clock;
 use autopilot::membership::Configuration;
-use autopilot::testing::FakeApplication;
+use autopilot::testing::{FakeApplication, runtime_clock};
 use autopilot::{
     ApplicationIntegration, Autopilot, Config, KnownServer, Leadership, NodeStatus, RequestError, Server,
     ServerId, Status, Term, WatchedLeadership, supervise,
@@ -15,15 +17,13 @@ use autopilot::{
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::reference_application;
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
-use crate::support::{id, sleep_secs};
+use crate::support::fakes::{TERM, autopilot_for, fakes, reference_fakes};
+use crate::support::{id, poll, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn first_state_is_ready_when_start_returns() {
-    let application = reference_application(&["n1", "n2", "n3"]);
-    let autopilot =
-        autopilot_for(fake_cluster(&["n1", "n2", "n3"], &[]), application.clone()).start(TERM).await;
+    let (_, application, builder) = reference_fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     assert_eq!(autopilot.status(), Status::Running);
     let state = autopilot.state();
     assert!(state.healthy);
@@ -37,8 +37,7 @@ async fn first_state_is_ready_when_start_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn new_leader_awaits_first_responses_before_reporting_health() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3"]);
+    let (cluster, application, builder) = reference_fakes(3, 0);
     for voter in ["n2", "n3"] {
         cluster.edit(|view| view.stats.get_mut(&id(voter)).unwrap().last_contact = None);
     }
@@ -48,7 +47,7 @@ async fn new_leader_awaits_first_responses_before_reporting_health() {
         delayed.in_contact("n2");
         delayed.in_contact("n3");
     });
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let autopilot = builder.start(TERM).await;
     let first = application.states().first().cloned().unwrap();
     assert!(first.healthy, "{first:#?}");
     assert_eq!(application.states().len(), 1, "states computed while waiting must not be published");
@@ -57,10 +56,9 @@ async fn new_leader_awaits_first_responses_before_reporting_health() {
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_voter_does_not_block_first_state() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3"]);
+    let (cluster, application, builder) = reference_fakes(3, 0);
     cluster.edit(|view| view.stats.get_mut(&id("n3")).unwrap().last_contact = None);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let autopilot = builder.start(TERM).await;
     let state = autopilot.state();
     assert!(!state.is_empty(), "the wait should end before the start deadline");
     assert!(state.servers[&id("n2")].health.healthy);
@@ -76,9 +74,7 @@ async fn unresponsive_voter_does_not_block_first_state() {
 
 #[tokio::test(start_paused = true)]
 async fn s2_stop_clears_state_and_restart_begins_fresh() {
-    let cluster = fake_cluster(&["n1"], &["n2"]);
-    let application = reference_application(&["n1", "n2"]);
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = reference_fakes(1, 1);
     for _ in 0..20 {
         let autopilot = builder.start(TERM).await;
         let changes = autopilot.state_changes();
@@ -125,12 +121,13 @@ impl ApplicationIntegration for ReentrantApplication {
 
 #[tokio::test(start_paused = true)]
 async fn s9_state_can_be_read_inside_notification() {
+    let (cluster, inner, _) = reference_fakes(1, 0);
     let application = Arc::new(ReentrantApplication {
-        inner: reference_application(&["n1"]),
+        inner,
         autopilot: parking_lot::Mutex::new(None),
         notifications: parking_lot::Mutex::new(0),
     });
-    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), application.clone()).start(TERM).await;
+    let autopilot = autopilot_for(cluster, application.clone()).start(TERM).await;
     *application.autopilot.lock() = Some(autopilot.clone());
     sleep_secs(11).await;
     assert_eq!(*application.notifications.lock(), 5);
@@ -141,8 +138,8 @@ async fn s9_state_can_be_read_inside_notification() {
 // The task that owns the state also computes on-demand states, and does not store them.
 #[tokio::test(start_paused = true)]
 async fn s8_on_demand_state_is_fresh_and_not_stored() {
-    let (cluster, application) = (fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let (cluster, application, builder) = reference_fakes(1, 0);
+    let autopilot = builder.start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());
     let records = autopilot.records().await.unwrap().len();
     sleep(Duration::from_millis(100)).await;
@@ -166,10 +163,9 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn supervisor_starts_and_stops_with_leadership() {
-    let cluster = fake_cluster(&["n1"], &[]);
-    let application = reference_application(&["n1"]);
+    let (_, _, builder) = reference_fakes(1, 0);
     let (leadership, watched) = watch::channel(Leadership::Follower);
-    let supervisor = supervise(WatchedLeadership::from(watched), autopilot_for(cluster, application.clone()));
+    let supervisor = supervise(WatchedLeadership::from(watched), builder);
     let mut changes = supervisor.changes();
     assert!(supervisor.current().is_none());
     leadership.send_replace(Leadership::Leader { term: Term(1) });
@@ -217,9 +213,8 @@ async fn application_stats_override_raft_stats() {
         }
     }
 
-    let application = reference_application(&["n1", "n2", "n3"]);
+    let (cluster, application, _) = reference_fakes(3, 0);
     application.status("n3", NodeStatus::Left);
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let autopilot = autopilot_for(cluster, EmptyStats(application)).start(TERM).await;
     let state = autopilot.state();
     assert_eq!(state.servers[&id("n2")].health.reasons[0].code(), "no-stats");
@@ -229,7 +224,7 @@ async fn application_stats_override_raft_stats() {
 
 #[tokio::test(start_paused = true)]
 async fn builder_allows_one_run_at_a_time() {
-    let builder = autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
+    let (_, _, builder) = reference_fakes(1, 0);
     let first = builder.start(TERM).await;
     let second = builder.clone().start(TERM).await;
     assert_eq!((first.status(), second.status()), (Status::NotRunning, Status::Running));
@@ -254,10 +249,7 @@ async fn panicking_leadership_source_stops_the_run() {
         }
     }
 
-    let supervisor = supervise(
-        PanickingSource(0),
-        autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"])),
-    );
+    let supervisor = supervise(PanickingSource(0), reference_fakes(1, 0).2);
     let mut changes = supervisor.changes();
     let run = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     while changes.changed().await.is_ok() {}
@@ -267,14 +259,34 @@ async fn panicking_leadership_source_stops_the_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn crashed_run_restarts_with_exponential_backoff() {
+    // The supervisor's task reads the clock first. In the task of each of the first three runs, the clock panics.
+    let time = runtime_clock();
+    let supervisor_task = OnceLock::new();
+    let crashes = AtomicU32::new(0);
+    let clock = Clock::new(move || {
+        let is_run = *supervisor_task.get_or_init(tokio::task::try_id) != tokio::task::try_id();
+        assert!(!is_run || crashes.fetch_add(1, Ordering::Relaxed) >= 3, "injected panic");
+        time.now()
+    });
+    let (_, _, builder) = fakes(1, 0);
+    let (_leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
+    let supervisor = supervise(WatchedLeadership::from(watched), builder.clock(clock));
+    let start = tokio::time::Instant::now();
+    let run = poll(async || supervisor.current().filter(|run| !run.state().is_empty())).await.unwrap();
+    assert_eq!((start.elapsed().as_secs(), run.term()), (1 + 2 + 4, TERM));
+    run.stop().await;
+    sleep_secs(300).await;
+    assert!(supervisor.current().is_none(), "a run that was stopped on request must not restart");
+    supervisor.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn unbounded_intervals_are_clamped() {
     let longest = Duration::MAX;
     let intervals =
         autopilot::config::Intervals { update: longest, reconcile: longest, query: longest, change: longest };
-    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"]))
-        .intervals(intervals)
-        .start(TERM)
-        .await;
+    let autopilot = reference_fakes(1, 0).2.intervals(intervals).start(TERM).await;
     sleep_secs(60).await;
     assert_eq!((autopilot.status(), autopilot.state().servers.len()), (Status::Running, 1));
     autopilot.stop().await;

@@ -7,19 +7,9 @@ mod lifecycle;
 mod reconcile;
 mod requests;
 
-use autopilot::testing::FakeApplication;
-use autopilot::{Config, EventKind};
+use autopilot::membership::ConfigurationChange;
+use autopilot::{ClusterView, EventKind, LogIndex};
 use tokio::sync::broadcast;
-
-use crate::support::fakes::fake_application;
-
-/// An application that reports `ids` as alive and uses `Config::reference()`. The `overrides` tests cover the default
-/// rules.
-fn reference_application(ids: &[&str]) -> FakeApplication {
-    let application = fake_application(ids);
-    application.set_config(Some(Config::reference()));
-    application
-}
 
 fn drain_events(
     events: &mut broadcast::Receiver<autopilot::Event>,
@@ -29,4 +19,11 @@ fn drain_events(
         drained.push((event.what, event.server.to_string(), event.reason.code()));
     }
     drained
+}
+
+/// Commits the removal of a member without the fake engine's `Cluster` methods.
+fn remove_member(view: &mut ClusterView, id: &str) {
+    let removal = ConfigurationChange::RemoveServer { id: id.into() };
+    view.configuration = view.configuration.apply(&removal).unwrap();
+    view.configuration_index = LogIndex(view.configuration_index.0 + 50);
 }

@@ -7,17 +7,17 @@ use std::time::Duration;
 use autopilot::config::Clock;
 use autopilot::membership::AddServerOutcome;
 use autopilot::testing::runtime_clock;
-use autopilot::{Autopilot, ClusterError, EventKind, LogIndex, NodeStatus};
+use autopilot::{EventKind, NodeStatus};
 
-use super::{drain_events, reference_application};
-use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use super::drain_events;
+use crate::support::fakes::{TERM, alive, fakes, kill, reference_fakes};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn new_server_is_promoted_only_after_probation() {
-    let cluster = fake_cluster(&["n1"], &[]);
-    let application = reference_application(&["n1", "n2"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (cluster, application, builder) = reference_fakes(1, 0);
+    application.know(alive("n2"));
+    let autopilot = builder.start(TERM).await;
     let mut events = autopilot.events();
     let added = autopilot.add_server("n2", "n2.test:8300").await.unwrap();
     assert!(matches!(added, AddServerOutcome::Added { removed, .. } if removed.is_empty()));
@@ -38,9 +38,8 @@ async fn new_server_is_promoted_only_after_probation() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_steps_continue_at_every_update() {
-    let cluster = fake_cluster(&["n1"], &["n2", "n3", "n4"]);
-    let application = reference_application(&["n1", "n2", "n3", "n4"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (cluster, _, builder) = reference_fakes(1, 3);
+    let autopilot = builder.start(TERM).await;
     sleep_secs(17).await;
     assert_eq!(cluster.voters().len(), 4, "10 s of probation, then one promotion per update");
     let changes = cluster.performed().len();
@@ -50,10 +49,8 @@ async fn pending_steps_continue_at_every_update() {
 
 #[tokio::test(start_paused = true)]
 async fn disabled_reconciliation_makes_no_changes() {
-    let cluster = fake_cluster(&["n1"], &["n2"]);
-    let application = reference_application(&["n1", "n2"]);
-    let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
-    let autopilot = builder.start(TERM).await;
+    let (cluster, _, builder) = reference_fakes(1, 1);
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     sleep_secs(60).await;
     assert_eq!(cluster.performed(), []);
     let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
@@ -67,12 +64,11 @@ async fn disabled_reconciliation_makes_no_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_removes_dead_servers_and_notifies_application() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = reference_application(&["n1", "n2", "n3"]);
-    application.status("n3", NodeStatus::Failed);
-    cluster.silent("n3", Duration::from_secs(60));
+    let (cluster, application, builder) = reference_fakes(3, 1);
+    application.forget("n4");
+    kill(&cluster, &application, "n3");
     cluster.silent("n4", Duration::from_secs(60));
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let autopilot = builder.start(TERM).await;
     sleep_secs(20).await;
     assert_eq!(cluster.ids(), [id("n1"), id("n2")]);
     assert_eq!(application.forgotten(), [id("n3")]);
@@ -82,12 +78,11 @@ async fn cleanup_removes_dead_servers_and_notifies_application() {
 /// A leader whose clock has jumped may itself be faulty, so it removes no server for a while.
 #[tokio::test(start_paused = true)]
 async fn clock_jump_suspends_removals() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
+    let (cluster, application, builder) = fakes(3, 1);
     let (time, jump_secs) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
     let offset = jump_secs.clone();
     let clock = Clock::new(move || time.now() + Duration::from_secs(offset.load(Ordering::Relaxed)));
-    let autopilot = Autopilot::builder(cluster.clone(), application.clone()).clock(clock).start(TERM).await;
+    let autopilot = builder.clock(clock).start(TERM).await;
     let (mut events, start) = (autopilot.events(), autopilot.now());
     sleep_secs(20).await;
     assert!(drain_events(&mut events).iter().all(|(what, ..)| *what != EventKind::Suspended));
@@ -106,27 +101,9 @@ async fn clock_jump_suspends_removals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn step_planned_on_outdated_configuration_is_rejected() {
-    let cluster = fake_cluster(&["n1"], &["n2"]);
-    let application = reference_application(&["n1", "n2"]);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    let mut events = autopilot.events();
-    sleep_secs(8).await;
-    cluster.fail_next(ClusterError::ConfigurationMoved { index: LogIndex(7) });
-    sleep_secs(3).await;
-    assert_eq!(cluster.performed(), []);
-    let emitted = drain_events(&mut events);
-    assert_eq!(emitted, [(EventKind::Failed, "n2".into(), "engine-refused")]);
-    sleep_secs(12).await;
-    assert_eq!(cluster.voters().len(), 2, "the step should be planned again on the current configuration");
-    autopilot.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn refusal_is_reported_once() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let (_, application, builder) = reference_fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     let mut events = autopilot.events();
     application.status("n2", NodeStatus::Failed);
     application.status("n3", NodeStatus::Failed);

@@ -1,31 +1,28 @@
 //! Membership changes that are requested from autopilot and carried out by the engine, and their audit log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use autopilot::error::AddServerError;
+use autopilot::error::{AddServerError, RemoveServerError};
 use autopilot::membership::{AddServerOutcome, DeadClass};
-use autopilot::{Cluster, ClusterError, Config, EventKind, LogIndex, NodeStatus};
+use autopilot::{Cluster, ClusterError, Config, EventKind, LogIndex, NodeStatus, Reason};
 
-use super::reference_application;
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use super::remove_member;
+use crate::support::fakes::{TERM, alive, kill, reference_fakes};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn requested_cleanup_reports_removed_and_kept_servers() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = reference_application(&["n1", "n2", "n3", "n4"]);
+    let (cluster, application, builder) = reference_fakes(3, 2);
+    application.forget("n5");
     application.set_config(Some(Config {
         cleanup_dead_servers: false,
         min_quorum: 3,
         ..Config::reference()
     }));
     for failed in ["n3", "n4"] {
-        application.status(failed, NodeStatus::Failed);
-        cluster.silent(failed, Duration::from_secs(60));
+        kill(&cluster, &application, failed);
     }
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
-    let autopilot = builder.start(TERM).await;
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     let report = autopilot.remove_dead_servers().await.unwrap();
     let removed: Vec<_> = report.removed.iter().map(|r| (r.id.as_str(), r.class, r.index)).collect();
     assert_eq!(
@@ -40,9 +37,9 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_refused_by_engine_is_reported() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2"]);
-    let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
+    let (cluster, application, builder) = reference_fakes(3, 0);
+    application.forget("n3");
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     cluster.fail_next(ClusterError::OutcomeUnknown { reason: "leadership was lost".into() });
     let report = autopilot.remove_dead_servers().await.unwrap();
     assert_eq!(report.removed, []);
@@ -52,9 +49,9 @@ async fn removal_refused_by_engine_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_add_move_replace_and_remove_servers() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3", "n4"]);
-    let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
+    let (cluster, application, builder) = reference_fakes(3, 0);
+    application.know(alive("n4"));
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     assert_eq!(autopilot.add_server("n2", "n2.test:8300").await, Ok(AddServerOutcome::Unchanged));
     let moved = autopilot.add_server("n2", "elsewhere:1").await.unwrap();
     assert!(matches!(moved, AddServerOutcome::AddressChanged { .. }));
@@ -68,30 +65,24 @@ async fn requests_add_move_replace_and_remove_servers() {
     assert!(matches!(leader, AddServerError::AddressOfLeader { .. }));
     autopilot.remove_server("n4").await.unwrap();
     let error = autopilot.remove_server("n4").await.unwrap_err();
-    assert_eq!(error.to_string(), "server n4 is not in the configuration");
+    assert_eq!(error, RemoveServerError::NotMember { id: id("n4") });
     assert_eq!(cluster.ids(), [id("n1"), id("n3")]);
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn address_takeover_protects_live_servers_and_quorum() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let (cluster, application, builder) = reference_fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     // n9 asks to join at the address of a server that still responds.
     let refused = autopilot.admit("n9", "n2.test:8300", Some(1)).await.unwrap_err();
     let AddServerError::AddressTaken { id: new_id, server, reason } = &refused else { panic!("{refused}") };
     assert_eq!((new_id, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));
     // An operator may replace a responsive server, but not at the cost of the quorum.
-    application.status("n3", NodeStatus::Failed);
-    cluster.silent("n3", Duration::from_secs(60));
+    kill(&cluster, &application, "n3");
     let refused = autopilot.add_server("n9", "n2.test:8300").await.unwrap_err();
-    let AddServerError::AddressTaken { reason, .. } = &refused else { panic!("{refused}") };
-    assert_eq!(reason.code(), "quorum-after");
-    assert_eq!(
-        refused.to_string(),
-        "server n9 has the address of server n2, which cannot be removed: would leave 1 healthy voter, quorum is 2"
-    );
+    let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
+    assert_eq!(refused, AddServerError::AddressTaken { id: id("n9"), server: id("n2"), reason });
     assert_eq!(cluster.performed(), []);
     // A dead server is evicted.
     let added = autopilot.admit("n9", "n3.test:8300", Some(1)).await.unwrap();
@@ -101,10 +92,9 @@ async fn address_takeover_protects_live_servers_and_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn address_takeover_respects_min_quorum() {
-    let cluster = fake_cluster(&["n1", "n2", "n3", "n4"], &[]);
-    let application = reference_application(&["n1", "n2", "n3", "n4"]);
+    let (cluster, application, builder) = reference_fakes(4, 0);
     application.set_config(Some(Config { min_quorum: 4, ..Config::reference() }));
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let autopilot = builder.start(TERM).await;
     let refused = autopilot.add_server("n9", "n2.test:8300").await.unwrap_err();
     let AddServerError::AddressTaken { reason, .. } = &refused else { panic!("{refused}") };
     assert_eq!(reason.code(), "min-quorum");
@@ -114,10 +104,8 @@ async fn address_takeover_respects_min_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_are_audited_with_inputs_even_on_failure() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = reference_application(&["n1", "n2", "n3"]);
-    let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
-    let autopilot = builder.start(TERM).await;
+    let (cluster, _, builder) = reference_fakes(3, 0);
+    let autopilot = builder.reconciliation(false).start(TERM).await;
     autopilot.add_server("n4", "n4.test:8300").await.unwrap();
     autopilot.remove_server("n4").await.unwrap();
     cluster.fail_next(ClusterError::NotReady);
@@ -143,9 +131,7 @@ async fn requests_are_audited_with_inputs_even_on_failure() {
 #[tokio::test(start_paused = true)]
 async fn removal_with_unknown_outcome_is_recorded_once_observed() {
     for automatic in [false, true] {
-        let cluster = fake_cluster(&["n1", "n2", "n3", "n4", "n5"], &[]);
-        let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
-        let builder = autopilot_for(cluster.clone(), application.clone());
+        let (cluster, application, builder) = reference_fakes(5, 0);
         let autopilot = builder.start(TERM).await;
         let unknown = ClusterError::OutcomeUnknown { reason: String::from("no response") };
         cluster.fail_next(unknown);
@@ -157,11 +143,7 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
             false => drop(autopilot.remove_server("n5").await.unwrap_err()),
         }
         assert_eq!(autopilot.tombstones().await.unwrap(), []);
-        cluster.edit(|view| {
-            let removal = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };
-            view.configuration = view.configuration.apply(&removal).unwrap();
-            view.configuration_index = LogIndex(view.configuration_index.0 + 50);
-        });
+        cluster.edit(|view| remove_member(view, "n5"));
         sleep_secs(3).await;
         let tombstones = autopilot.tombstones().await.unwrap();
         assert_eq!(tombstones.len(), 1);

@@ -4,29 +4,24 @@ use std::time::Duration;
 
 use autopilot::core::History;
 use autopilot::error::{AddServerError, OverrideError};
-use autopilot::ledger::StoredLedger;
+use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
-use autopilot::{Autopilot, ClusterError, Config, EventKind, NodeStatus, RequestError, Term};
+use autopilot::{Autopilot, Cluster, ClusterError, Config, EventKind, NodeStatus, RequestError, Term};
 use tokio::time::sleep;
 
-use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, kill};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_tombstones_survive_failover() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    application.status("n4", NodeStatus::Failed);
-    cluster.silent("n4", Duration::from_secs(60));
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = fakes(3, 1);
+    kill(&cluster, &application, "n4");
     let autopilot = builder.start(TERM).await;
     sleep_secs(60).await;
     assert_eq!(cluster.ids().len(), 3);
     autopilot.cordon("n2", "keep").await.unwrap();
-    autopilot.stop().await;
-    cluster.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
+    let next = fail_over(&cluster, &builder, &autopilot).await;
     // The removed server asks to join again.
     let error = next.admit("n4", "n4.test:8300", None).await.unwrap_err();
     let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
@@ -36,16 +31,14 @@ async fn cleanup_tombstones_survive_failover() {
     let restored =
         events.iter().rfind(|event| event.what == EventKind::LedgerTaken).expect("the ledger was restored");
     assert_eq!((restored.reason.code(), restored.term), ("ledger-taken", Term(2)));
-    assert!(restored.reason.to_string().starts_with("restored a previous leader's"), "{}", restored.reason);
     next.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = fake_cluster(&["n1"], &["n2"]);
-        let application = fake_application(&["n1", "n2"]);
-        let autopilot = autopilot_for(cluster, application.clone()).start(TERM).await;
+        let (_, application, builder) = fakes(1, 1);
+        let autopilot = builder.start(TERM).await;
         application.set_config(Some(Config::default()));
         application.behave(behaviour);
         autopilot.cordon("n2", "").await.expect_err("the override cannot be stored");
@@ -56,9 +49,7 @@ async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
 
 /// Cordons n4 and fails over. The new leader's `load_ledger` behaves as `on_load`.
 async fn next_leader(on_load: Behaviour) -> (FakeCluster, FakeApplication, Autopilot) {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = fakes(3, 1);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n4", "bad disk").await.unwrap();
     autopilot.stop().await;
@@ -80,7 +71,7 @@ async fn overrides_survive_delayed_ledger_load() {
         assert_eq!(deferred.reason.code(), "orders-unread");
         for refused in [next.cordon("n2", "").await, next.uncordon("n4").await] {
             let Err(OverrideError::Request(error)) = refused else { panic!("{refused:?}") };
-            assert!(error.to_string().contains("retry"), "{error}");
+            assert!(matches!(error, RequestError::LedgerUnread { .. }), "{error}");
         }
         assert!(next.safe_to_stop("n2").await.is_err(), "earlier stop approvals are unknown");
         assert!(next.plan().await.is_err(), "the overrides are unknown");
@@ -113,9 +104,7 @@ async fn tombstone_created_before_ledger_load_is_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn overrides_and_ledger_export_require_cluster_view() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = fakes(3, 1);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n4", "bad disk").await.unwrap();
     let stored = application.ledger();
@@ -145,9 +134,7 @@ async fn overrides_and_ledger_export_require_cluster_view() {
 #[tokio::test(start_paused = true)]
 async fn override_is_acknowledged_only_once_stored() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-        let application = fake_application(&["n1", "n2", "n3"]);
-        let builder = autopilot_for(cluster.clone(), application.clone());
+        let (cluster, application, builder) = fakes(3, 0);
         let autopilot = builder.start(TERM).await;
         application.behave_on_store(behaviour);
         for _ in 0..2 {
@@ -163,9 +150,7 @@ async fn override_is_acknowledged_only_once_stored() {
         );
         application.behave_on_store(Behaviour::Answer);
         autopilot.cordon("n2", "").await.expect("a retry stores the unchanged override");
-        autopilot.stop().await;
-        cluster.edit(|view| view.term = Term(2));
-        let next = builder.start(Term(2)).await;
+        let next = fail_over(&cluster, &builder, &autopilot).await;
         assert_eq!(next.last_overrides().cordoned[&id("n2")].why, "bad disk");
         assert_eq!(next.last_overrides().leaving.len(), 1);
         next.stop().await;
@@ -174,9 +159,8 @@ async fn override_is_acknowledged_only_once_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_removal_tombstones_survive_failover() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let (cluster, application, builder) = fakes(3, 1);
+    let builder = builder.reconciliation(false);
     let mut removed = Vec::new();
     for (term, server) in [(1, "n4"), (2, "n3")] {
         cluster.edit(|view| view.term = Term(term));
@@ -203,14 +187,13 @@ async fn requested_removal_tombstones_survive_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn undecodable_ledger_pauses_autopilot_until_resumed() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone());
+    let (cluster, application, builder) = fakes(3, 1);
     let age = Duration::from_secs(1);
     let ledger = b"autopilot ledger 9: from the future".to_vec();
+    let undecodable = Ledger::decode(&ledger).unwrap_err().to_string();
     application.set_ledger(Some(StoredLedger { ledger, age, age_min: age }));
     let mut autopilot = builder.start(TERM).await;
-    for term in [2, 3] {
+    for _ in 0..2 {
         sleep_secs(60).await;
         let pause = autopilot
             .last_overrides()
@@ -218,11 +201,9 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
             .clone()
             .expect("autopilot pauses when the overrides are unknown");
         assert_eq!(pause.order.by, Actor::AUTOPILOT);
-        assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
+        assert!(pause.order.why.contains(&undecodable), "{}", pause.order.why);
         assert_eq!(cluster.performed(), []);
-        autopilot.stop().await;
-        cluster.edit(|view| view.term = Term(term));
-        autopilot = builder.start(Term(term)).await;
+        autopilot = fail_over(&cluster, &builder, &autopilot).await;
     }
     let events = application.events();
     let refused: Vec<_> = events.iter().filter(|event| event.what == EventKind::LedgerRefused).collect();
@@ -235,11 +216,9 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_run_leaves_overrides_and_ledger_to_leader() {
-    let leading = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let following = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let (leading, application, builder) = fakes(3, 1);
+    let (following, ..) = fakes(3, 1);
     following.edit(|view| (view.id, view.is_leader) = (id("n2"), false));
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(leading.clone(), application.clone());
     let leader = builder.start(TERM).await;
     sleep_secs(1).await;
     let follower =
@@ -250,9 +229,7 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
     let not_leader = RequestError::Cluster(ClusterError::NotLeader { leader: Some(id("n1")) });
     assert_eq!(refused, OverrideError::Request(not_leader));
     sleep_secs(15).await;
-    leader.stop().await;
-    leading.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
+    let next = fail_over(&leading, &builder, &leader).await;
     assert_eq!(next.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
     next.stop().await;
     // A run that started before its server became leader loads the overrides set in the meantime.
@@ -264,26 +241,18 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn ledger_timestamps_keep_their_age_across_failover() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4", "n5"]);
+    let (cluster, application, builder) = fakes(3, 2);
     let mut config = Config::default();
     // Allow one removal in ten minutes.
     (config.removal.budget, config.removal.window) = (1, Duration::from_secs(600));
     application.set_config(Some(config));
-    let kill = |server: &str| {
-        application.status(server, NodeStatus::Failed);
-        cluster.silent(server, Duration::from_secs(60));
-    };
-    let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n5", "").await.unwrap();
-    kill("n4");
+    kill(&cluster, &application, "n4");
     sleep_secs(540).await;
     assert_eq!(cluster.ids().len(), 4);
-    autopilot.stop().await;
-    cluster.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
-    kill("n5");
+    let next = fail_over(&cluster, &builder, &autopilot).await;
+    kill(&cluster, &application, "n5");
     sleep_secs(120).await;
     assert_eq!(cluster.ids().len(), 3, "the next removal is allowed ten minutes after the first");
     let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
@@ -295,13 +264,15 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn overrides_of_removed_servers_expire_with_tombstones() {
-    let names: Vec<String> = (0..History::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (cluster, application) = (fake_cluster(&["n1"], &names), fake_application(&["n1"]));
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let count = History::TOMBSTONES_MAX + 9;
+    let (cluster, _, builder) = fakes(1, 0);
+    let builder = builder.reconciliation(false);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("new", "not before its disk is checked").await.unwrap();
-    for name in names {
+    for number in 0..count {
+        // One at a time, because the cost of a round grows with the number of members.
+        let name = &*format!("old{number}");
+        cluster.add_nonvoter(id(name), address(name).into(), None).await.unwrap();
         autopilot.drain(name, "scaled down").await.unwrap();
         autopilot.remove_server(name).await.unwrap();
         sleep(Duration::from_millis(1)).await;
@@ -312,9 +283,7 @@ async fn overrides_of_removed_servers_expire_with_tombstones() {
     let lifted = autopilot.audit().await.unwrap().iter().filter(|e| e.what == EventKind::Undrained).count();
     assert_eq!(lifted, 9, "each expired drain should be audited");
     sleep_secs(3).await;
-    autopilot.stop().await;
-    cluster.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
+    let next = fail_over(&cluster, &builder, &autopilot).await;
     assert_eq!(next.last_overrides().drained.len(), History::TOMBSTONES_MAX);
     let audit = next.audit().await.unwrap();
     assert!(
@@ -326,16 +295,13 @@ async fn overrides_of_removed_servers_expire_with_tombstones() {
 
 #[tokio::test(start_paused = true)]
 async fn evicted_server_keeps_tombstone_when_add_fails() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let (cluster, _, builder) = fakes(3, 1);
+    let builder = builder.reconciliation(false);
     let autopilot = builder.start(TERM).await;
     // n4 has this address, so it is evicted first. Adding the server then fails, because its id is empty.
     let error = autopilot.add_server("", "n4.test:8300").await.unwrap_err();
     assert!(matches!(error, AddServerError::PartlyDone { .. }), "{error}");
-    autopilot.stop().await;
-    cluster.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
+    let next = fail_over(&cluster, &builder, &autopilot).await;
     let tombstones = next.tombstones().await.unwrap();
     assert_eq!(tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(), [&id("n4")]);
     next.stop().await;

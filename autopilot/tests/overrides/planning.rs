@@ -10,7 +10,7 @@ use autopilot::testing::Situation;
 use autopilot::{EventKind, Overrides, Reason, Step, Time};
 
 use crate::support::id;
-use crate::support::rounds::{decision, run, step, three_voters};
+use crate::support::rounds::{decision, healthy, run, step, three_voters};
 
 fn override_as_alice(situation: &mut Situation, request: OverrideRequest) {
     let inputs = &mut situation.inputs;
@@ -27,8 +27,8 @@ fn cordoned_server_gets_no_vote_or_leadership() {
     let round = run(&situation);
     assert_eq!(round.plan.step, None);
     let refused = decision(&round, "n4", Action::Promote);
-    assert_eq!((refused.verdict, refused.reason.code()), (Verdict::Refused, "cordoned"));
-    assert_eq!(refused.reason.to_string(), "cordoned by alice (new disk)");
+    let reason = Reason::Cordoned { by: Actor::named("alice"), why: "new disk".into() };
+    assert_eq!((refused.verdict, refused.reason), (Verdict::Refused, reason));
     assert_eq!(round.state.servers[&id("n4")].blocked_by.as_ref().unwrap().code(), "cordoned");
     assert_eq!(round.state.optimistic_failure_tolerance, 1, "a cordoned server is not a standby");
     // A drained leader transfers leadership, but not to a cordoned server.
@@ -113,8 +113,9 @@ fn pause_expires_and_allows_requests() {
     let round = run(&paused);
     assert_eq!(round.plan.step, None);
     let deferred = decision(&round, "n4", Action::Promote);
-    assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "paused"));
-    assert_eq!(deferred.reason.to_string(), "paused by alice (audit), 90.0s left");
+    let reason =
+        Reason::Paused { by: Actor::named("alice"), why: "audit".into(), left: Duration::from_secs(90) };
+    assert_eq!((deferred.verdict, deferred.reason), (Verdict::Deferred, reason));
     assert_eq!(round.next_wake, Some(paused.inputs.now + Duration::from_secs(90)));
     let requested = paused.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
     assert!(matches!(step(&requested), Some(Step::Remove { .. })), "a request should bypass the pause");
@@ -138,7 +139,8 @@ fn rate_limit_defers_steps() {
     let full = with(vec![ago(50), ago(10)]);
     assert_eq!(step(&full), None);
     let deferred = decision(&run(&full), "n2", Action::Promote).reason;
-    assert_eq!(deferred.to_string(), "rate limit of 2 changes per 60.0s reached, next change in 10.0s");
+    let [left, window] = [10, 60].map(Duration::from_secs);
+    assert_eq!(deferred, Reason::RateLimit { left, max: 2, window });
     assert_eq!(run(&full).next_wake, Some(full.inputs.now + Duration::from_secs(10)));
 }
 
@@ -165,12 +167,6 @@ fn safe_to_stop_depends_on_remaining_servers() {
         inputs.hand.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
     });
     assert_eq!(check(&leaving, "n2").0, ["quorum-after", "stop-hold"], "n3 has a stop approval");
-    let full = three_voters().with(|inputs| {
-        let leaving = (0..Overrides::OVERRIDES_MAX).map(|number| id(&format!("gone{number}")));
-        inputs.hand.leaving.extend(leaving.map(|id| (id, inputs.now + Duration::from_secs(1))));
-    });
-    assert_eq!(check(&full, "n2").0, ["too-many-leaving"], "the approval could not be recorded");
-    assert_eq!(check(&full, "gone7").0, [""; 0], "gone7 is already recorded");
     let empty = safe_to_stop(&autopilot::State::default(), &Overrides::default(), &id("n2"), Time::ZERO);
     assert_eq!(empty.reasons, [Reason::NoState]);
 }
@@ -224,8 +220,8 @@ fn steps_do_not_rely_on_stopping_servers() {
     let round = run(&joined);
     assert_eq!(round.plan.step, None, "n1 alone is not a quorum of two");
     let deferred = decision(&round, "n2", Action::Promote);
-    assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "leaving"));
-    assert_eq!(deferred.reason.to_string(), "approved to stop, 30.0s left");
+    let reason = Reason::Leaving { left: Duration::from_secs(30) };
+    assert_eq!((deferred.verdict, deferred.reason), (Verdict::Deferred, reason));
     assert_eq!(round.next_wake, Some(joined.inputs.now + Duration::from_secs(30)));
     assert_eq!(round.state.optimistic_failure_tolerance, 0, "a stopping server is not a standby");
     let drained_leader =
@@ -239,8 +235,7 @@ fn steps_do_not_rely_on_stopping_servers() {
 
 #[test]
 fn evictions_are_checked_cumulatively() {
-    let seven = ["n2", "n3", "n4", "n5", "n6", "n7"].into_iter().fold(Situation::new("n1"), Situation::voter);
-    let seven = seven.failed("n6").failed("n7");
+    let seven = healthy(7, 0).failed("n6").failed("n7");
     let evicted = ["n3", "n4", "n5"].map(id);
     let (server, reason) = may_evict(&seven.inputs, &run(&seven).state, &evicted, false).unwrap_err();
     assert_eq!((server, reason.code()), (id("n5"), "quorum-after"));

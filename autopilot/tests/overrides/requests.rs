@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use autopilot::error::OverrideError;
+use autopilot::error::{AddServerError, OverrideError};
 use autopilot::overrides::{Actor, InvalidOverride, LeaveResponse};
-use autopilot::{EventKind, KnownServer, NodeStatus, Overrides, Reason, Step, Term};
+use autopilot::{EventKind, KnownServer, NodeStatus, Overrides, Reason, Step};
 use tokio::time::sleep;
 
-use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
+use crate::support::fakes::{TERM, fail_over, fakes};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn drain_is_executed_audited_and_lifted() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let (cluster, application, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     let alice = autopilot.acting_as(Actor::named("alice"));
     let overrides = alice.drain("n3", "new disk").await.unwrap();
     assert_eq!(overrides.drained[&id("n3")].by, Actor::named("alice"));
@@ -45,7 +44,7 @@ async fn drain_is_executed_audited_and_lifted() {
     let demoted = &audit[1];
     assert_eq!((demoted.decided_on, demoted.term), (Some(autopilot::LogIndex(1)), TERM));
     assert!(demoted.index > demoted.decided_on);
-    assert_eq!(demoted.reason.to_string(), "drained by alice (new disk)");
+    assert_eq!(demoted.reason, Reason::Drained { by: Actor::named("alice"), why: "new disk".into() });
     let records = autopilot.records().await.unwrap();
     let hash = demoted.inputs.expect("the event has an input hash");
     let found: Vec<_> = records.iter().filter(|record| record.inputs.hash_of_all() == hash).collect();
@@ -65,9 +64,8 @@ async fn drain_is_executed_audited_and_lifted() {
 
 #[tokio::test(start_paused = true)]
 async fn drained_leader_transfers_leadership() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (_, _, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     autopilot.drain("n1", "").await.unwrap();
     sleep_secs(3).await;
     let state = autopilot.state();
@@ -78,9 +76,8 @@ async fn drained_leader_transfers_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited() {
-    let cluster = fake_cluster(&["n1"], &["n2"]);
-    let application = fake_application(&["n1", "n2"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (cluster, _, builder) = fakes(1, 1);
+    let autopilot = builder.start(TERM).await;
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
     sleep_secs(55).await;
     assert_eq!(cluster.performed(), []);
@@ -97,9 +94,8 @@ async fn pause_expiry_is_audited() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_stop_requests_are_not_both_approved() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster, application).start(TERM).await;
+    let (_, _, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     let (first, second) = tokio::join!(autopilot.safe_to_stop("n2"), autopilot.safe_to_stop("n3"));
     assert!(first.unwrap().safe);
     assert_eq!(second.unwrap().reasons[0].code(), "quorum-after");
@@ -111,14 +107,10 @@ async fn concurrent_stop_requests_are_not_both_approved() {
 
 #[tokio::test(start_paused = true)]
 async fn stop_approval_survives_failover() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let builder = autopilot_for(cluster.clone(), application);
+    let (cluster, _, builder) = fakes(3, 0);
     let autopilot = builder.start(TERM).await;
     assert!(autopilot.safe_to_stop("n2").await.unwrap().safe);
-    autopilot.stop().await;
-    cluster.edit(|view| view.term = Term(2));
-    let next = builder.start(Term(2)).await;
+    let next = fail_over(&cluster, &builder, &autopilot).await;
     assert_eq!(next.safe_to_stop("n3").await.unwrap().reasons[0].code(), "quorum-after");
     sleep(Overrides::LEAVING).await;
     assert!(next.safe_to_stop("n3").await.unwrap().safe, "the approval of n2 has expired");
@@ -127,9 +119,8 @@ async fn stop_approval_survives_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn readding_a_server_clears_its_stop_approval() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (cluster, _, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
     autopilot.remove_server("n3").await.unwrap();
     autopilot.add_server("n3", "n3.test:8300").await.unwrap();
@@ -140,15 +131,14 @@ async fn readding_a_server_clears_its_stop_approval() {
 
 #[tokio::test(start_paused = true)]
 async fn removed_server_cannot_rejoin_until_restarted_or_added() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
+    let (cluster, application, builder) = fakes(3, 0);
     application.know(KnownServer { incarnation: Some(7), ..KnownServer::alive("n3", "n3.test:8300") });
-    let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
     autopilot.acting_as(Actor::named("bob")).remove_server("n3").await.unwrap();
     for incarnation in [Some(7), Some(6), None] {
         let error = autopilot.admit("n3", "n3.test:8300", incarnation).await.unwrap_err();
-        assert_eq!(error.to_string(), "server n3 was removed by bob: on request");
+        let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
+        assert_eq!((tombstone.by, tombstone.why), (Actor::named("bob"), Reason::Requested));
     }
     let tombstones = autopilot.tombstones().await.unwrap();
     assert_eq!((tombstones.len(), tombstones[0].incarnation), (1, Some(7)));
@@ -166,8 +156,8 @@ async fn removed_server_cannot_rejoin_until_restarted_or_added() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited_before_next_override() {
-    let application = fake_application(&["n1", "n2"]);
-    let autopilot = autopilot_for(fake_cluster(&["n1"], &["n2"]), application).start(TERM).await;
+    let (_, _, builder) = fakes(1, 1);
+    let autopilot = builder.start(TERM).await;
     autopilot.pause(Duration::from_secs(1), "").await.unwrap();
     sleep(Duration::from_millis(1_500)).await;
     autopilot.cordon("n2", "").await.unwrap();
@@ -179,9 +169,8 @@ async fn pause_expiry_is_audited_before_next_override() {
 
 #[tokio::test(start_paused = true)]
 async fn needed_voter_leaves_only_with_a_replacement() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = fake_application(&["n1", "n2", "n3", "n4"]);
-    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let (cluster, application, builder) = fakes(3, 1);
+    let autopilot = builder.start(TERM).await;
     autopilot.cordon("n4", "").await.unwrap();
     cluster.silent("n3", Duration::from_secs(5));
     application.status("n3", NodeStatus::Failed);
@@ -203,9 +192,8 @@ async fn needed_voter_leaves_only_with_a_replacement() {
 
 #[tokio::test(start_paused = true)]
 async fn leaving_leader_is_blocked_until_leave_is_cancelled() {
-    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = fake_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let (cluster, _, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
     // n1 may leave, but must transfer leadership first.
     assert_eq!(autopilot.leave("n1").await.unwrap(), LeaveResponse::Leads);
     let blocker =

@@ -12,11 +12,11 @@ use autopilot::health::RaftState;
 use autopilot::membership::{Configuration, Suffrage};
 use autopilot::plan::{Action, Decision, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{Changes, KnownServer, NodeStatus, Reason, Server, ServerId, Time};
+use autopilot::{Changes, KnownServer, NodeStatus, Promoter, Reason, Server, ServerId, Time};
 use serde_json::Value;
 
 use super::{config, raft_state, replay, text, texts, time};
-use crate::support::rounds::FixedPromoter;
+use crate::support::promoters::proposing;
 
 /// Builds inputs in which each server has its recorded health. Unhealthy servers do not respond to the leader.
 fn inputs(case: &Value) -> Inputs {
@@ -67,7 +67,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs
 }
 
-fn promoter(case: &Value) -> FixedPromoter {
+fn recorded_changes(case: &Value) -> Changes {
     let mut changes = Changes::default();
     texts(&case["changes"]["promotions"]).iter().for_each(|id| changes.promote(&(*id).into(), "recorded"));
     texts(&case["changes"]["demotions"]).iter().for_each(|id| changes.demote(&(*id).into(), "recorded"));
@@ -75,7 +75,12 @@ fn promoter(case: &Value) -> FixedPromoter {
     if !leader.is_empty() {
         changes.transfer_to(&leader.into(), "recorded");
     }
-    FixedPromoter(changes)
+    changes
+}
+
+fn promoter(case: &Value) -> impl Promoter + use<> {
+    let changes = recorded_changes(case);
+    proposing(move |_| changes.clone())
 }
 
 /// A call to the Raft implementation: the operation and the server id.
@@ -137,7 +142,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     assert_eq!(reference.executed(case), calls, "{name}: the model should match the recording");
     let mut actual: Vec<Call> = round.plan.decisions.iter().filter_map(considered_call).collect();
     // This crate turns a proposal to demote the leader into a transfer.
-    let FixedPromoter(changes) = promoter(case);
+    let changes = recorded_changes(case);
     if changes.leader.is_none()
         && changes.demotions.iter().any(|it| Some(&it.server) == round.state.leader.as_ref())
     {

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use autopilot::core::Round;
 use autopilot::health::RaftState;
+use autopilot::overrides::Actor;
 use autopilot::testing::Situation;
 use autopilot::{HealthReason, LogIndex, NodeStatus, Reason, Severity, StablePromoter, State, Term};
 
 use super::reference_cluster;
 use crate::support::id;
-use crate::support::rounds::{run, step};
+use crate::support::rounds::{demote, promote, remove_failed, run, step, swap, swap_failed, transfer};
 
 fn health_code(situation: &Situation, server: &str) -> Option<&'static str> {
     run(situation).state.servers[&id(server)].health.reasons.first().map(HealthReason::code)
@@ -100,6 +101,42 @@ fn reasons_render_as_text_with_numbers() {
         json["reason"],
         serde_json::json!({"code": "probation", "left": "6s 200ms", "required": "10s"})
     );
+}
+
+#[test]
+fn limits_and_overrides_render_as_text() {
+    let by = || Actor::named("alice");
+    let why = || String::from("disk");
+    let left = Duration::from_secs(30);
+    let returned = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
+    for (reason, text) in [
+        (Reason::Cordoned { by: by(), why: why() }, "cordoned by alice (disk)"),
+        (Reason::Drained { by: by(), why: why() }, "drained by alice (disk)"),
+        (Reason::Paused { by: by(), why: why(), left }, "paused by alice (disk), 30.0s left"),
+        (Reason::Leaving { left }, "approved to stop, 30.0s left"),
+        (Reason::Replaces { server: id("n5"), why: why() }, "takes over from n5 (disk)"),
+        (
+            Reason::Floor { voters: 4, size: 5 },
+            "would leave 4 voters instead of 5, waiting for a replacement",
+        ),
+        (Reason::Returned { before: 1, after: 2 }, returned),
+    ] {
+        assert_eq!(reason.to_string(), text);
+    }
+}
+
+#[test]
+fn steps_render_as_text() {
+    for (step, text) in [
+        (promote("n4"), "promote server n4 at n4.test:8300"),
+        (demote("n3"), "demote server n3"),
+        (transfer("n2"), "transfer leadership to server n2"),
+        (remove_failed("n3"), "remove failed voter n3"),
+        (swap("n3", "n4"), "replace voter n3 with standby n4"),
+        (swap_failed("n3", "n4"), "replace failed voter n3 with standby n4"),
+    ] {
+        assert_eq!(step.unwrap().to_string(), text);
+    }
 }
 
 #[test]

@@ -9,8 +9,9 @@ use autopilot::{Config, Promoter, ServerId, StablePromoter, Step};
 
 use super::cluster::Condition::{Failed, Healthy, Lagging, Left, Silent, Stale, Suspect, Unknown};
 use super::cluster::{Cluster, Kind, kinds};
-use super::promoters::{ProposeAll, Random};
+use super::promoters::{Random, propose_all};
 use super::{for_each_multiset, is_selected};
+use crate::support::promoters::proposing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerOverride {
@@ -138,7 +139,7 @@ fn overrides_and_swaps_keep_quorum() {
                     taken.append(&mut run_with_overrides(&cluster, &case, &StablePromoter));
                     if (number / stride).is_multiple_of(16) {
                         run_with_overrides(&cluster, &case, &Random(number as u64));
-                        run_with_overrides(&cluster, &case, &ProposeAll);
+                        run_with_overrides(&cluster, &case, &proposing(propose_all));
                     }
                 }
             });

@@ -6,37 +6,19 @@ use autopilot::promoter::DeadServers;
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState};
 
 /// Proposes to demote and to promote every server, and a leadership transfer.
-pub(super) struct ProposeAll;
-
-impl Promoter for ProposeAll {
-    fn name(&self) -> &str {
-        "propose-all"
+pub(super) fn propose_all(input: &PromoterInput<'_>) -> Changes {
+    let mut changes = demote_all(input);
+    for server in input.state.servers.keys() {
+        changes.promote(server, "test");
+        changes.transfer_to(server, "test");
     }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let mut changes = Changes::default();
-        for server in input.state.servers.keys() {
-            changes.demote(server, "test");
-            changes.promote(server, "test");
-        }
-        let last = input.state.servers.keys().next_back();
-        last.into_iter().for_each(|server| changes.transfer_to(server, "test"));
-        changes
-    }
+    changes
 }
 
-pub(super) struct DemoteAll;
-
-impl Promoter for DemoteAll {
-    fn name(&self) -> &str {
-        "demote-all"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let mut changes = Changes::default();
-        input.state.servers.keys().for_each(|server| changes.demote(server, "test"));
-        changes
-    }
+pub(super) fn demote_all(input: &PromoterInput<'_>) -> Changes {
+    let mut changes = Changes::default();
+    input.state.servers.keys().for_each(|server| changes.demote(server, "test"));
+    changes
 }
 
 /// Proposes pseudo-random changes from a seed, including unknown servers and duplicates.

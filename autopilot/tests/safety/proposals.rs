@@ -11,8 +11,11 @@ use autopilot::{Config, Promoter, ServerId, StablePromoter, Step};
 
 use super::cluster::Condition::{Failed, Healthy, Lagging, Left, Silent, Stale, Suspect, Unknown};
 use super::cluster::{Cluster, Condition, Kind, kinds};
-use super::promoters::{CHANGE_KINDS, ChangeKind, DemoteAll, ProposeAll, Random, RandomWithVetoes, Scripted};
+use super::promoters::{
+    CHANGE_KINDS, ChangeKind, Random, RandomWithVetoes, Scripted, demote_all, propose_all,
+};
 use super::{Sample, for_each_multiset};
+use crate::support::promoters::proposing;
 
 /// Checks up to `steps` steps. Returns the final configuration, and whether the cluster converged.
 fn run_steps(
@@ -34,6 +37,10 @@ fn run_steps(
         let view = &mut start.inputs.view;
         view.configuration = cluster.check(min_quorum, &view.configuration, &planned.step);
         taken.insert(planned.step.action());
+        // A transfer leaves these inputs unchanged, so every further round would repeat this one.
+        if planned.step.action() == Action::Transfer {
+            break;
+        }
     }
     (std::mem::replace(&mut start.inputs.view.configuration, first), converged)
 }
@@ -81,7 +88,7 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
     let one = number % (servers.len() + 1);
     let min_quorums = if servers.len() <= 4 { every } else { one..=one };
     for min_quorum in min_quorums {
-        for promoter in [&ProposeAll as &dyn Promoter, &DemoteAll, &Random(seed)] {
+        for promoter in [&proposing(propose_all) as &dyn Promoter, &proposing(demote_all), &Random(seed)] {
             run_steps(cluster, &mut start, min_quorum, promoter, steps, taken);
         }
         run_with_vetoes(cluster, &mut start, min_quorum, &RandomWithVetoes(seed));
@@ -121,13 +128,16 @@ fn run_with_vetoes(
             Step::Demote { .. } | Step::Transfer { .. } => {}
         }
         view.configuration = cluster.check(min_quorum, &view.configuration, &planned.step);
+        if planned.step.action() == Action::Transfer {
+            break;
+        }
     }
     start.inputs.view.configuration = first;
 }
 
 fn check_no_step_during_change(cluster: &Cluster<'_>, mut start: Situation) {
     let assert_no_step = |situation: &Situation, what: &str| {
-        for promoter in [&StablePromoter as &dyn Promoter, &ProposeAll] {
+        for promoter in [&StablePromoter as &dyn Promoter, &proposing(propose_all)] {
             let step = situation.round(promoter).plan.step;
             assert!(step.is_none(), "{step:?} while {what} in {cluster:?}");
         }
@@ -157,9 +167,11 @@ fn representatives(servers: &[Kind], of_each: usize) -> Vec<usize> {
     chosen
 }
 
+/// No pair begins with a transfer. `Changes` holds only one, so the pair would equal its reverse or its second half.
 fn pairs(candidates: &[usize]) -> impl Iterator<Item = Vec<(ChangeKind, usize)>> {
     let proposals = || candidates.iter().flat_map(|server| CHANGE_KINDS.map(|kind| (kind, *server)));
-    proposals().flat_map(move |first| proposals().map(move |second| vec![first, second]))
+    let firsts = proposals().filter(|(kind, _)| *kind != ChangeKind::Transfer);
+    firsts.flat_map(move |first| proposals().map(move |second| vec![first, second]))
 }
 
 /// Checks the clusters of up to seven servers whose leader is in this condition.

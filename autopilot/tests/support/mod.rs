@@ -1,15 +1,16 @@
-//! Fixtures shared by the tests.
+//! Shared fixtures: `rounds` for the pure core, `fakes` for the driver, and `servers` for real Raft servers.
 
 pub(crate) mod fakes;
+pub(crate) mod promoters;
 pub(crate) mod rounds;
-pub(crate) mod server;
+pub(crate) mod servers;
 
 use std::time::Duration;
 
-use autopilot::ServerId;
+use autopilot::{Autopilot, ServerId, Supervisor};
 use tokio::time::{sleep, timeout};
 
-/// How long a real-time test waits for something that must happen. Generous, because the machine may be busy.
+/// How long a test waits for something that must happen. Only a hang takes this long, even on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn id(text: &str) -> ServerId {
@@ -37,4 +38,13 @@ pub(crate) async fn poll<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> Opti
 pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let result = poll(async || condition().await.then_some(())).await;
     assert!(result.is_some(), "timed out waiting until {description}");
+}
+
+/// Waits until the supervisor has started autopilot.
+pub(crate) async fn first_run(supervisor: &Supervisor) -> Autopilot {
+    poll(async || supervisor.current()).await.expect("autopilot should start")
+}
+
+pub(crate) fn finding_codes(autopilot: &Autopilot) -> Vec<String> {
+    autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }

@@ -2,35 +2,38 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Mode, Round};
+use autopilot::core::{Conditions, Mode, Round};
+use autopilot::membership::DeadClass;
 use autopilot::plan::{Action, Decision};
 use autopilot::testing::Situation;
-use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter, Step};
+use autopilot::{Finding, Promoter, ServerState, StablePromoter, Step};
 
+use super::fakes::{address, members};
 use super::id;
 
 /// The default time between two rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) struct FixedPromoter(pub(crate) Changes);
-
-impl Promoter for FixedPromoter {
-    fn name(&self) -> &str {
-        "fixed"
-    }
-
-    fn changes(&self, _: &PromoterInput<'_>) -> Changes {
-        self.0.clone()
-    }
+/// Healthy [`members`] under the default rules. n1 leads.
+pub(crate) fn healthy(voters: usize, nonvoters: usize) -> Situation {
+    let followers = members(voters, nonvoters).into_iter().skip(1);
+    followers.fold(Situation::new("n1"), |it, server| it.member(server.id.as_str(), server.suffrage))
 }
 
-/// The healthy voters n1 (the leader), n2 and n3, under the default rules.
+/// Like [`healthy`], and the number of voters has been stable.
+pub(crate) fn stable(voters: usize, nonvoters: usize) -> Situation {
+    healthy(voters, nonvoters).with(|inputs| {
+        inputs.memory.stable_size = Some(voters);
+        inputs.memory.voters = voters;
+    })
+}
+
 pub(crate) fn three_voters() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3")
+    healthy(3, 0)
 }
 
 pub(crate) fn three_with_standby() -> Situation {
-    three_voters().nonvoter("n4")
+    healthy(3, 1)
 }
 
 /// Runs one round with the default promoter.
@@ -40,12 +43,45 @@ pub(crate) fn run(situation: &Situation) -> Round {
 
 /// The step planned with the default promoter.
 pub(crate) fn step(situation: &Situation) -> Option<Step> {
-    run(situation).plan.step.map(|planned| planned.step)
+    step_of(situation, &StablePromoter)
 }
 
-/// The step planned with `promoter`, as text. Empty if there is none.
-pub(crate) fn step_text(situation: &Situation, promoter: &dyn Promoter) -> String {
-    situation.round(promoter).plan.step.map(|planned| planned.step.to_string()).unwrap_or_default()
+pub(crate) fn step_of(situation: &Situation, promoter: &dyn Promoter) -> Option<Step> {
+    situation.round(promoter).plan.step.map(|planned| planned.step)
+}
+
+pub(crate) fn findings(situation: &Situation, promoter: &dyn Promoter) -> Vec<Finding> {
+    let round = situation.round(promoter);
+    Conditions::default().findings(&round.state, &round.plan)
+}
+
+// The results that `step` can have.
+
+pub(crate) fn promote(server: &str) -> Option<Step> {
+    Some(Step::Promote { id: id(server), address: address(server).into() })
+}
+
+pub(crate) fn demote(server: &str) -> Option<Step> {
+    Some(Step::Demote { id: id(server) })
+}
+
+pub(crate) fn transfer(server: &str) -> Option<Step> {
+    Some(Step::Transfer { id: id(server) })
+}
+
+pub(crate) fn remove_failed(voter: &str) -> Option<Step> {
+    Some(Step::Remove { id: id(voter), class: DeadClass::FailedVoter })
+}
+
+/// The standby is promoted, and the voter demoted.
+pub(crate) fn swap(voter: &str, standby: &str) -> Option<Step> {
+    Some(Step::Swap { id: id(standby), address: address(standby).into(), out: id(voter), class: None })
+}
+
+/// The standby is promoted, and the voter removed.
+pub(crate) fn swap_failed(voter: &str, standby: &str) -> Option<Step> {
+    let class = Some(DeadClass::FailedVoter);
+    Some(Step::Swap { id: id(standby), address: address(standby).into(), out: id(voter), class })
 }
 
 /// The round's decision about `action` on `server`. Panics if there is none.
