@@ -84,7 +84,7 @@ impl ApplicationIntegration for Inventory {
 async fn start(network: &MemoryNetwork, id: &str) -> Result<(Raft, Inventory, Supervisor), Box<dyn Error>> {
     let inventory = Inventory::default();
     let raft = Raft::builder(id, inventory.clone())
-        .config(raft::Config { election_timeout: Duration::from_secs(2), ..raft::Config::default() })
+        .config(raft::Config { election_timeout: Duration::from_secs(5), ..raft::Config::default() })
         .log_store(MemoryLog::new())
         .snapshots(MemorySnapshots::default())
         .transport(network.transport(format!("{id}:8300")))
@@ -92,7 +92,9 @@ async fn start(network: &MemoryNetwork, id: &str) -> Result<(Raft, Inventory, Su
         .await?;
     let autopilot =
         Autopilot::builder(raft.clone(), inventory.clone()).promoter(Policies::from(Zones::by("zone")));
-    let supervisor = supervise(raft.leadership(), autopilot.update_interval(Duration::from_millis(100)));
+    let interval = Duration::from_millis(200);
+    let supervisor =
+        supervise(raft.leadership(), autopilot.update_interval(interval).reconcile_interval(interval));
     Ok((raft, inventory, supervisor))
 }
 
@@ -103,7 +105,7 @@ async fn wait_for_state(
 ) -> Result<Autopilot, Box<dyn Error>> {
     let running =
         supervisor.changes().wait_for(Option::is_some).await?.clone().ok_or("autopilot is not running")?;
-    running.state_changes().wait_for(condition).await?;
+    tokio::time::timeout(Duration::from_secs(60), running.state_changes().wait_for(condition)).await??;
     Ok(running)
 }
 
@@ -125,10 +127,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     wait_for_state(&supervisor, |state| state.healthy && state.voters.len() == 3).await?;
 
     first.transfer_leadership(Some("n2".into())).await?;
-    let autopilot = wait_for_state(&next_supervisor, |state| state.healthy).await?;
+    let autopilot =
+        wait_for_state(&next_supervisor, |state| state.healthy && state.voters.len() == 3).await?;
     println!("n2 leads, voters: {:?}", autopilot.state().voters);
 
     second.linearizable_read().await?; // after this, the local copy is up to date
-    println!("zone of n4: {}", replica.0.lock().unwrap()["n4"]);
+    assert_eq!(replica.0.lock().unwrap()["n4"], "c");
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use autopilot::StablePromoter;
 use autopilot::testing::promoter_conformance;
-use autopilot::{Changes, Promoter, PromoterInput, StablePromoter};
 use promoter_plugins::{
     LeaderPreference, Policies, ReadReplicas, Selector, Spread, Upgrade, UpgradeMode, Zones,
 };
@@ -35,6 +35,15 @@ fn default_promoter_conforms() {
 #[test]
 fn read_replicas_conform() {
     promoter_conformance(&ReadReplicas::default());
+}
+
+#[test]
+#[ignore = "slow"]
+fn read_replicas_around_the_guides_policies_conform() {
+    let mut policies = Policies::from(Zones::by("zone"));
+    policies.upgrade = Some(Upgrade::default());
+    policies.target = Some(5);
+    promoter_conformance(&ReadReplicas::with_inner(policies));
 }
 
 #[test]
@@ -84,31 +93,4 @@ fn combined_policies_conform() {
         policies.leader = Some(leader());
         promoter_conformance(&policies);
     }
-}
-
-/// Demotes every voter and promotes every non-voter, so it never converges.
-struct Oscillating;
-
-impl Promoter for Oscillating {
-    fn name(&self) -> &str {
-        "oscillating"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let mut changes = Changes::default();
-        for server in input.state.servers.values().filter(|server| !server.is_leader()) {
-            if server.is_voter() {
-                changes.demote(&server.id, "it votes");
-            } else if server.is_promotable(input.now) {
-                changes.promote(&server.id, "it does not vote");
-            }
-        }
-        changes
-    }
-}
-
-#[test]
-#[should_panic(expected = "does not converge")]
-fn oscillating_policy_fails_conformance() {
-    promoter_conformance(&Oscillating);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use autopilot::promoter::{Configurable, PromoterMemory};
 use autopilot::testing::{Conformance, Situation};
-use autopilot::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, ServerState};
+use autopilot::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, Reason, ServerState};
 use promoter_plugins::{LeaderPreference, Policies, Selector, Zones};
 
 fn three_voters() -> Policies {
@@ -32,7 +32,7 @@ fn server_in_maintenance_gains_no_vote() {
     cluster.settle(&promoter);
     assert_eq!(cluster.voters(), ["n1", "n2", "n5"]);
     let blocked = cluster.state(&promoter).servers[&"n4".into()].blocked_by.clone().unwrap();
-    assert!(blocked.code() == "ineligible" && blocked.to_string().contains("kernel"), "{blocked}");
+    assert_eq!(blocked.reason, Reason::Ineligible { may_vote: false, rule: "kernel".into() });
 }
 
 #[test]
@@ -49,6 +49,15 @@ fn server_in_maintenance_keeps_its_vote_but_does_not_lead_even_if_preferred() {
 #[ignore = "slow"]
 fn maintenance_rule_conforms() {
     Conformance::new().tag("maintenance", ["", "", "disk"]).check(&with_maintenance(three_voters()));
+}
+
+#[test]
+fn spot_machines_lose_their_votes() {
+    let promoter = three_voters().restrict("spot", |server| !server.meta.contains_key("spot"));
+    Conformance::new().tag("spot", ["", "", "true"]).check(&promoter);
+    let mut cluster = cluster().meta("n1", "spot", "true").meta("n4", "spot", "true");
+    cluster.settle(&promoter);
+    assert_eq!(cluster.voters(), ["n2", "n3", "n5"]);
 }
 
 #[test]

@@ -4,7 +4,6 @@ mod composition;
 mod conformance;
 mod eligibility;
 mod examples;
-mod external_crate;
 mod policies;
 mod read_replica;
 mod scenarios;

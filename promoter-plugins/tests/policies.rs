@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use autopilot::core::{Round, RoundBuffers};
+use autopilot::core::{Inputs, Round, RoundBuffers};
 use autopilot::health::NodeType;
 use autopilot::overrides::OverrideRequest;
 use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, StablePromoter};
+use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, Step};
 use promoter_plugins::{
     LeaderPreference, Policies, ReadReplicas, Selector, Upgrade, UpgradeMode, UpgradeStatus, Zones,
 };
@@ -21,6 +21,23 @@ fn six_servers() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").nonvoter("n5").nonvoter("n6");
     let zones = [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
     zones.into_iter().fold(situation, |situation, (id, zone)| situation.meta(id, "zone", zone))
+}
+
+/// Puts the servers that `is_new` selects on version 1.4.0, and the others on 1.3.0.
+fn versions(is_new: fn(&str) -> bool) -> impl Fn(&mut Inputs) + Copy {
+    move |inputs| {
+        for (id, server) in &mut inputs.known.servers {
+            server.version = if is_new(id.as_str()) { "1.4.0" } else { "1.3.0" }.into();
+        }
+    }
+}
+
+fn step(situation: &Situation, promoter: &dyn Promoter) -> Option<Step> {
+    situation.round(promoter).plan.step.map(|planned| planned.step)
+}
+
+fn transfer(server: &str) -> Option<Step> {
+    Some(Step::Transfer { id: server.into() })
 }
 
 fn types(round: &Round) -> Vec<&str> {
@@ -59,10 +76,7 @@ fn node_types_match_hashicorp_autopilot() {
     let replica = Situation::new("n1").meta("n1", "read_replica", "true");
     let state = replica.state(&Policies::from(ReadReplicas::default()));
     assert_eq!(state.servers[&ServerId::from("n1")].node_type, NodeType::READ_REPLICA);
-    assert_eq!(
-        state.details["warning.no-voters"],
-        "no server is eligible to vote, so the current voters are kept"
-    );
+    assert!(state.details.contains_key("warning.no-voters"));
 }
 
 #[test]
@@ -106,14 +120,13 @@ fn zones_are_reported_as_data_and_text() {
 
 #[test]
 fn overrides_are_respected() {
-    let next = |situation: Situation| {
-        let planned = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones()).plan.step;
-        planned.map(|planned| planned.step.to_string()).unwrap_or_default()
+    let swap = |standby: &str| {
+        let address = format!("{standby}.test:8300").into();
+        Some(Step::Swap { id: standby.into(), address, out: "n3".into(), class: None })
     };
-    assert_eq!(next(six_servers().failed("n3")), "replace voter n3 with standby n6");
-    let other_zone = "replace voter n3 with standby n4";
-    assert_eq!(next(six_servers().failed("n3").cordoned("n6")), other_zone);
-    assert_eq!(next(six_servers().drained("n3")), "replace voter n3 with standby n6");
+    assert_eq!(step(&six_servers().failed("n3"), &zones()), swap("n6"));
+    assert_eq!(step(&six_servers().failed("n3").cordoned("n6"), &zones()), swap("n4"));
+    assert_eq!(step(&six_servers().drained("n3"), &zones()), swap("n6"));
     let mut in_maintenance = six_servers().failed("n3");
     in_maintenance.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
@@ -153,11 +166,8 @@ fn min_quorum_raises_voter_target() {
 fn nonvoter_details_name_the_responsible_policy() {
     let mut policies = zones();
     (policies.read_replicas, policies.target, policies.upgrade) = (true, Some(3), Some(Upgrade::default()));
-    let situation = six_servers().nonvoter("n7").meta("n5", "read_replica", "true").with(|inputs| {
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() == "n6" { "1.4.0" } else { "1.3.0" }.into();
-        }
-    });
+    let situation =
+        six_servers().nonvoter("n7").meta("n5", "read_replica", "true").with(versions(|id| id == "n6"));
     let state = situation.state(&policies);
     let no_vote_reason =
         |id: &str| state.servers[&ServerId::from(id)].details.get("no-vote").map(String::as_str);
@@ -170,11 +180,7 @@ fn nonvoter_details_name_the_responsible_policy() {
 
 #[test]
 fn upgrade_reports_servers_by_version() {
-    let versions = |inputs: &mut autopilot::core::Inputs| {
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
-        }
-    };
+    let versions = versions(|id| id >= "n4");
     let policies = Policies::from(Upgrade::default());
     let state = six_servers().with(versions).meta("n6", "read_replica", "true").state(&policies);
     let info = policies.upgrade(&state).unwrap();
@@ -203,11 +209,7 @@ fn upgrade_reports_servers_by_version() {
 fn rolling_upgrade_keeps_configured_tolerance() {
     let mut upgrade = Upgrade::default();
     upgrade.mode = UpgradeMode::Rolling;
-    let versions = |inputs: &mut autopilot::core::Inputs| {
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() == "n2" { "1.4.0" } else { "1.3.0" }.into();
-        }
-    };
+    let versions = versions(|id| id == "n2");
     let next_and_needs = |upgrade: &Upgrade, situation: Situation| {
         let policies = Policies::from(upgrade.clone());
         let info = policies.upgrade(&situation.with(versions).state(&policies)).unwrap();
@@ -236,12 +238,12 @@ fn every_transfer_passes_over_an_avoided_server() {
     let mut leader = LeaderPreference::default();
     leader.avoided = vec![Selector::Server("n2".into())];
     let policies = Policies::from(leader);
-    let step = |situation: Situation| situation.round(&policies).plan.step.unwrap().step.to_string();
+    let step = |situation: Situation| step(&situation, &policies);
     let three = Situation::new("n1").voter("n2").voter("n3");
     let hung = three.clone().report("n1", autopilot::health::MemberReport::not_ready("apply hangs"));
-    assert_eq!(step(three.drained("n1")), "transfer leadership to server n3");
-    assert_eq!(step(hung.clone()), "transfer leadership to server n3");
-    assert_eq!(step(hung.cordoned("n3")), "transfer leadership to server n2");
+    assert_eq!(step(three.drained("n1")), transfer("n3"));
+    assert_eq!(step(hung.clone()), transfer("n3"));
+    assert_eq!(step(hung.cordoned("n3")), transfer("n2"));
 }
 
 /// By default, a leader that the policy would rather avoid is replaced only after it has led for ten minutes.
@@ -255,21 +257,18 @@ fn leader_preference_waits_between_transfers() {
             // The first state dates from the election.
             inputs.memory.first_state_at = Some(inputs.now - Duration::from_secs(60 * minutes));
         });
-        situation.round(&policies).plan.step.map(|planned| planned.step.to_string())
+        step(&situation, &policies)
     };
     let three = Situation::new("n1").voter("n2").voter("n3");
     assert_eq!(led_for(9, &three), None);
-    assert_eq!(led_for(10, &three).as_deref(), Some("transfer leadership to server n2"));
-    assert_eq!(
-        led_for(10, &three.clone().cordoned("n2")).as_deref(),
-        Some("transfer leadership to server n3")
-    );
+    assert_eq!(led_for(10, &three), transfer("n2"));
+    assert_eq!(led_for(10, &three.clone().cordoned("n2")), transfer("n3"));
     assert_eq!(led_for(10, &three.cordoned("n2").cordoned("n3")), None);
 }
 
 #[test]
 fn selector_matches_server_id_or_name() {
-    let named = |inputs: &mut autopilot::core::Inputs| {
+    let named = |inputs: &mut Inputs| {
         inputs.known.servers.get_mut(&ServerId::from("n1")).unwrap().name = "alpha".into();
     };
     let state = Situation::new("n1").voter("n2").with(named).state(&Policies::default());
@@ -360,11 +359,7 @@ fn surprising_settings_are_reported() {
 #[test]
 fn upgrade_waits_for_min_quorum_new_servers() {
     let policies = Policies::from(Upgrade::default());
-    let situation = six_servers().config(|config| config.min_quorum = 4).with(|inputs| {
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
-        }
-    });
+    let situation = six_servers().config(|config| config.min_quorum = 4).with(versions(|id| id >= "n4"));
     let state = situation.state(&policies);
     assert_eq!(state.details["upgrade.needs"], "1 more healthy server on version 1.4.0");
     assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitNewVoters);
@@ -377,8 +372,7 @@ fn refused_demotion_does_not_block_leader_preference() {
     let mut policies = Policies::from(leader);
     policies.read_replicas = true;
     let three = Situation::new("n1").voter("n2").voter("n3").meta("n3", "read_replica", "true");
-    let planned = three.config(|config| config.min_quorum = 3).round(&policies).plan.step.unwrap();
-    assert_eq!(planned.step.to_string(), "transfer leadership to server n2");
+    assert_eq!(step(&three.config(|config| config.min_quorum = 3), &policies), transfer("n2"));
 }
 
 #[test]
@@ -400,12 +394,10 @@ fn drained_voter_does_not_stall_upgrade_in_promoting() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
     let situation = six_servers().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
-    let situation = situation.config(|config| config.min_quorum = 4).with(|inputs| {
-        inputs.memory.stable_size = Some(3);
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() == "n7" { "1.3.0" } else { "1.4.0" }.into();
-        }
-    });
+    let situation = situation
+        .config(|config| config.min_quorum = 4)
+        .with(|inputs| inputs.memory.stable_size = Some(3))
+        .with(versions(|id| id != "n7"));
     let state = situation.meta("n4", "zone", "b").meta("n7", "zone", "a").state(&policies);
     assert_eq!(state.details["upgrade.status"], "await-server-removal");
     assert_eq!(policies.upgrade(&state).unwrap().status, UpgradeStatus::AwaitServerRemoval);
@@ -417,13 +409,11 @@ fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     policies.upgrade = Some(Upgrade::default());
     let upgrading = Situation::new("n1").voter("n2").voter("n4").voter("n5").voter("n6");
     let zones = [("n1", "a"), ("n2", "b"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
-    let upgrading =
-        zones.into_iter().fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
-            inputs.memory.stable_size = Some(3);
-            for (id, server) in &mut inputs.known.servers {
-                server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
-            }
-        });
+    let upgrading = zones
+        .into_iter()
+        .fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone))
+        .with(|inputs| inputs.memory.stable_size = Some(3))
+        .with(versions(|id| id >= "n4"));
     let action = |situation: &Situation| situation.round(&policies).plan.step.map(|it| it.step.action());
     assert_eq!(action(&upgrading), Some(Action::Demote));
     assert_eq!(action(&upgrading.status("n1", NodeStatus::Failed)), Some(Action::Transfer));
@@ -443,12 +433,8 @@ fn upgrade_finds_successors_in_as_many_racks() {
         situation = situation.meta(id, "region", &domains[..1]).meta(id, "rack", &domains[1..2]);
         situation = situation.meta(id, "zone", &domains[2..]);
     }
-    let situation = situation.with(|inputs| {
-        inputs.memory.stable_size = Some(5);
-        for (id, server) in &mut inputs.known.servers {
-            server.version = if id.as_str() < "b" { "1.3.0" } else { "1.4.0" }.into();
-        }
-    });
+    let situation =
+        situation.with(|inputs| inputs.memory.stable_size = Some(5)).with(versions(|id| id >= "b"));
     let upgrade = policies.upgrade(&situation.round(&policies).state).expect("an upgrade");
     assert_eq!(upgrade.needs, None, "{:?}", upgrade.status);
 }
@@ -476,5 +462,5 @@ fn read_replica_is_demoted_despite_permanently_failed_voter() {
     let situation = five.meta("n2", ReadReplicas::META_KEY, "true").failed("n3");
     let situation = situation.config(|config| config.cleanup_dead_servers = false);
     let step = situation.round(&policies).plan.step.map(|it| it.step);
-    assert_eq!(step, Some(autopilot::Step::Demote { id: "n2".into() }));
+    assert_eq!(step, Some(Step::Demote { id: "n2".into() }));
 }

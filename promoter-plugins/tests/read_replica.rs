@@ -35,8 +35,9 @@ fn read_replica_is_never_promoted() {
     assert_eq!(replica.node_type, NodeType::READ_REPLICA);
     assert!(!policy().may_vote(replica));
     let blocked = replica.blocked_by.as_ref().unwrap();
-    assert_eq!(blocked.code(), "never-votes");
-    assert_eq!(blocked.to_string(), "not eligible to vote (node type read-replica)");
+    assert!(
+        matches!(&blocked.reason, Reason::NeverVotes { node_type, .. } if *node_type == replica.node_type)
+    );
     assert_eq!(state.servers[&ServerId::from("n5")].node_type, NodeType::VOTER);
 }
 

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Gathered, Mode, Performed, Round, Run};
+use autopilot::core::{Gathered, Mode, Performed, Round, RoundBuffers, Run};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
+use autopilot::plan::Decision;
 use autopilot::testing::Situation;
 use autopilot::{
     Capabilities, ClusterView, Config, KnownServer, NodeStatus, Overrides, Server, ServerId, Step, Time,
@@ -32,8 +33,9 @@ pub(crate) struct SimCluster {
     pub(crate) capabilities: Capabilities,
     /// The servers that were healthy in the last round.
     pub(crate) healthy: BTreeSet<ServerId>,
-    /// The state details and decision reasons reported since the scenario's last event.
-    pub(crate) messages: BTreeSet<String>,
+    /// The state details and the decisions of each round since the scenario's last event.
+    pub(crate) reported: Vec<(BTreeMap<String, String>, Vec<Decision>)>,
+    buffers: RoundBuffers,
     /// The phase of the upgrade, if any.
     pub(crate) status: Option<String>,
 }
@@ -66,7 +68,8 @@ impl SimCluster {
             all_servers,
             capabilities: Capabilities::default(),
             healthy: BTreeSet::new(),
-            messages: BTreeSet::new(),
+            reported: Vec::new(),
+            buffers: RoundBuffers::default(),
             status: None,
         };
         servers.iter().for_each(|line| cluster.set_tags(&id(line).as_str().into(), line));
@@ -98,13 +101,14 @@ impl SimCluster {
             hand: Overrides::default(),
             reconciliation_enabled: true,
         };
-        let round = Round::run(&self.run.inputs(self.now, Mode::Reconcile, gathered), &self.policies);
+        let inputs = self.run.inputs(self.now, Mode::Reconcile, gathered);
+        let mut round = Round::run_with(&inputs, &self.policies, &mut self.buffers);
         self.run.memory = round.memory;
         self.status = round.state.details.get("upgrade.status").cloned();
         let healthy = round.state.servers.values().filter(|server| server.health.healthy);
         self.healthy = healthy.map(|server| server.id.clone()).collect();
-        self.messages.extend(round.state.details.into_values());
-        self.messages.extend(round.plan.decisions.iter().map(|decision| decision.reason.to_string()));
+        self.reported.push((std::mem::take(&mut round.state.details), round.plan.decisions));
+        self.buffers = RoundBuffers { state: round.state, memory: inputs.memory };
         let Some(planned) = round.plan.step else { return false };
         let (at, term, by, why) = (self.now, self.view.term, &Actor::AUTOPILOT, &planned.reason);
         let performed = Performed { at, term, by, why, index: None, incarnation: None };
@@ -119,7 +123,7 @@ impl SimCluster {
                 assert!(
                     self.tolerance() >= before.min(min_tolerance),
                     "{step} drops the failure tolerance to zero: {:#?}",
-                    self.messages
+                    self.messages()
                 );
                 self.known.retain(|id, server| {
                     server.node_status == NodeStatus::Alive || self.view.configuration.server(id).is_some()
@@ -127,6 +131,13 @@ impl SimCluster {
             }
         }
         true
+    }
+
+    /// What was reported, as text.
+    pub(crate) fn messages(&self) -> BTreeSet<String> {
+        let details = self.reported.iter().flat_map(|(details, _)| details.values().cloned());
+        let decisions = self.reported.iter().flat_map(|(_, decisions)| decisions);
+        details.chain(decisions.map(|decision| decision.reason.to_string())).collect()
     }
 
     pub(crate) fn is_up(&self, id: &ServerId) -> bool {
@@ -195,7 +206,7 @@ impl SimCluster {
         assert!(
             last < CONVERGENCE_ROUNDS - QUIET_ROUNDS,
             "{location}: did not converge: {:#?}",
-            self.messages
+            self.messages()
         );
     }
 }

@@ -42,7 +42,7 @@ impl SimCluster {
     /// a tag such as `version=1.4.0`, or empty for no change. A voter fails only if the quorum survives that.
     fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {
         for event in 0..EVENTS {
-            self.messages.clear();
+            self.reported.clear();
             if event == upgrade_at {
                 ["n7", "n8", "n9"].iter().for_each(|id| self.start_server(&ServerId::from(*id), new_version));
             }
@@ -80,13 +80,13 @@ fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&SimCluste
         cluster.capabilities.atomic = seed % 2 == 0;
         cluster.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
         cluster.recover();
-        cluster.messages.clear();
-        assert!(!cluster.round(), "seed {seed}: did not converge: {:#?}", cluster.messages);
+        cluster.reported.clear();
+        assert!(!cluster.round(), "seed {seed}: did not converge: {:#?}", cluster.messages());
         assert!(
             is_expected(&cluster),
             "seed {seed}: unexpected voters {:?}: {:#?}",
             cluster.voters(),
-            cluster.messages
+            cluster.messages()
         );
     }
 }
@@ -129,9 +129,9 @@ fn restart_on_new_version_keeps_voters() {
         for number in (1..=servers).rev() {
             let id = ServerId::from(format!("n{number}"));
             cluster.fail(&id);
-            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages));
+            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages()));
             cluster.start_server(&id, "version=1.4.0");
-            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages));
+            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages()));
         }
     }
 }

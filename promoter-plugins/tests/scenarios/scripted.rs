@@ -29,9 +29,9 @@ impl SimCluster {
             }
             "wait" => self.now = self.now + Duration::from_secs(rest.parse().expect("seconds")),
             "step" => assert!((0..CONVERGENCE_ROUNDS).any(|_| self.round()), "{location}: no step was taken"),
-            "votes" => assert_eq!(self.voters(), words, "{location}: {:#?}", self.messages),
-            "leads" => assert_eq!(self.view.id.as_str(), rest, "{location}: {:#?}", self.messages),
-            "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{location}: {:#?}", self.messages),
+            "votes" => assert_eq!(self.voters(), words, "{location}: {:#?}", self.messages()),
+            "leads" => assert_eq!(self.view.id.as_str(), rest, "{location}: {:#?}", self.messages()),
+            "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{location}: {:#?}", self.messages()),
             "target-version" | "halted-version" => {
                 let upgrade = self.policies.upgrade.as_mut().expect("an upgrade policy");
                 let setting = if first == "target-version" {
@@ -43,13 +43,13 @@ impl SimCluster {
             }
             "says" => {
                 assert!(
-                    self.messages.iter().any(|message| message.contains(rest)),
+                    self.messages().iter().any(|message| message.contains(rest)),
                     "{location}: not in {:#?}",
-                    self.messages
+                    self.messages()
                 );
             }
             _ => {
-                self.messages.clear();
+                self.reported.clear();
                 let id = ServerId::from(first);
                 match words.first() {
                     Some(&"fails") => self.fail(&id),
