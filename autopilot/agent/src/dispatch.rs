@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use autopilot_node::config::redact_usage_error;
 use autopilot_node::process;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
@@ -78,11 +79,11 @@ enum Command {
 pub fn command_line() -> ExitCode {
     // Consul's flag spelling is accepted.
     let args = process::go_flags(std::env::args_os(), &mut CommandLine::command());
-    let matches =
-        CommandLine::command().mut_subcommand("agent", process::with_environment).get_matches_from(args);
+    let parser = CommandLine::command().mut_subcommand("agent", process::with_environment);
+    let parsed =
+        parser.try_get_matches_from(args).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let palette = Palette::for_stdout();
-    let outcome = match &CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command
-    {
+    let outcome = match &parsed.unwrap_or_else(|error| redact_usage_error(error).exit()).command {
         Command::Agent(args) => return crate::agent::builder().run(args),
         Command::Dev(args) => return dev::run(args),
         Command::Watch(command) => return watch::run(command),

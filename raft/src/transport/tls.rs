@@ -32,7 +32,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_types::ServerId;
+use raft_types::{ServerId, redact};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -40,7 +40,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use self::rustls::client::danger::HandshakeSignatureValid;
 use self::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use self::rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use self::rustls::pki_types::pem::PemObject;
+use self::rustls::pki_types::pem::{self, PemObject};
 use self::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use self::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use self::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
@@ -466,13 +466,13 @@ impl MutualTls {
 /// [`TlsError::Unreadable`], [`TlsError::NoKey`], [`TlsError::EncryptedKey`], [`TlsError::UnsupportedKey`].
 pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsError> {
     let path = path.as_ref();
-    let pem = read(path)?;
+    let pem = read(path, "key file")?;
     let text = String::from_utf8_lossy(&pem);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(TlsError::EncryptedKey { path: path.to_owned() });
     }
     let key = PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|cause| TlsError::NoKey { path: path.to_owned(), cause })?;
+        .map_err(|cause| TlsError::NoKey { path: path.to_owned(), cause: without_input(cause) })?;
     match crypto_provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
         Err(_) => Err(TlsError::UnsupportedKey { path: path.to_owned() }),
@@ -491,8 +491,28 @@ pub fn read_ca_certificates(path: impl AsRef<Path>) -> Result<RootCertStore, Tls
     Ok(roots)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |cause| TlsError::Unreadable { path: path.to_owned(), cause };
+/// Removes the input that the PEM parser quotes. In a file without line breaks, that is the whole key.
+fn without_input(error: pem::Error) -> pem::Error {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => pem::Error::MissingSectionEnd { end_marker: Vec::new() },
+        pem::Error::IllegalSectionStart { .. } => pem::Error::IllegalSectionStart { line: Vec::new() },
+        pem::Error::Base64Decode(_) => pem::Error::Base64Decode("the file is damaged".to_owned()),
+        error => error,
+    }
+}
+
+fn describe(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "the file is truncated or has lost its line breaks; BEGIN and END must each be on a line of their own"
+                .to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
+fn read(path: &Path, kind: &str) -> Result<Vec<u8>, TlsError> {
+    let unreadable = |cause| TlsError::Unreadable { path: redact::file(path, kind), cause };
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(unreadable)?;
     file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
@@ -513,39 +533,40 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// [`TlsError::Unreadable`], [`TlsError::NoCertificate`].
 pub fn read_certificates(path: impl AsRef<Path>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let path = path.as_ref();
-    let none = |cause| TlsError::NoCertificate { path: path.to_owned(), cause };
-    let bytes = read(path)?;
+    let none = |cause| TlsError::NoCertificate { path: path.to_owned(), cause: without_input(cause) };
+    let bytes = read(path, "certificate file")?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&bytes).collect::<Result<_, _>>().map_err(none)?;
-    if found.is_empty() { Err(none(rustls::pki_types::pem::Error::NoItemsFound)) } else { Ok(found) }
+    if found.is_empty() { Err(none(pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 
-/// An error loading certificates or keys. Nothing was started; the files need to be fixed.
+/// An error loading certificates or keys. Nothing was started; the files need to be fixed. It never holds
+/// the contents of a file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read or exceeds 1 MiB.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
-        /// The PEM file that could not be read.
+        /// The PEM file that could not be read, or a placeholder if the value may be a key instead of a path.
         path: PathBuf,
         /// The cause. It is part of the message, so it is not also returned as the error's source.
         cause: io::Error,
     },
     /// A file contains no valid certificate.
-    #[error("no certificate in {}: {cause}", path.display())]
+    #[error("no certificate in {}: {}", path.display(), describe(cause))]
     NoCertificate {
         /// The file that should hold the certificate.
         path: PathBuf,
         /// The cause, included in the message.
-        cause: rustls::pki_types::pem::Error,
+        cause: pem::Error,
     },
     /// A file contains no valid private key.
-    #[error("no private key in {}: {cause}", path.display())]
+    #[error("no private key in {}: {}", path.display(), describe(cause))]
     NoKey {
         /// The file that should hold the key.
         path: PathBuf,
         /// The cause, included in the message.
-        cause: rustls::pki_types::pem::Error,
+        cause: pem::Error,
     },
     /// The private key is protected by a passphrase.
     #[error("the key in {0} is encrypted; decrypt it with: openssl pkey -in {0} -out plain-key.pem", path.display())]

@@ -44,3 +44,22 @@ fn unusable_file_error_names_path_and_reason() {
     let unreadable = load_error(&large, key, ca);
     assert!(unreadable.to_string().contains("larger than 1048576 bytes"), "{unreadable}");
 }
+
+#[test]
+fn errors_never_hold_the_key() {
+    let issuer = TestCa::new();
+    let files = issuer.issue(&["one.example"]);
+    let pem = fs::read_to_string(&files.key).unwrap();
+    let line = pem.lines().nth(1).unwrap();
+    let bytes = format!("{:?}", line.as_bytes());
+    let one_line = files.ca.with_file_name("one-line.pem");
+    for ending in ["", "x"] {
+        fs::write(&one_line, pem.replace('\n', " ") + ending).unwrap();
+        for path in [&one_line, Path::new(&pem)] {
+            for error in [load_error(&files.certificate, path, &files.ca), load_error(path, path, path)] {
+                let text = format!("{error} {error:?}");
+                assert!(!text.contains(line) && !text.contains(bytes.trim_matches(['[', ']'])), "{text}");
+            }
+        }
+    }
+}

@@ -9,6 +9,8 @@ mod cluster;
 mod configuration;
 mod deprecated;
 mod ids;
+#[doc(hidden)]
+pub mod redact;
 mod time;
 
 #[cfg(feature = "clock")]

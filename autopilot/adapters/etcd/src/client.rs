@@ -158,6 +158,8 @@ impl MemberClient {
             None,
             WRITE_TIMEOUT,
         );
+        // The name may have been given as `NAME:PASSWORD`.
+        let name = name.split(':').next().unwrap_or_default();
         let response =
             response.map_err(|error| CallError::Login(format!("cannot log in as {name}: {error}")))?;
         let token = response["token"].as_str().unwrap_or_default().to_owned();

@@ -22,7 +22,7 @@ pub enum OptionsError {
     /// A certificate or key cannot be used.
     #[error("cannot use {}: {problem}", .file.display())]
     File {
-        /// The path of the file.
+        /// The path of the file, or a placeholder if the value may be a secret.
         file: PathBuf,
         /// What is wrong with it.
         problem: String,

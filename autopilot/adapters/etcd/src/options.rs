@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::redact;
 use tokio_rustls::rustls::Error as TlsError;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
@@ -17,6 +18,9 @@ use crate::error::OptionsError;
 /// Before OpenSSL 3.2, `openssl x509 -req` issues version 1 unless there is an extension. rustls rejects that.
 const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; issue it again with an extension: \
                                `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth) ...`";
+
+const MALFORMED_PEM: &str =
+    "the file is damaged or has lost its line breaks; BEGIN and END must each be on a line of their own";
 
 /// Connection options for etcd: endpoints, TLS and authentication. Start with [`Options::new`].
 #[derive(Clone)]
@@ -99,7 +103,8 @@ impl Options {
         let (Some((name, _)), Some(file)) = (&self.user, &self.password_file) else {
             return Ok(self.user.clone());
         };
-        let text = String::from_utf8(read(file)?).map_err(|_| unusable(file, &"it is not UTF-8"))?;
+        let text = String::from_utf8(read(file, "password file")?)
+            .map_err(|_| unusable(file, &"it is not UTF-8"))?;
         Ok(Some((name.clone(), text.trim_end_matches(['\r', '\n']).to_owned())))
     }
 
@@ -131,11 +136,12 @@ fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
-    OptionsError::File { file: file.to_owned(), problem: problem.to_string() }
+    OptionsError::File { file: redact::file(file, "file"), problem: problem.to_string() }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, OptionsError> {
-    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error))?;
+fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
+    let bytes = std::fs::read(file)
+        .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })?;
     if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return Err(unusable(file, &"it is UTF-16; save it as UTF-8"));
     }
@@ -144,8 +150,9 @@ fn read(file: &Path) -> Result<Vec<u8>, OptionsError> {
 
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {
     let mut found = Vec::new();
-    for item in parse_pem(&read(file)?) {
-        if let PemItem::Certificate(certificate) = item.map_err(|error| unusable(file, &error))? {
+    for item in parse_pem(&read(file, "certificate file")?) {
+        // The parser's error quotes the offending line, which can be a whole key.
+        if let PemItem::Certificate(certificate) = item.map_err(|_| unusable(file, &MALFORMED_PEM))? {
             found.push(certificate);
         }
     }
@@ -154,8 +161,8 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> 
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let private_key =
-        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"no PEM private key found"))?;
+    let private_key = PrivateKey::from_pem(&read(key, "key file")?)
+        .map_err(|_| unusable(key, &"no PEM private key found"))?;
     // Check the key now. The HTTP client would fail only on its first request.
     let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|error| unusable(key, &error))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(

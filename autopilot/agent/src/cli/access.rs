@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot::redact;
 use autopilot_node::security::Secret;
 use autopilot_operator::typed::{self, read_text};
 use clap::Args;
@@ -110,15 +111,15 @@ pub(crate) struct FileError {
 }
 
 fn file_error(file: &Path, problem: &str) -> FileError {
-    FileError { file: file.to_owned(), problem: problem.to_owned() }
+    FileError { file: redact::file(file, "file"), problem: problem.to_owned() }
 }
 
-fn read(file: &Path) -> Result<String, FileError> {
-    read_text(file).map_err(|error| file_error(file, &error.to_string()))
+fn read(file: &Path, kind: &str) -> Result<String, FileError> {
+    read_text(file).map_err(|error| FileError { file: redact::file(file, kind), problem: error.to_string() })
 }
 
 fn read_token(file: &Path) -> Result<Secret, FileError> {
-    let text = read(file)?;
+    let text = read(file, "token file")?;
     match typed::plain(&text) {
         "" => Err(file_error(file, "it is empty")),
         token => Ok(Secret::new(token)),
@@ -127,7 +128,7 @@ fn read_token(file: &Path) -> Result<Secret, FileError> {
 
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
-    let pem = read(file)?;
+    let pem = read(file, "certificate file")?;
     let certificates = parse_pem(pem.as_bytes()).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,
@@ -141,7 +142,7 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
 }
 
 fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
-    let private_key = PrivateKey::from_pem(read(key)?.as_bytes())
+    let private_key = PrivateKey::from_pem(read(key, "key file")?.as_bytes())
         .map_err(|_| file_error(key, "it contains no PEM private key"))?;
     Ok(ClientCert::new_with_certs(&certificates(certificate)?, private_key))
 }

@@ -70,9 +70,11 @@ impl RaftTls {
     /// Parses `name` as a TLS server name.
     pub(crate) fn server_name(&self) -> Result<Option<ServerName<'static>>, ConfigError> {
         let Some(name) = &self.name else { return Ok(None) };
-        ServerName::try_from(name.clone()).map(Some).map_err(|_| ConfigError::Value {
-            key: "raft.tls_name",
-            message: format!("{name:?} is neither a DNS name nor an IP address"),
+        ServerName::try_from(name.clone()).map(Some).map_err(|_| {
+            ConfigError::quoting(
+                "raft.tls_name",
+                &format!("{name:?} is neither a DNS name nor an IP address"),
+            )
         })
     }
 }
@@ -285,9 +287,9 @@ impl AgentConfig {
     /// Returns the join addresses as `host:port`.
     pub(crate) fn targets(&self) -> Result<Vec<String>, ConfigError> {
         let targets = self.join.iter().map(|text| {
-            address::gossip(text).map_err(|(part, error)| ConfigError::Value {
-                key: "join",
-                message: format!("{part:?}: {error}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}"),
+            address::gossip(text).map_err(|(part, error)| {
+                let message = format!("{part:?}: {error}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}");
+                ConfigError::quoting("join", &message)
             })
         });
         Ok(targets.collect::<Result<Vec<_>, _>>()?.concat())

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use autopilot::redact;
 use thiserror::Error;
 
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -13,7 +14,7 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {cause}", .path.display())]
     Unreadable {
-        /// The path that was given for the file.
+        /// The path that was given for the file, or a placeholder if the value may be a secret.
         path: PathBuf,
         /// The I/O error. Included in the message, so not exposed as a source.
         cause: std::io::Error,
@@ -46,4 +47,24 @@ pub enum ConfigError {
         /// The problem and its remedy.
         message: String,
     },
+}
+
+impl ConfigError {
+    /// Creates an error whose message quotes a value, which may be a misplaced secret.
+    pub(super) fn quoting(key: &'static str, message: &str) -> Self {
+        Self::Value { key, message: redact::text(message) }
+    }
+}
+
+/// Removes keys and tokens from a usage error, which quotes the offending argument. Help texts are unchanged.
+#[cfg(feature = "cli")]
+#[must_use]
+pub fn redact_usage_error(error: clap::Error) -> clap::Error {
+    let message = error.render().to_string();
+    let redacted = redact::text(&message);
+    if !error.use_stderr() || redacted == message {
+        return error;
+    }
+    let advice = "An argument is hidden because it may be a secret. Pass keys and tokens as paths of files.";
+    clap::Error::raw(error.kind(), format!("{}{advice}\n", redacted.trim_start_matches("error: ")))
 }

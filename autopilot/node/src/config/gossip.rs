@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use autopilot::redact;
 use autopilot_operator::typed::read_text;
 use serde::Deserialize;
 use serde::de::Error;
@@ -76,6 +77,7 @@ impl GossipSection {
             (None, Some(file)) => match read_text(&file) {
                 Ok(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Key::parse).collect(),
                 Err(error) => {
+                    let file = redact::file(&file, "keys file");
                     return invalid("gossip.keys_file", format!("cannot read {}: {error}", file.display()));
                 }
             },

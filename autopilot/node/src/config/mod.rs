@@ -24,6 +24,8 @@ pub use autopilot_operator::duration::Span;
 pub use autopilot_operator::settings::PromoterKind;
 pub(crate) use backup::BackupConfig;
 pub use error::ConfigError;
+#[cfg(feature = "cli")]
+pub use error::redact_usage_error;
 pub(crate) use layers::Layer;
 #[cfg(feature = "cli")]
 pub(crate) use layers::SetupArgs;

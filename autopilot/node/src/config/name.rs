@@ -14,5 +14,5 @@ pub(super) fn check_name(key: &'static str, name: &str) -> Result<(), ConfigErro
     } else {
         return Ok(());
     };
-    Err(ConfigError::Value { key, message })
+    Err(ConfigError::quoting(key, &message))
 }

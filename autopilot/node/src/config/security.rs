@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot::redact;
 use autopilot_operator::typed::read_text;
 use raft::transport::tls::rustls::pki_types::ServerName;
 use serde::Deserialize;
@@ -188,7 +189,8 @@ impl TlsSection {
         };
         let name = name.unwrap_or_else(|| SERVER_NAME.to_owned());
         let Ok(name) = ServerName::try_from(name.clone()) else {
-            return invalid("tls.name", format!("{name:?} is neither a DNS name nor an IP address"));
+            let message = format!("{name:?} is neither a DNS name nor an IP address");
+            return Err(ConfigError::quoting("tls.name", &message));
         };
         let (optional, verify_clients) = (optional.unwrap_or(false), verify_clients.unwrap_or(false));
         if optional && verify_clients {
@@ -207,16 +209,18 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     for entry in entries {
         let TokenEntry { name, hash, file, read, write, operate } = entry;
         let permissions = Permissions { read, write, operate, server: file.is_some() };
+        // The name may be the token itself, put there by mistake.
+        let shown = redact::text(&name);
         if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
             return invalid(
                 "token.name",
-                format!("{name:?} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"),
+                format!("{shown:?} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"),
             );
         }
         if tokens.known.iter().any(|token| token.name == name)
             || (name == ANONYMOUS && tokens.anonymous.is_some())
         {
-            return invalid("token.name", format!("duplicate token name {name:?}; rename one of them"));
+            return invalid("token.name", format!("duplicate token name {shown:?}; rename one of them"));
         }
         if name == ANONYMOUS {
             if hash.is_some() || file.is_some() {
@@ -231,21 +235,23 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
             continue;
         }
         let hash = match (hash, file) {
-            (Some(hash), None) => parse_hash(&name, &hash)?,
+            (Some(hash), None) => parse_hash(&shown, &hash)?,
             (None, Some(file)) if tokens.server_token.is_none() => {
                 tokens.server_token.insert(read_token(&file)?).hash()
             }
             (None, None) => {
                 return invalid(
                     "token.hash",
-                    format!("is missing for {name:?}; create a token and its hash with: autopilot token new"),
+                    format!(
+                        "is missing for {shown:?}; create a token and its hash with: autopilot token new"
+                    ),
                 );
             }
             (_, Some(_)) => {
                 return invalid(
                     "token.file",
                     format!(
-                        "{name:?} needs a hash instead of a file; only the server token has a file, and it has no hash"
+                        "{shown:?} needs a hash instead of a file; only the server token has a file, and it has no hash"
                     ),
                 );
             }
@@ -253,7 +259,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
         if tokens.known.iter().any(|token| token.hash == hash) {
             return invalid(
                 "token.hash",
-                format!("{name:?} has the same hash as another token; remove one of them"),
+                format!("{shown:?} has the same hash as another token; remove one of them"),
             );
         }
         tokens.known.push(Token { name, hash, permissions });
@@ -277,7 +283,10 @@ fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     let text = read_text(file);
     let text = match &text {
         Ok(text) => text.trim(),
-        Err(error) => return invalid("token.file", format!("cannot read {}: {error}", file.display())),
+        Err(error) => {
+            let file = redact::file(file, "token file");
+            return invalid("token.file", format!("cannot read {}: {error}", file.display()));
+        }
     };
     if text.len() < 32 || !text.chars().all(|c| c.is_ascii_graphic()) {
         return invalid(

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::redact;
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use autopilot_operator::typed::read_text;
@@ -244,7 +245,7 @@ pub struct RaftSection {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigError> {
-    let unreadable = |cause| ConfigError::Unreadable { path: path.to_owned(), cause };
+    let unreadable = |cause| ConfigError::Unreadable { path: redact::file(path, "file"), cause };
     if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge { path: path.to_owned() });
     }
@@ -272,15 +273,15 @@ fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigEr
         let start = error.span().map_or(0, |span| span.start).min(text.len());
         let line = text[..start].matches('\n').count();
         let key = text.lines().nth(line).and_then(|l| l.split_once('=')).map(|(key, _)| key.trim());
-        // A quoted secret can contain `=` too; never print it as a key.
-        let key = key.filter(|key| !key.contains(['"', '\'']));
+        // A line of base64 can contain `=` too; never print it as a key.
+        let key = key.filter(|key| key.chars().all(|c| c.is_ascii_lowercase() || "_-.".contains(c)));
         let mut message = error.message().replace('\n', " ");
         ExtraFile::complete_expected_keys(&mut message);
         let message = match key {
             Some(key) if !message.contains(key) => format!("{key}: {message}"),
             _ => message,
         };
-        ConfigError::File { path: path.to_owned(), line: line + 1, message }
+        ConfigError::File { path: path.to_owned(), line: line + 1, message: redact::text(&message) }
     })
 }
 

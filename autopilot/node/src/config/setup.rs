@@ -39,7 +39,7 @@ impl Setup {
         use clap::{Args, Command, FromArgMatches};
 
         let command = SetupArgs::augment_args(Command::new("agent").no_binary_name(true));
-        let matches = command.try_get_matches_from(args)?;
+        let matches = command.try_get_matches_from(args).map_err(super::error::redact_usage_error)?;
         Self::load(vec![Layer::Arguments(SetupArgs::from_arg_matches(&matches)?.into())])
     }
 

@@ -18,7 +18,7 @@ pub use self::go_flags::go_flags;
 pub use self::logging::Log;
 use crate::application::Application;
 use crate::builder::Builder;
-use crate::config::{AgentConfig, ConfigError, Layer, Setup, SetupArgs};
+use crate::config::{AgentConfig, ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
 use crate::node::Node;
 use crate::server::reload;
 
@@ -123,7 +123,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let args = go_flags(std::env::args_os(), &mut command.clone());
         let args =
             command.try_get_matches_from_mut(args).and_then(|matches| Args::from_arg_matches(&matches));
-        self.run(&args.unwrap_or_else(|error| error.exit()))
+        self.run(&args.unwrap_or_else(|error| redact_usage_error(error).exit()))
     }
 
     /// Release 0.1.0 ignored the builder's data directory here, so the data may be in the default one. A server must

@@ -10,12 +10,13 @@ mod openssl;
 mod permissions;
 mod reloads;
 mod renewal;
+mod secrets;
 mod unauthenticated;
 
 use std::path::PathBuf;
 use std::process::Command;
 
-use live_tests::agent::{binary, relax_timeouts, run};
+use live_tests::agent::{binary, run};
 use live_tests::http::Access;
 use live_tests::{Agent, Cluster};
 use tempfile::TempDir;
@@ -82,7 +83,6 @@ impl Credentials {
 
     /// Enables TLS and tokens on a server that has not started yet.
     fn secure(&self, agent: &mut Agent) {
-        relax_timeouts(agent);
         agent.flags.extend(self.tls_flags(&agent.name));
         agent.flags.extend(["--config".to_owned(), self.file("agent.toml")]);
         agent.access = self.access("ops");
@@ -97,7 +97,6 @@ impl Credentials {
 /// Starts three servers with tokens but without TLS.
 fn start_cluster_without_tls(credentials: &Credentials) -> Cluster {
     Cluster::start_with(3, |_, agent| {
-        relax_timeouts(agent);
         agent.flags.extend(["--config".to_owned(), credentials.file("agent.toml")]);
         agent.access.token = Some(credentials.token("ops"));
     })

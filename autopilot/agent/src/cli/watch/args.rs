@@ -30,6 +30,7 @@ pub(crate) struct EtcdArgs {
         long,
         value_name = "URL",
         env = unless_empty("ETCDCTL_ENDPOINTS"),
+        hide_env_values = true,
         value_delimiter = ',',
         default_value = "127.0.0.1:2379"
     )]
@@ -55,13 +56,13 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "IP:PORT")]
     pub(super) metrics_addr: Option<SocketAddr>,
     /// CA certificate (PEM) to verify the members with; enables HTTPS
-    #[arg(long, alias = "ca-file", value_name = "FILE", env = unless_empty("ETCDCTL_CACERT"))]
+    #[arg(long, alias = "ca-file", value_name = "FILE", env = unless_empty("ETCDCTL_CACERT"), hide_env_values = true)]
     cacert: Option<PathBuf>,
     /// Client certificate (PEM) for mTLS
-    #[arg(long, alias = "client-cert", value_name = "FILE", env = unless_empty("ETCDCTL_CERT"), requires_all = ["key", "cacert"])]
+    #[arg(long, alias = "client-cert", value_name = "FILE", env = unless_empty("ETCDCTL_CERT"), hide_env_values = true, requires_all = ["key", "cacert"])]
     cert: Option<PathBuf>,
     /// Private key (PEM) of the client certificate
-    #[arg(long, alias = "client-key", value_name = "FILE", env = unless_empty("ETCDCTL_KEY"), requires = "cert")]
+    #[arg(long, alias = "client-key", value_name = "FILE", env = unless_empty("ETCDCTL_KEY"), hide_env_values = true, requires = "cert")]
     key: Option<PathBuf>,
     /// etcd user with the root role
     #[arg(long, value_name = "NAME[:PASSWORD]", env = unless_empty("ETCDCTL_USER"), hide_env_values = true)]

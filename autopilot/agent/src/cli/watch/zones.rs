@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
+use autopilot::redact;
 use autopilot_operator::typed::{self, read_text};
 use clap::Args;
 
@@ -75,7 +76,7 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let mut zones = BTreeMap::new();
     for (line, number) in text.replace("\r\n", "\n").split(['\n', '\r']).zip(1..) {
         let added = entries(line).into_iter().try_for_each(|entry| add(&mut zones, entry));
-        added.map_err(|error| anyhow!("line {number}: {error}"))?;
+        added.map_err(|error| anyhow!("line {number}: {}", redact::text(&error)))?;
     }
     Ok(zones)
 }
@@ -84,7 +85,8 @@ impl ZoneArgs {
     pub(super) fn load(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let read = |file: &PathBuf| {
             let text = read_text(file).map_err(anyhow::Error::from);
-            text.and_then(|text| parse(&text)).with_context(|| format!("cannot read {}", file.display()))
+            let context = || format!("cannot read {}", redact::file(file, "zones file").display());
+            text.and_then(|text| parse(&text)).with_context(context)
         };
         let mut zones = self.zones_file.as_ref().map(read).transpose()?.unwrap_or_default();
         zones.extend(self.zone.clone());
