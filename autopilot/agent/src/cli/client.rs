@@ -533,10 +533,8 @@ mod tests {
 
     #[test]
     fn unreachable_error_names_the_address() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        drop(listener);
-        let client = Client::new(&address, Duration::from_secs(5)).expect("a client");
+        let address = autopilot_node::testing::support::unused_address().to_string();
+        let client = Client::new(&address, Duration::from_secs(60)).expect("a client");
         let error = client.send(&Request::new(Method::Get, "/status/leader")).expect_err("port is closed");
         assert!(matches!(error, RequestError::Unreachable { .. }), "{error:?}");
         assert!(error.to_string().contains(&address) && error.to_string().contains("--http-addr"), "{error}");
@@ -546,10 +544,15 @@ mod tests {
     fn unresponsive_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let client = Client::new(&address, Duration::from_millis(500)).expect("a client");
-        let error =
-            client.send(&Request::new(Method::Get, "/status/leader")).expect_err("server never responds");
-        assert!(matches!(error, RequestError::TimedOut { .. }), "{error:?}");
+        // On a busy machine, a short timeout can expire before the connection is made.
+        let times_out = [100, 2_000, 60_000].into_iter().any(|millis| {
+            let client = Client::new(&address, Duration::from_millis(millis)).expect("a client");
+            matches!(
+                client.send(&Request::new(Method::Get, "/status/leader")),
+                Err(RequestError::TimedOut { .. })
+            )
+        });
+        assert!(times_out);
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl FakeServer {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::new(&self.address(), Duration::from_secs(10)).expect("a valid loopback address")
+        Client::new(&self.address(), Duration::from_secs(60)).expect("a valid loopback address")
     }
 
     /// All requests so far, as `METHOD target`.

@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(server.addresses.http, "127.0.0.1:1");
         assert_eq!(server.exit_status(), None);
         server.request_stop();
-        let status = server.wait_until(Instant::now() + Duration::from_secs(20), || false);
+        let status = server.wait_until(Instant::now() + Duration::from_secs(60), || false);
         assert_eq!(status.and_then(|status| status.code()), Some(7));
         let expected = format!(
             "agent --exit-on-stdin-close --node-name n1 --node-id id-1 --data-dir {}/n1 --raft-addr 127.0.0.1:0 \

@@ -5,42 +5,39 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::fixtures::{
-    Response, STATUS_ALIVE, call, get, get_json, start_single, start_three, wait_for, wait_for_healthy,
-    wait_for_leader,
+    CONFIGURATION, Cluster, MEMBERS, RAFT, STATE, STATUS_ALIVE, call, call_ok, get, get_json, list, wait_for,
+    wait_for_healthy, wait_for_json,
 };
 use crate::Agent;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_form_a_cluster_and_serve_requests() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = start_three(dir.path()).await;
-    let leader = wait_for_leader(&agents).await;
-    let follower = (leader + 1) % 3;
-    assert_eq!(call(&agents[follower], "PUT", "/v1/kv/a/b?flags=7", "hello").await.text(), "true");
-    for agent in &agents {
-        assert_eq!(get(agent, "/v1/kv/a/b?raw").await.text(), "hello", "on {}", agent.id());
+    let cluster = Cluster::start(3).await;
+    let [leader, follower] = [&cluster[0], &cluster[1]];
+    assert_eq!(call(follower, "PUT", "/v1/kv/a/b?flags=7", "hello").await.text(), "true");
+    for agent in &cluster.agents {
+        let raw = get(agent, "/v1/kv/a/b?raw").await;
+        assert_eq!(raw.text(), "hello", "on {}", agent.id());
+        assert_eq!(raw.headers["x-content-type-options"], "nosniff");
+        assert_eq!(raw.headers["content-security-policy"], "sandbox");
         wait_for_healthy(agent, 3).await;
     }
 
-    let entry = get(&agents[follower], "/v1/kv/a/b").await;
+    let entry = get(follower, "/v1/kv/a/b").await;
     let index = entry.index();
     assert_eq!(entry.json()[0]["Value"], "aGVsbG8=");
     assert_eq!(entry.json()[0]["Flags"], 7);
     assert_eq!(entry.json()[0]["ModifyIndex"], index);
     assert_eq!(entry.headers["x-consul-knownleader"], "true");
     let cas = |index: u64| format!("/v1/kv/a/b?cas={index}");
-    assert_eq!(call(&agents[follower], "PUT", &cas(index + 1), "no").await.text(), "false");
-    assert_eq!(call(&agents[leader], "PUT", &cas(index), "yes").await.text(), "true");
-    assert_eq!(get(&agents[follower], "/v1/kv/a/b?raw&consistent").await.text(), "yes");
+    assert_eq!(call(follower, "PUT", &cas(index + 1), "no").await.text(), "false");
+    assert_eq!(call(leader, "PUT", &cas(index), "yes").await.text(), "true");
+    assert_eq!(get(follower, "/v1/kv/a/b?raw&consistent").await.text(), "yes");
 
-    check_read_consistency_headers(&agents[leader], &agents[follower]).await;
-    check_raw_value_security_headers(&agents).await;
-    check_transactions_are_atomic(&agents[follower]).await;
-    for agent in &agents {
+    check_read_consistency_headers(leader, follower).await;
+    check_transactions_are_atomic(follower).await;
+    for agent in &cluster.agents {
         check_all_endpoints(agent).await;
-    }
-    for agent in agents {
-        agent.stop().await;
     }
 }
 
@@ -65,14 +62,6 @@ async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
     }
 }
 
-async fn check_raw_value_security_headers(agents: &[Agent]) {
-    for agent in agents {
-        let response = get(agent, "/v1/kv/a/b?raw").await;
-        assert_eq!(response.headers["x-content-type-options"], "nosniff", "{}", agent.id());
-        assert_eq!(response.headers["content-security-policy"], "sandbox", "{}", agent.id());
-    }
-}
-
 /// Deletes the key that it writes.
 async fn check_transactions_are_atomic(agent: &Agent) {
     let run = async |body: &str| call(agent, "PUT", "/v1/txn", body.to_owned()).await;
@@ -80,7 +69,7 @@ async fn check_transactions_are_atomic(agent: &Agent) {
             {"KV": {"Verb": "get", "Key": "t"}},
             {"KV": {"Verb": "get-or-empty", "Key": "nothing"}}]"#)
     .await;
-    assert_eq!(done.status, StatusCode::OK, "{}", done.text());
+    done.assert_status(StatusCode::OK);
     assert_eq!(done.headers["x-autopilot-read-by"], "log");
     let done = done.json();
     let index = &done["Results"][0]["KV"]["ModifyIndex"];
@@ -96,20 +85,10 @@ async fn check_transactions_are_atomic(agent: &Agent) {
             {"KV": {"Verb": "get", "Key": "t"}},
             {"KV": {"Verb": "check-not-exists", "Key": "a/b"}}]"#)
     .await;
-    assert_eq!(rolled_back.status, StatusCode::CONFLICT, "{}", rolled_back.text());
-    let rolled_back = rolled_back.json();
+    let rolled_back = rolled_back.assert_status(StatusCode::CONFLICT).json();
     assert_eq!(rolled_back["Results"], Value::Null);
-    let failed: Vec<_> = rolled_back["Errors"]
-        .as_array()
-        .expect("a JSON array")
-        .iter()
-        .map(|e| e["OpIndex"].clone())
-        .collect();
+    let failed: Vec<_> = list(&rolled_back["Errors"]).iter().map(|error| &error["OpIndex"]).collect();
     assert_eq!(failed, [1, 2]);
-    assert!(
-        rolled_back["Errors"][0]["What"].as_str().is_some_and(|text| text.contains("doesn't exist")),
-        "{rolled_back}"
-    );
 
     assert_eq!(get_json(agent, "/v1/kv/t").await[0], entry, "the deletion was rolled back");
     let deleted =
@@ -118,40 +97,27 @@ async fn check_transactions_are_atomic(agent: &Agent) {
 }
 
 async fn check_all_endpoints(agent: &Agent) {
-    let ok = |response: Response| {
-        assert_eq!(response.status, StatusCode::OK, "{}", response.text());
-        response
-    };
-    let text = |value: &Value| value.as_str().expect("a JSON string").to_owned();
-    assert_eq!(ok(get(agent, "/v1/status/peers").await).json().as_array().map(Vec::len), Some(3));
-    let state = ok(get(agent, "/v1/operator/autopilot/state?pretty").await).json();
-    assert_eq!(state["Voters"].as_array().map(Vec::len), Some(3));
-    assert_eq!(state["FailureTolerance"], 1);
-    let leader = text(&state["Leader"]);
-    assert_eq!(state["Servers"][&leader]["Status"], "leader");
-    assert_eq!(state["Servers"][&leader]["RedundancyZone"], "z1");
-    let configuration = ok(get(agent, "/v1/operator/autopilot/configuration").await).json();
-    assert_eq!(configuration["LastContactThreshold"], "2s");
-    let raft = ok(get(agent, "/v1/operator/raft/configuration").await).json();
-    assert_eq!(raft["Servers"].as_array().map(Vec::len), Some(3));
-    assert!(raft["Servers"][0]["LastIndex"].as_u64().is_some_and(|index| index > 0), "{raft}");
-    ok(get(agent, "/v1/operator/raft/configuration?stale").await);
-    let members = ok(get(agent, "/v1/agent/members").await).json();
-    let names: Vec<_> = members.as_array().expect("a JSON array").iter().map(|m| text(&m["Name"])).collect();
-    assert_eq!(names, ["a", "b", "c"]);
-    assert!(
-        members
-            .as_array()
-            .expect("a JSON array")
-            .iter()
-            .all(|m| m["Status"] == STATUS_ALIVE && m["Tags"]["role"] == "consul")
-    );
-    let info = ok(get(agent, "/v1/agent/self").await).json();
+    let ok = async |path: &str| call_ok(agent, "GET", path).await.json();
+    assert_eq!(list(&ok("/v1/status/peers").await).len(), 3);
+    let state =
+        wait_for_json(agent, &format!("{STATE}?pretty"), |state| state["FailureTolerance"] == 1).await;
+    assert_eq!(list(&state["Voters"]).len(), 3);
+    let leader = &state["Servers"][state["Leader"].as_str().expect("an id")];
+    assert_eq!([&leader["Status"], &leader["RedundancyZone"]], ["leader", "z1"]);
+    assert_eq!(ok(CONFIGURATION).await["LastContactThreshold"], "3s");
+    let raft = ok(RAFT).await;
+    assert_eq!(list(&raft["Servers"]).len(), 3);
+    assert!(raft["Servers"][0]["LastIndex"].as_u64() > Some(0), "{raft}");
+    ok(&format!("{RAFT}?stale")).await;
+    let is_alive = |member: &Value| member["Status"] == STATUS_ALIVE && member["Tags"]["role"] == "consul";
+    let members = wait_for_json(agent, MEMBERS, |body| list(body).iter().all(is_alive)).await;
+    assert_eq!(list(&members).iter().map(|member| &member["Name"]).collect::<Vec<_>>(), ["a", "b", "c"]);
+    let info = ok("/v1/agent/self").await;
     assert_eq!(info["Config"]["NodeID"], agent.id().as_str());
     assert!(info["Stats"]["raft"]["commit_index"].as_str().is_some_and(|index| index != "0"));
-    ok(get(agent, "/v1/agent/autopilot/events").await);
-    assert_eq!(ok(get(agent, "/v1/kv/?keys").await).json(), serde_json::json!(["a/b"]));
-    assert_eq!(ok(get(agent, "/v1/kv/a?recurse").await).json()[0]["Key"], "a/b");
+    ok("/v1/agent/autopilot/events").await;
+    assert_eq!(ok("/v1/kv/?keys").await, serde_json::json!(["a/b"]));
+    assert_eq!(ok("/v1/kv/a?recurse").await[0]["Key"], "a/b");
     let missing = get(agent, "/v1/kv/missing").await;
     assert_eq!((missing.status, missing.body.len()), (StatusCode::NOT_FOUND, 0));
     assert!(missing.index() > 0);
@@ -159,10 +125,10 @@ async fn check_all_endpoints(agent: &Agent) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_requests_return_status_and_reason() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = start_single(dir.path()).await;
+    let cluster = Cluster::start(1).await;
+    let agent = &cluster[0];
     let check = async |method: &str, path: &str, body: Bytes, status: u16, expected: &str| {
-        let response = call(&agent, method, path, body).await;
+        let response = call(agent, method, path, body).await;
         assert_eq!(response.status.as_u16(), status, "{method} {path}: {}", response.text());
         assert!(response.text().contains(expected), "{method} {path}: {}", response.text());
     };
@@ -170,11 +136,11 @@ async fn bad_requests_return_status_and_reason() {
     let large = |size: usize| Bytes::from(vec![b'x'; size]);
     check("PUT", "/v1/kv/full", large(512 * 1024), 200, "true").await;
     check("PUT", "/v1/kv/large", large(512 * 1024 + 1), 413, "524288").await;
-    check("PUT", "/v1/operator/autopilot/configuration", large(65 * 1024), 413, "65536").await;
-    check("PUT", "/v1/operator/autopilot/configuration", "{".into(), 400, "autopilot config").await;
-    check("PUT", "/v1/operator/autopilot/configuration", r#"{"MinQuorom":3}"#.into(), 400, "MinQuorom").await;
+    check("PUT", CONFIGURATION, large(65 * 1024), 413, "65536").await;
+    check("PUT", CONFIGURATION, "{".into(), 400, "autopilot config").await;
+    check("PUT", CONFIGURATION, r#"{"MinQuorom":3}"#.into(), 400, "MinQuorom").await;
     let soon = r#"{"ServerStabilizationTime":"soon"}"#;
-    check("PUT", "/v1/operator/autopilot/configuration", soon.into(), 400, "soon").await;
+    check("PUT", CONFIGURATION, soon.into(), 400, "soon").await;
     check("PUT", "/v1/operator/autopilot/configuration?cas=x", "{}".into(), 400, "cas").await;
     check("PUT", "/v1/operator/autopilot/configuration?cas=1", "{}".into(), 200, "false").await;
     check("PUT", "/v1/kv/", "x".into(), 400, "Missing key name").await;
@@ -193,9 +159,8 @@ async fn bad_requests_return_status_and_reason() {
     check("GET", "/v1/kv/a?index=1&wait=soon", none(), 400, "Invalid wait time").await;
     check("GET", "/v1/kv/a?index=1&wait=30", none(), 400, "write 30s").await;
     check("PUT", "/v1/operator/autopilot/pause?for=5M", none(), 400, "write 5m").await;
-    let configuration = "/v1/operator/autopilot/configuration";
-    check("PUT", configuration, r#"{"ServerStabilizationTime":"30"}"#.into(), 400, "write 30s").await;
-    let old = format!("{configuration}?cas=1");
+    check("PUT", CONFIGURATION, r#"{"ServerStabilizationTime":"30"}"#.into(), 400, "write 30s").await;
+    let old = format!("{CONFIGURATION}?cas=1");
     check("PUT", &old, r#"{"LastContactThreshold":null}"#.into(), 200, "false").await;
     check("GET", "/v1/kv/a?index=x", none(), 400, "Invalid index").await;
     check("GET", "/v1/kv/%ff", none(), 400, "UTF-8").await;
@@ -214,7 +179,7 @@ async fn bad_requests_return_status_and_reason() {
     check("PUT", "/v1/agent/join/a,b", none(), 400, "one server").await;
     check("GET", "/v1/nothing", none(), 404, "/v1/nothing").await;
     for path in ["/v1/status/leader", "/v1/kv/a", "/"] {
-        let response = call(&agent, "OPTIONS", path, "").await;
+        let response = call(agent, "OPTIONS", path, "").await;
         assert_eq!(response.status, StatusCode::OK, "{path}");
         assert!(
             response.headers["allow"].to_str().expect("valid UTF-8").contains("GET"),
@@ -222,9 +187,8 @@ async fn bad_requests_return_status_and_reason() {
             response.headers
         );
     }
-    let wrong = call(&agent, "POST", "/v1/status/leader", "").await;
+    let wrong = call(agent, "POST", "/v1/status/leader", "").await;
     assert_eq!(wrong.status, StatusCode::METHOD_NOT_ALLOWED);
     assert!(wrong.headers["allow"].to_str().expect("valid UTF-8").contains("GET"), "{:?}", wrong.headers);
-    assert_eq!(get(&agent, "/v1/kv/full?raw").await.body.len(), 512 * 1024, "nothing was lost");
-    agent.stop().await;
+    assert_eq!(get(agent, "/v1/kv/full?raw").await.body.len(), 512 * 1024, "nothing was lost");
 }

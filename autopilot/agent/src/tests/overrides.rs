@@ -2,24 +2,18 @@
 
 use axum::http::StatusCode;
 
-use super::fixtures::{
-    bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy, wait_for_leader,
-};
-use crate::Agent;
+use super::fixtures::{Cluster, call, call_ok, get, get_json, list, wait_for_healthy, wait_for_json};
+use crate::config::AgentConfig;
+
+const TRANSFER: &str = "/v1/operator/raft/transfer-leader";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ambiguous_server_name_is_rejected() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let a = start(dir.path(), "a", 1, &[]).await;
-    bootstrap(std::slice::from_ref(&a)).await;
-    wait_for_healthy(&a, 1).await;
-    let mut twins = Vec::new();
-    for id in ["twin-1", "twin-2"] {
-        let mut config = config(dir.path(), id, 0, &[&a]);
-        (config.node_id, config.node_name) = (Some(id.to_owned()), "twin".to_owned());
-        twins.push(Agent::start(config).await.expect("the agent starts"));
+    let mut cluster = Cluster::start(1).await;
+    for name in ["twin-1", "twin-2"] {
+        cluster.launch(AgentConfig { node_name: "twin".to_owned(), ..cluster.config(name) }).await;
     }
-    wait_for_healthy(&a, 3).await;
+    wait_for_healthy(&cluster[0], 3).await;
     for (method, endpoint) in [
         ("PUT", "operator/autopilot/cordon?server=twin"),
         ("PUT", "operator/autopilot/drain?server=twin"),
@@ -28,55 +22,44 @@ async fn ambiguous_server_name_is_rejected() {
         ("GET", "operator/autopilot/explain?server=twin"),
         ("PUT", "agent/force-leave/twin"),
     ] {
-        let refused = call(&a, method, &format!("/v1/{endpoint}"), "").await;
+        let refused = call(&cluster[0], method, &format!("/v1/{endpoint}"), "").await;
         assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{endpoint}: {}", refused.text());
-        assert!(refused.text().ends_with(": twin-1, twin-2"), "{endpoint}: {}", refused.text());
+        assert!(refused.text().ends_with(": id-twin-1, id-twin-2"), "{endpoint}: {}", refused.text());
     }
-    let one = get_json(&a, "/v1/operator/autopilot/explain?server=twin-2").await;
-    assert_eq!((one.as_array().map(Vec::len), &one[0]["ID"]), (Some(1), &"twin-2".into()));
-    for agent in twins {
-        agent.stop().await;
-    }
-    a.stop().await;
+    let one = get_json(&cluster[0], "/v1/operator/autopilot/explain?server=id-twin-2").await;
+    assert_eq!((list(&one).len(), &one[0]["ID"]), (1, &"id-twin-2".into()));
+}
+
+/// The leader has confirmed that the server is safe to stop, so it may go down at any time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_approved_to_stop_is_refused_leadership() {
+    let cluster = Cluster::start(3).await;
+    let id = cluster[1].id();
+    call_ok(&cluster[0], "PUT", &format!("/v1/operator/autopilot/safe-to-stop?server={id}")).await;
+    call(&cluster[0], "POST", &format!("{TRANSFER}?id={id}"), "").await.assert_status(StatusCode::CONFLICT);
+    assert_eq!(cluster.leader().await, 0);
+    call_ok(&cluster[0], "POST", &format!("{TRANSFER}?id={}", cluster[2].id())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cordon_wakes_event_queries_and_blocks_leadership() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = start_three(dir.path()).await;
-    wait_for_healthy(&agents[0], 3).await;
-    let leader = wait_for_leader(&agents).await;
-    cordon_follower_and_check_event(&agents, leader).await;
-    let (cordoned, other) = (&agents[(leader + 1) % 3], &agents[(leader + 2) % 3]);
-    let path = format!("/v1/operator/raft/transfer-leader?id={}", cordoned.id());
-    let refused = call(&agents[0], "POST", &path, "").await;
-    assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
-    assert!(refused.text().contains("alice"), "{}", refused.text());
-    let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
-    assert_eq!(transfer.status, StatusCode::OK, "{}", transfer.text());
-    let expected_leader = format!("\"{}\"", other.addresses().raft);
-    wait_for(&agents[0], "/v1/status/leader", |response| response.text() == expected_leader).await;
-    for agent in agents {
-        agent.stop().await;
-    }
-}
-
-async fn cordon_follower_and_check_event(agents: &[Agent], leader: usize) {
-    let follower = &agents[(leader + 1) % 3];
-    let id = follower.id().to_string();
+    let cluster = Cluster::start(3).await;
+    let follower = &cluster[1];
+    let id = follower.id().as_str();
     let before = get_json(follower, "/v1/agent/autopilot/events").await;
-    let last =
-        before.as_array().and_then(|events| events.last()).map_or(0, |e| e["Index"].as_u64().unwrap_or(0));
+    let last = list(&before).last().and_then(|event| event["Index"].as_u64()).unwrap_or(0);
     let path = format!("/v1/agent/autopilot/events?audit&wait=60s&index={last}");
     let cordon = format!("/v1/operator/autopilot/cordon?server={id}&why=noisy&by=alice");
     // Both requests go through a follower, which forwards them.
-    let (events_response, cordon_response) =
-        tokio::join!(get(follower, &path), call(follower, "PUT", &cordon, ""));
-    assert_eq!(cordon_response.json()["Cordoned"][0]["Server"], id, "{}", cordon_response.text());
-    let event = events_response.json()[0].clone();
-    assert_eq!(
-        (&event["Kind"], &event["By"], &event["Server"]),
-        (&"cordoned".into(), &"alice".into(), &id.into())
-    );
+    let (events, cordoned) = tokio::join!(get(follower, &path), call_ok(follower, "PUT", &cordon));
+    assert_eq!(cordoned.json()["Cordoned"][0]["Server"], id, "{}", cordoned.text());
+    let event = &events.json()[0];
+    assert_eq!([&event["Kind"], &event["By"], &event["Server"]], ["cordoned", "alice", id]);
     assert_eq!(get(follower, "/v1/kv/?keys").await.text(), "[]", "an override creates no key");
+
+    let refused = call(&cluster[0], "POST", &format!("{TRANSFER}?id={id}"), "").await;
+    assert!(refused.assert_status(StatusCode::CONFLICT).text().contains("alice"), "{}", refused.text());
+    call_ok(&cluster[0], "POST", TRANSFER).await;
+    wait_for_json(&cluster[0], "/v1/status/leader", |body| *body == cluster[2].addresses().raft.to_string())
+        .await;
 }

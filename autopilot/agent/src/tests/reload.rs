@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::fixtures::config;
-use crate::Agent;
+use super::fixtures::{Cluster, quick_elections};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reload_applies_only_reloadable_settings() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let initial = config(dir.path(), "a", 1, &[]);
-    let agent = Agent::start(initial.clone()).await.expect("the agent starts");
+    let cluster = Cluster::start_with(1, quick_elections).await;
+    let agent = &cluster[0];
+    let initial = agent.node().config();
     let mut updated = initial.clone();
     updated.raft.trailing_logs = 77;
     updated.raft.election_timeout *= 2;
@@ -28,5 +27,4 @@ async fn reload_applies_only_reloadable_settings() {
     updated.raft.heartbeat_interval = initial.raft.election_timeout / 2;
     agent.reload(&updated).await.expect("the heartbeat interval fits the new election timeout");
     assert_eq!(agent.raft().reloadable_config().heartbeat_interval, initial.raft.heartbeat_interval);
-    agent.stop().await;
 }

@@ -1,140 +1,108 @@
 //! Restarts with existing data: at new addresses, alone, and from a peers file.
 
-use std::collections::BTreeMap;
-
 use axum::http::StatusCode;
-use serde_json::Value;
+use raft::recovery::{PEERS_FILE, RecoverError};
+use raft::storage::StorageError;
+use serde_json::{Value, json};
 
-use super::fixtures::{call, config, get_json, start, start_single, start_three, wait_for, wait_for_leader};
+use super::fixtures::{
+    CONFIGURATION, Cluster, RAFT, call, get_json, list, quick_elections, read, wait_for, wait_for_json,
+    wait_for_voters, write,
+};
 use crate::config::AgentConfig;
 use crate::{Agent, StartError};
 
 /// Waits until every server is a voter at its current address.
-async fn wait_for_current_addresses(agents: &[Agent]) {
-    let expected: BTreeMap<String, String> =
-        agents.iter().map(|a| (a.id().to_string(), a.addresses().raft.to_string())).collect();
-    wait_for(&agents[0], "/v1/operator/raft/configuration", |response| {
-        if response.status != StatusCode::OK {
-            return false;
-        }
-        let servers = response.json()["Servers"].as_array().cloned().unwrap_or_default();
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        servers.iter().map(|s| (text(&s["ID"]), text(&s["Address"]))).collect::<BTreeMap<_, _>>() == expected
-            && servers.iter().all(|server| server["Voter"] == true)
+async fn wait_for_current_addresses(cluster: &Cluster) {
+    let is_current = |server: &Value, agent: &Agent| {
+        server["ID"] == agent.id().as_str() && server["Address"] == agent.addresses().raft.to_string()
+    };
+    wait_for_json(&cluster[0], RAFT, |body| {
+        cluster.agents.iter().all(|agent| list(&body["Servers"]).iter().any(|it| is_current(it, agent)))
     })
     .await;
+    wait_for_voters(&cluster[0], cluster.agents.len()).await;
 }
 
-/// Every start binds new ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_survives_restart_at_new_addresses() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = start_three(dir.path()).await;
-    wait_for_leader(&agents).await;
-    assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
-    for agent in agents {
-        agent.stop().await;
+    let mut cluster = Cluster::start_with(3, quick_elections).await;
+    write(&cluster[0], "v").await;
+    for config in cluster.crash_all().await {
+        cluster.add(&config.node_name).await;
     }
-    let agents = start_three(dir.path()).await;
-    wait_for(&agents[0], "/v1/kv/k?raw", |response| response.text() == "v").await;
-    wait_for_current_addresses(&agents).await;
-    for agent in agents {
-        agent.stop().await;
-    }
+    assert_eq!(read(&cluster[0]).await, "v");
+    wait_for_current_addresses(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_that_swap_addresses_stay_members() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agents = start_three(dir.path()).await;
-    let leader = wait_for_leader(&agents).await;
-    assert_eq!(call(&agents[0], "PUT", "/v1/kv/k", "v").await.text(), "true");
-    let (mut agents, mut swapped) = (Vec::from(agents), Vec::new());
-    let other = agents.remove((leader + 1) % 3);
-    let first = agents.remove(0);
-    let addresses = [other.addresses().raft, first.addresses().raft];
-    let names = [&first, &other].map(|agent| agent.id().as_str().trim_start_matches("id-").to_owned());
-    first.stop().await;
-    other.stop().await;
-    for (name, raft_addr) in names.iter().zip(addresses) {
-        let config = AgentConfig { raft_addr, ..config(dir.path(), name, 3, &[&agents[0]]) };
-        swapped.push(Agent::start(config).await.expect("the agent starts"));
+    let mut cluster = Cluster::start_with(3, quick_elections).await;
+    write(&cluster[0], "v").await;
+    let one = cluster.crash(0).await;
+    let other = cluster.crash(0).await;
+    for (name, raft_addr) in [(&one.node_name, other.raft_addr), (&other.node_name, one.raft_addr)] {
+        cluster.launch(AgentConfig { raft_addr, ..cluster.config(name) }).await;
     }
-    agents.extend(swapped);
-    wait_for(&agents[0], "/v1/kv/k?raw", |response| response.text() == "v").await;
-    wait_for_current_addresses(&agents).await;
-    for agent in agents {
-        agent.stop().await;
-    }
+    assert_eq!(read(&cluster[0]).await, "v");
+    wait_for_current_addresses(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_server_keeps_data_across_restart() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let agent = start_single(dir.path()).await;
-    assert_eq!(call(&agent, "PUT", "/v1/kv/k", "v").await.text(), "true");
+    let mut cluster = Cluster::start_with(1, quick_elections).await;
+    write(&cluster[0], "v").await;
     let body = r#"{"MinQuorum": 3, "LastContactThreshold": "1s", "ServerStabilizationTime": 5000000000}"#;
-    assert_eq!(call(&agent, "PUT", "/v1/operator/autopilot/configuration", body).await.text(), "true");
+    call(&cluster[0], "PUT", CONFIGURATION, body).await.assert_status(StatusCode::OK);
+    cluster.agents.remove(0).stop().await;
 
-    let second = Agent::start(config(dir.path(), "a", 1, &[]))
-        .await
-        .expect_err("the data directory is in use")
-        .to_string();
-    assert!(second.contains("in use") && second.contains("data_dir"), "{second}");
-    let mut other = config(dir.path(), "b", 1, &[]);
-    other.http_addr = agent.addresses().http;
-    let error = Agent::start(other.clone()).await.expect_err("the port is in use");
-    assert!(matches!(error, StartError::Port { key: "http_addr", .. }), "{error}");
-    other.raft_addr = agent.addresses().raft;
-    let error = Agent::start(other).await.expect_err("the port is in use").to_string();
-    assert!(error.contains("raft_addr"), "{error}");
-    agent.stop().await;
-
-    let agent = start_single(dir.path()).await;
-    wait_for(&agent, "/v1/kv/k?raw", |response| response.text() == "v").await;
-    let stored = get_json(&agent, "/v1/operator/autopilot/configuration").await;
+    cluster.add("a").await;
+    assert_eq!(read(&cluster[0]).await, "v");
+    let stored = get_json(&cluster[0], CONFIGURATION).await;
     assert_eq!((&stored["MinQuorum"], &stored["ServerStabilizationTime"]), (&3.into(), &"5s".into()));
     assert_eq!(stored["MaxTrailingLogs"], 250, "an omitted key gets its default");
-    agent.stop().await;
+}
 
-    std::fs::create_dir(dir.path().join("foreign")).expect("create");
-    std::fs::write(dir.path().join("foreign/notes.txt"), "mine").expect("write");
-    let foreign = Agent::start(config(dir.path(), "foreign", 1, &[]))
-        .await
-        .expect_err("the directory holds other files")
-        .to_string();
-    assert!(foreign.contains("notes.txt") && foreign.contains("data_dir"), "{foreign}");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_fails_if_directory_or_port_is_taken() {
+    let cluster = Cluster::start(1).await;
+    let start = async |config| Agent::start(config).await.expect_err("the start fails");
+    let error = start(cluster.config("a")).await;
+    assert!(matches!(error, StartError::DataDir { cause: StorageError::Locked { .. }, .. }), "{error}");
+    let error = start(AgentConfig { http_addr: cluster[0].addresses().http, ..cluster.config("b") }).await;
+    assert!(matches!(error, StartError::Port { key: "http_addr", .. }), "{error}");
+    let error = start(AgentConfig { raft_addr: cluster[0].addresses().raft, ..cluster.config("b") }).await;
+    assert!(matches!(error, StartError::Port { key: "raft_addr", .. }), "{error}");
+
+    std::fs::create_dir(cluster.path("foreign")).expect("create");
+    std::fs::write(cluster.path("foreign/notes.txt"), "mine").expect("write");
+    let error = start(cluster.config("foreign")).await;
+    assert!(matches!(error, StartError::DataDir { cause: StorageError::Foreign { .. }, .. }), "{error}");
+    assert!(error.to_string().contains("notes.txt"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivor_recovers_all_data_with_peers_file() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let [a, b, c] = start_three(dir.path()).await;
-    wait_for(&a, "/v1/status/leader", |response| response.text() != "\"\"").await;
-    assert_eq!(call(&a, "PUT", "/v1/kv/k", "v").await.text(), "true");
-    wait_for(&a, "/v1/kv/k?raw&stale", |response| response.text() == "v").await;
-    let raft_addr = a.addresses().raft;
-    b.stop().await;
-    c.stop().await;
-    a.stop().await;
-
-    let survivor = || AgentConfig { raft_addr, ..config(dir.path(), "a", 0, &[]) };
-    let file = dir.path().join("a").join(raft::recovery::PEERS_FILE);
-    std::fs::write(&file, r#"[{"id": "id-b", "address": "127.0.0.1:1"}]"#).expect("a file");
-    let refused = Agent::start(survivor()).await.expect_err("the file does not name this server");
-    assert!(refused.to_string().contains("does not name this server, id-a"), "{refused}");
-    let peers = format!(r#"[{{"id": "id-a", "address": "{raft_addr}"}}]"#);
-    std::fs::write(&file, peers).expect("a file");
-    let a = Agent::start(survivor()).await.expect("recover");
+    let mut cluster = Cluster::start_with(3, quick_elections).await;
+    write(&cluster[0], "v").await;
+    wait_for(&cluster[0], "/v1/kv/k?raw&stale", |response| response.text() == "v").await;
+    let configs = cluster.crash_all().await;
+    let file = configs[0].data_dir.join(PEERS_FILE);
+    let write_peers = |config: &AgentConfig| {
+        let peers = json!([{"id": config.node_id, "address": config.raft_addr}]);
+        std::fs::write(&file, peers.to_string()).expect("a file");
+    };
+    write_peers(&configs[1]);
+    let error = Agent::start(configs[0].clone()).await.expect_err("the file does not name this server");
+    assert!(matches!(error, StartError::Recovery { cause: RecoverError::NotNamed { .. }, .. }), "{error}");
+    write_peers(&configs[0]);
+    cluster.launch(configs[0].clone()).await;
     assert!(!file.exists(), "the file is consumed");
-    wait_for(&a, "/v1/kv/k?raw", |response| response.text() == "v").await;
-    assert_eq!(call(&a, "PUT", "/v1/kv/k", "w").await.text(), "true");
-    let servers = get_json(&a, "/v1/operator/raft/configuration").await;
-    assert_eq!(servers["Servers"].as_array().map(Vec::len), Some(1), "{servers}");
+    assert_eq!(read(&cluster[0]).await, "v");
+    write(&cluster[0], "w").await;
+    wait_for_voters(&cluster[0], 1).await;
 
     // An empty server joins the recovered cluster.
-    let d = start(dir.path(), "d", 0, &[&a]).await;
-    wait_for(&d, "/v1/kv/k?raw&stale", |response| response.text() == "w").await;
-    d.stop().await;
-    a.stop().await;
+    cluster.add("d").await;
+    wait_for(&cluster[1], "/v1/kv/k?raw&stale", |response| response.text() == "w").await;
 }

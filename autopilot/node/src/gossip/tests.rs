@@ -1,9 +1,10 @@
 //! Gossip over real UDP sockets.
 
 use super::*;
+use crate::testing::support::{TIMEOUT, private_address};
 
 async fn start(name: &str, join: &[SocketAddr], dir: &Path) -> Members {
-    start_at("127.0.0.1:0".parse().expect("address"), name, join, dir).await
+    start_at(private_address(), name, join, dir).await
 }
 
 async fn start_at(address: SocketAddr, name: &str, join: &[SocketAddr], dir: &Path) -> Members {
@@ -25,7 +26,7 @@ fn profile(name: &str) -> Profile {
 
 /// Starts a server that already belongs to the cluster with this id, without join addresses.
 async fn start_in(cluster: u64, name: &str, dir: &Path) -> Members {
-    start_with_state(cluster, "127.0.0.1:0".parse().expect("address"), name, dir).await
+    start_with_state(cluster, private_address(), name, dir).await
 }
 
 async fn start_with_state(cluster: u64, address: SocketAddr, name: &str, dir: &Path) -> Members {
@@ -48,7 +49,7 @@ async fn wait_for_members(observer: &Members, expected: &[(&str, Liveness)]) {
             == expected.iter().map(|(name, liveness)| ((*name).to_owned(), *liveness)).collect::<Vec<_>>()
     };
     let waiting = list.wait_for(matches);
-    if tokio::time::timeout(Duration::from_secs(60), waiting).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
         panic!("{} sees {:#?}, expected {expected:?}", observer.own_id(), observer.list());
     }
 }
@@ -124,7 +125,7 @@ async fn profile_change_propagates_without_a_failure() {
         if observed.profile.bootstrapped {
             break;
         }
-        list.changed().await.expect("gossip runs");
+        tokio::time::timeout(TIMEOUT, list.changed()).await.expect("a change").expect("gossip runs");
     }
 }
 
@@ -133,21 +134,27 @@ async fn join_rejects_unresponsive_own_and_invalid_addresses() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start("a", &[], dir.path()).await;
     let b = start("b", &[], dir.path()).await;
-    let silent = GossipSocket::bind("127.0.0.1:0".parse().expect("address"), None).await.expect("bind");
+    let silent = GossipSocket::bind(private_address(), None).await.expect("bind");
     let unresponsive = silent.address().to_string();
-    let error = a.join(&unresponsive).await.expect_err("no server responds").to_string();
-    assert!(error.contains(&unresponsive), "{error}");
+    // Nothing can respond, so the clock may skip the timeout.
+    tokio::time::pause();
+    let result = a.join(&unresponsive).await;
+    tokio::time::resume();
+    assert!(
+        matches!(result, Err(JoinError::NoAnswer { address, .. }) if address == silent.address()),
+        "{result:?}"
+    );
     assert!(matches!(a.join(&a.address().to_string()).await, Err(JoinError::Own { .. })));
     assert!(matches!(a.join("no port").await, Err(JoinError::Unresolvable { .. })));
-    let other_family = a.join("[::1]:8301").await.expect_err("unreachable").to_string();
-    assert!(other_family.contains("IPv4"), "{other_family}");
+    let other_family = a.join("[::1]:8301").await;
+    assert!(matches!(other_family, Err(JoinError::Unresolvable { .. })), "{other_family:?}");
     assert_eq!(a.join(&b.address().to_string()).await, Ok(b.address()));
 }
 
 #[tokio::test]
 async fn oversized_identity_is_rejected_at_start() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let bind = GossipSocket::bind("127.0.0.1:0".parse().expect("address"), None);
+    let bind = GossipSocket::bind(private_address(), None);
     let meta = (0..3).map(|n| (format!("key{n}"), "x".repeat(250))).collect();
     let profile = Profile { id: "a".into(), meta, ..Profile::default() };
     let file = dir.path().join("generation");
@@ -160,10 +167,10 @@ async fn unresolvable_join_name_is_skipped() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start("a", &[], dir.path()).await;
     assert!(a.is_joined(), "there are no join targets");
-    let socket = GossipSocket::bind("127.0.0.1:0".parse().expect("address"), None).await.expect("bind");
+    let socket = GossipSocket::bind(private_address(), None).await.expect("bind");
     let profile =
         Profile { id: "id-b".into(), name: "b".into(), datacenter: "dc1".into(), ..Profile::default() };
-    let join = ["name.invalid:8301".to_owned(), a.address().to_string()];
+    let join = ["no port".to_owned(), a.address().to_string()];
     let b = Members::start(socket, profile, &join, &dir.path().join("b")).await.expect("start");
     wait_for_members(&b, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
     assert!(b.is_joined());
@@ -172,7 +179,7 @@ async fn unresolvable_join_name_is_skipped() {
 #[tokio::test]
 async fn is_joined_requires_a_live_join_target() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let silent = GossipSocket::bind("127.0.0.1:0".parse().expect("address"), None).await.expect("bind");
+    let silent = GossipSocket::bind(private_address(), None).await.expect("bind");
     let a = start("a", &[silent.address()], dir.path()).await;
     let b = start("b", &[a.address()], dir.path()).await;
     wait_for_members(&b, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
@@ -182,39 +189,38 @@ async fn is_joined_requires_a_live_join_target() {
     assert!(!a.is_joined(), "only a join target counts, not a peer that joined this server");
 }
 
-/// The server has a new disk and, lacking a clock battery, starts in the past.
-#[tokio::test]
-async fn wiped_server_with_slow_clock_rejoins() {
+/// The server has a new disk, and its clock is no longer ahead. Returns its old member entry and its new one.
+async fn wipe_server(keeps_address: bool) -> (MemberView, MemberView) {
+    use Liveness::{Alive, Failed};
     let dir = tempfile::tempdir().expect("a temporary directory");
     let a = start("a", &[], dir.path()).await;
     std::fs::write(dir.path().join("b"), format!("{}", u64::MAX / 2)).expect("write");
     let b = start("b", &[a.address()], dir.path()).await;
-    let address = b.address();
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    let old_generation = a.member("id-b").expect("known").generation();
+    wait_for_members(&a, &[("a", Alive), ("b", Alive)]).await;
+    let old = a.member("id-b").expect("known");
     b.stop().await;
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Failed)]).await;
+    wait_for_members(&a, &[("a", Alive), ("b", Failed)]).await;
     std::fs::remove_file(dir.path().join("b")).expect("the file exists");
+    let address = if keeps_address { old.gossip } else { private_address() };
     let b = start_at(address, "b", &[a.address()], dir.path()).await;
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    wait_for_members(&b, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    assert!(a.member("id-b").expect("known").generation() > old_generation, "the generation increased");
+    for observer in [&a, &b] {
+        wait_for_members(observer, &[("a", Alive), ("b", Alive)]).await;
+    }
+    let new = a.member("id-b").expect("known");
+    assert_eq!(new.gossip, b.address());
+    (old, new)
 }
 
-/// The server has a new disk and address, and its clock is no longer ahead.
+#[tokio::test]
+async fn wiped_server_with_slow_clock_rejoins() {
+    let (old, new) = wipe_server(true).await;
+    assert!(new.generation() > old.generation());
+}
+
 #[tokio::test]
 async fn live_identity_beats_dead_one_with_higher_generation() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let a = start("a", &[], dir.path()).await;
-    std::fs::write(dir.path().join("b"), format!("{}", u64::MAX / 2)).expect("write");
-    let b = start("b", &[a.address()], dir.path()).await;
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    b.stop().await;
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Failed)]).await;
-    std::fs::remove_file(dir.path().join("b")).expect("the file exists");
-    let b = start("b", &[a.address()], dir.path()).await;
-    wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    assert_eq!(a.member("id-b").expect("known").gossip, b.address());
+    let (old, new) = wipe_server(false).await;
+    assert_ne!(new.gossip, old.gossip);
 }
 
 #[tokio::test]
@@ -322,9 +328,8 @@ async fn gossip_without_the_key_is_ignored() {
     other.set_keyring(keyring(2));
     let [to_a, to_open, to_other] = [&a, &keyless, &other].map(|member| member.address().to_string());
     let joins = tokio::join!(keyless.join(&to_a), other.join(&to_a), a.join(&to_open), a.join(&to_other));
-    for error in [joins.0, joins.1, joins.2, joins.3] {
-        let text = error.expect_err("no common key").to_string();
-        assert!(text.contains("the same gossip keys"), "{text}");
+    for result in [joins.0, joins.1, joins.2, joins.3] {
+        assert!(matches!(result, Err(JoinError::NoAnswer { .. })), "{result:?}");
     }
     assert_eq!((keyless.list().len(), other.list().len()), (1, 1));
     for member in [&a, &b] {
@@ -351,5 +356,5 @@ async fn stop_left_in_closed_queue_returns() {
     let members = Members { requests, ..start("a", &[], dir.path()).await };
     // This leaves the request in the queue, as a send does that races with the end of the task.
     let both = async { tokio::join!(biased; members.stop(), async { queue.close() }) };
-    tokio::time::timeout(Duration::from_secs(20), both).await.expect("the stop returns");
+    tokio::time::timeout(TIMEOUT, both).await.expect("the stop returns");
 }

@@ -279,6 +279,7 @@ mod tests {
 
     use super::super::connection_limit::HEADER_TIMEOUT;
     use super::*;
+    use crate::testing::support::wait_until;
 
     #[tokio::test(start_paused = true)]
     async fn stalled_client_is_dropped_but_slow_client_is_not() {
@@ -382,7 +383,8 @@ mod tests {
             busy.push(client);
         }
         let _all = waiting.acquire_many(7).await.expect("never closed");
-        for _ in 0..20 {
+        // More clients than the server has slots, so that a refusal that keeps its slot shows.
+        for _ in 0..9 {
             let mut client = TcpStream::connect(address).await.expect("the server listens");
             let response = get_root(&mut client).await;
             assert!(
@@ -394,8 +396,11 @@ mod tests {
         let mut operator = TcpStream::connect(address).await.expect("the server listens");
         assert!(get("/v1/operator/autopilot/health", &mut operator).await.starts_with("HTTP/1.1 200"));
         drop((operator, busy.pop()));
-        let mut client = TcpStream::connect(address).await.expect("the server listens");
-        assert!(get_root(&mut client).await.starts_with("HTTP/1.1 200"), "a slot was freed");
+        wait_until("a slot is freed", async || {
+            let mut client = TcpStream::connect(address).await.expect("the server listens");
+            get_root(&mut client).await.starts_with("HTTP/1.1 200")
+        })
+        .await;
     }
 
     #[tokio::test(start_paused = true)]

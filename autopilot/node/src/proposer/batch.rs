@@ -179,7 +179,7 @@ mod tests {
         // This leaves the command in the queue, as a send does that races with the end of the task.
         let both =
             async { tokio::join!(biased; outbox.send(Bytes::new(), Bytes::new()), async { queue.close() }) };
-        let (outcome, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");
+        let (outcome, ()) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("a reply");
         assert!(outcome.is_none());
     }
 }

@@ -1,41 +1,43 @@
 //! Compares the report that is assembled for an earlier release with the real one.
 
-use std::time::Duration;
-
 use axum::http::Method;
-use serde::{Deserialize, Serialize};
 
 use super::compat;
 use super::fetch::fetch;
+use crate::Node;
 use crate::testing::TestCluster;
-use crate::{Node, Replicated};
-
-#[derive(Serialize, Deserialize)]
-struct Empty;
-
-impl Replicated for Empty {
-    type Command = ();
-    type Response = ();
-
-    fn apply(&mut self, (): ()) {}
-}
+use crate::testing::support::{keep_leader, tolerate_load, wait_until};
+use crate::tests::Counter;
 
 /// This release still serves the routes of the earlier ones, so both ways must give the same report.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn report_assembled_from_earlier_routes_matches_the_real_one() {
-    let cluster = TestCluster::start(2, || Node::builder("empty", Empty)).await;
+    let cluster = TestCluster::start_with(
+        2,
+        || Node::builder("counter", Counter(0)),
+        |config| {
+            tolerate_load(config);
+            keep_leader(config);
+        },
+    )
+    .await;
     let index = cluster.leader().await;
     let [leader, follower] = [index, 1 - index].map(|index| &cluster.node(index).server.cluster);
     let peer = leader.peer(&follower.id).expect("a gossip member");
-    while !follower.reports.round_trips.lock().contains_key(&leader.id) {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until("a round trip", async || follower.reports.round_trips.lock().contains_key(&leader.id)).await;
     let query = format!("id={}&why=1%20MiB%20left", follower.id);
-    let sent = follower.leader.call_ok(Method::PUT, "/v1/agent/short-of-room", &query).await;
-    sent.expect("the leader takes it");
-
-    let assembled = compat::fetch(leader, &follower.id, &peer).await.expect("a report").member;
-    let mut real = fetch(leader, &follower.id).await.expect("a report").member;
+    let mut reports = None;
+    // The warning expires and a fetch can time out, so a stall of the machine needs another attempt.
+    wait_until("both reports", async || {
+        let _ = follower.leader.call_ok(Method::PUT, "/v1/agent/short-of-room", &query).await;
+        let assembled = compat::fetch(leader, &follower.id, &peer).await;
+        let assembled = assembled.filter(|report| report.member.low_disk_space.is_some());
+        reports = assembled.zip(fetch(leader, &follower.id).await);
+        reports.is_some()
+    })
+    .await;
+    let (assembled, mut real) =
+        reports.map(|(assembled, real)| (assembled.member, real.member)).expect("both");
     assert!(assembled.round_trips.keys().eq(real.round_trips.keys()));
     real.round_trips.clone_from(&assembled.round_trips);
     real.low_disk_space = Some(String::from("1 MiB left"));

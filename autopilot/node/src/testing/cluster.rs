@@ -12,11 +12,11 @@ use parking_lot::RwLock;
 use tempfile::TempDir;
 
 use super::replicas::{Comparable, Replica};
+use super::support::{self, TIMEOUT};
+use crate::config::AgentConfig;
 use crate::machine::progress::Progress;
 use crate::partition::Partition;
 use crate::{Builder, Node};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
 ///
@@ -26,12 +26,16 @@ pub struct TestCluster<S> {
     first_version: Version,
     slots: Vec<Slot>,
     initial_voters: u32,
+    configure: Configure,
     directory: TempDir,
     state: std::marker::PhantomData<fn() -> S>,
 }
 
 /// One version of the application, as a function that starts a node of it.
 type Version = Arc<dyn Fn(NodeOverrides) -> BoxFuture<'static, RunningNode> + Send + Sync>;
+
+/// The test's changes to the configuration of every node.
+type Configure = Arc<dyn Fn(&mut AgentConfig) + Send + Sync>;
 
 /// One node of the cluster, running or stopped.
 struct Slot {
@@ -57,12 +61,13 @@ struct NodeOverrides {
     data_dir: PathBuf,
     join: Vec<SocketAddr>,
     bootstrap_expect: u32,
+    configure: Configure,
     partition: Arc<Partition>,
 }
 
 impl NodeOverrides {
     async fn start<S: Send + Sync + 'static>(self, mut builder: Builder<S>) -> Node<S> {
-        let Self { name, data_dir, join, bootstrap_expect, partition } = self;
+        let Self { name, data_dir, join, bootstrap_expect, configure, partition } = self;
         builder.spec.partition = partition;
         // Record the applied commands, so that `assert_replicas_agree` can replay them.
         builder.spec.progress =
@@ -75,6 +80,7 @@ impl NodeOverrides {
                 (config.update_interval, config.reconcile_interval) =
                     (Duration::from_millis(200), Duration::from_millis(400));
                 config.autopilot.server_stabilization_time = Duration::from_secs(1);
+                configure(config);
             });
         builder.start().await.unwrap_or_else(|error| panic!("{name} does not start: {error}"))
     }
@@ -103,16 +109,28 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     /// Starts a cluster and waits until every node is ready. It overrides the builder's identity, directory and
     /// addresses, and shortens autopilot's intervals.
     pub async fn start(nodes: u32, builder: impl Fn() -> Builder<S> + Send + Sync + 'static) -> Self {
+        Self::start_with(nodes, builder, |_| {}).await
+    }
+
+    /// Like [`TestCluster::start`]. `configure` runs after those overrides, for every node, including those that are
+    /// added or upgraded later.
+    pub async fn start_with(
+        nodes: u32,
+        builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
+        configure: impl Fn(&mut AgentConfig) + Send + Sync + 'static,
+    ) -> Self {
         let mut cluster = Self {
             first_version: version(builder, |_| None),
             slots: Vec::new(),
             initial_voters: nodes,
+            configure: Arc::new(configure),
             directory: tempfile::tempdir().expect("a temporary directory"),
             state: std::marker::PhantomData,
         };
         for _ in 0..nodes {
             cluster.add().await;
         }
+        support::bootstrap(&cluster.untyped()).await;
         cluster.ready().await;
         cluster
     }
@@ -123,6 +141,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
             name: format!("n{index}"),
             join: self.all().map(|(_, running)| running.node.addresses().gossip).collect(),
             bootstrap_expect: if index < self.initial_voters as usize { self.initial_voters } else { 0 },
+            configure: Arc::clone(&self.configure),
             partition: Arc::clone(&self.slots[index].partition),
         };
         self.apply_partition();
@@ -132,6 +151,10 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
 
     fn all(&self) -> impl Iterator<Item = (usize, &RunningNode)> {
         self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.running.as_ref()?)))
+    }
+
+    fn untyped(&self) -> Vec<&Node<()>> {
+        self.all().map(|(_, running)| &running.node).collect()
     }
 
     /// Returns a running node of the cluster's first type.
@@ -256,10 +279,8 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     }
 
     /// Stops all nodes and deletes their data.
-    pub async fn shutdown(mut self) {
-        for index in 0..self.slots.len() {
-            self.stop(index).await;
-        }
+    pub async fn shutdown(self) {
+        support::discard(&self.untyped()).await;
     }
 }
 

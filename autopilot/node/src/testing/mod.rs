@@ -29,6 +29,8 @@
 #![allow(clippy::missing_panics_doc, reason = "the module's documentation says when")]
 
 pub mod fuzz;
+#[doc(hidden)]
+pub mod support;
 
 mod cluster;
 mod replicas;

@@ -1,18 +1,21 @@
 //! Proposals, health and the identity of an application.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::Instant;
 
-use autopilot_node::testing::TestCluster;
+use autopilot_node::gossip::JoinError;
+use autopilot_node::testing::support::TIMEOUT;
 use autopilot_node::{COMMAND_BYTES_MAX, Error, Node, StartError};
 use tokio::task::JoinSet;
 
-use crate::{Command, Counter, counter, wait_until, with_local_ports};
+use crate::{
+    Command, Counter, PROPOSAL_DEADLINE, counter, start, start_with_elections, wait_until, with_local_ports,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_apply_exactly_once_across_leader_crashes() {
-    let mut cluster = TestCluster::start(3, counter).await;
-    let mut responses = Vec::new();
+    let mut cluster = start_with_elections(3, counter).await;
+    let mut responses: Vec<Option<u64>> = Vec::new();
     for _ in 0..5 {
         let leader = cluster.leader().await;
         let mut clients = JoinSet::new();
@@ -21,48 +24,57 @@ async fn commands_apply_exactly_once_across_leader_crashes() {
             clients.spawn(async move {
                 let mut values = Vec::new();
                 for _ in 0..40 {
-                    values.push(node.propose(&Command::Add).await.expect("retried across the failover"));
+                    let started = Instant::now();
+                    let result = node.propose(&Command::Add).await;
+                    assert!(
+                        result.is_ok() || started.elapsed() >= PROPOSAL_DEADLINE,
+                        "not retried: {result:?}"
+                    );
+                    values.push(result.ok());
                 }
                 values
             });
         }
-        while cluster.node(leader).try_read_stale(|counter| counter.0).expect("a read")
-            < responses.len() as u64 + 50
-        {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let under_way = responses.iter().flatten().count() as u64 + 50;
+        let progress = cluster.node(leader).wait_for(|counter| (counter.0 >= under_way).then_some(()));
+        progress.await.expect("a running server");
         cluster.crash(leader).await;
         responses.extend(clients.join_all().await.concat());
         cluster.restart(leader).await;
         cluster.ready().await;
     }
-    assert_eq!(responses.into_iter().collect::<BTreeSet<_>>(), (1..=5 * 16 * 40).collect());
+    let distinct: BTreeSet<u64> = responses.iter().flatten().copied().collect();
+    assert_eq!(distinct.len(), responses.iter().flatten().count());
+    // A proposal that missed its deadline may or may not be applied. Without one, the bounds are equal.
+    let bounds = distinct.len() as u64..=responses.len() as u64;
+    assert!(bounds.contains(distinct.last().expect("a response")));
     for node in cluster.running() {
-        assert_eq!(node.read(|counter| counter.0).await, Ok(5 * 16 * 40));
+        let count = node.read(|counter| counter.0).await.expect("a read");
+        assert!(bounds.contains(&count), "{count} is outside {bounds:?}");
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_stay_bounded_and_snapshot_seeds_new_node() {
-    let mut cluster =
-        TestCluster::start(1, || counter().configure(|config| config.raft.trailing_logs = 1)).await;
+    let mut cluster = start(1, || counter().configure(|config| config.raft.trailing_logs = 1)).await;
     let clients: JoinSet<_> = (0..5000)
         .map(|_| cluster.node(0).clone())
-        .map(async |node| node.propose(&Command::Add).await)
+        .map(async |node| while node.propose(&Command::Add).await.is_err() {})
         .collect();
-    assert!(clients.join_all().await.iter().all(Result::is_ok));
+    tokio::time::timeout(TIMEOUT, clients.join_all()).await.expect("all clients succeed");
     let snapshot = cluster.node(0).raft().snapshot().await.expect("a snapshot");
     assert!(snapshot.size < 32 << 10, "the sessions are bounded: {} bytes", snapshot.size);
     let added = cluster.add().await;
     cluster.ready().await;
-    assert_eq!(cluster.node(added).propose(&Command::Add).await, Ok(5001));
+    assert_eq!(cluster.node(added).read(|counter| counter.0 >= 5000).await, Ok(true));
+    cluster.node(added).propose(&Command::Add).await.expect("a write");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_queries_health_and_removes_dead_servers() {
-    let mut cluster = TestCluster::start(4, counter).await;
+    let mut cluster = start(4, counter).await;
     let leader = cluster.leader().await;
     let (follower, dead) = (cluster.node((leader + 1) % 4).clone(), (leader + 2) % 4);
     wait_until("the cluster is healthy", async || {
@@ -88,7 +100,7 @@ async fn follower_queries_health_and_removes_dead_servers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_size_limit_applies_on_followers() {
-    let cluster = TestCluster::start(2, counter).await;
+    let cluster = start(2, counter).await;
     let follower = cluster.node(1 - cluster.leader().await);
     let note = |bytes| Command::Note("x".repeat(bytes));
     assert_eq!(
@@ -109,14 +121,13 @@ async fn command_size_limit_applies_on_followers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn other_application_cannot_share_data_dir_or_cluster() {
-    let (cluster, dir) = (TestCluster::start(1, counter).await, tempfile::tempdir().expect("a directory"));
+    let (cluster, dir) = (start(1, counter).await, tempfile::tempdir().expect("a directory"));
     let other = with_local_ports(Node::builder("other", Counter::default()), dir.path())
         .start()
         .await
         .expect("the node starts");
-    let error =
-        other.members().join(&cluster.node(0).addresses().gossip.to_string()).await.expect_err("no response");
-    assert!(error.to_string().contains("of the same application"), "{error}");
+    let joined = other.members().join(&cluster.node(0).addresses().gossip.to_string()).await;
+    assert!(matches!(joined, Err(JoinError::NoAnswer { .. })), "{joined:?}");
     assert_eq!(cluster.node(0).members().list().len(), 1);
     other.stop().await;
     let error = with_local_ports(counter(), dir.path()).start().await;

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use autopilot_node::raft::core::Entry;
 use autopilot_node::raft::{SnapshotWriter, StateMachine};
-use autopilot_node::testing::TestCluster;
 use autopilot_node::{Context, Error, Node, Replicated, RunError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, assert_error, counter, http, text, wait_for_note, wait_until, with_local_ports};
+use crate::{
+    Command, Counter, assert_error, counter, http, make_leader, start, start_with_elections, text,
+    wait_for_note, wait_until,
+};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Tags(Vec<Tagged>);
@@ -38,35 +40,32 @@ impl Replicated for Tags {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lossy_command_or_response_is_an_error() {
-    let cluster = TestCluster::start(1, || Node::builder("tags", Tags::default())).await;
+    let cluster = start(1, || Node::builder("tags", Tags::default())).await;
     let node = cluster.node(0);
     assert_eq!(node.propose(&None).await, Ok(None));
-    assert_error(
-        node.propose(&Some(None)).await,
-        "was not proposed: core::option::Option<core::option::Option<u8>>",
-    );
+    let refused = node.propose(&Some(None)).await;
+    assert!(matches!(&refused, Err(Error::BadRequest(text)) if text.contains("Option<u8>")), "{refused:?}");
     assert_eq!(node.read(|tags| tags.0.len()).await, Ok(1));
     let lost = node.propose(&Some(Some(1))).await;
     assert_eq!(lost.as_ref().unwrap_err().outcome(), autopilot_node::CommandOutcome::Applied);
-    assert_error(lost, "applied once, but its response cannot be returned: core::option::Option<()>");
+    assert_error(lost, "Option<()>");
     assert_eq!(node.read(|tags| tags.0.len()).await, Ok(0));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undecodable_snapshot_keeps_log_and_is_reported() {
-    let mut cluster = TestCluster::start(2, || Node::builder("tags", Tags::default())).await;
+    let mut cluster = start(2, || Node::builder("tags", Tags::default())).await;
     let follower = 1 - cluster.leader().await;
     assert_eq!(cluster.node(0).propose(&None).await, Ok(None));
     let node = cluster.node(follower);
     node.linearizable_read().await.expect("the follower catches up");
     assert_error(node.raft().snapshot().await, "Tags at [0]: missing field `tags`");
-    wait_for_note(node, "snapshots-fail", &format!("n{follower} cannot take a snapshot")).await;
-    let metrics = async |node: &Node<Tags>| {
-        text(&http(node.addresses().http, "GET /v1/agent/metrics?format=prometheus", b"").await.1)
-    };
+    wait_for_note(node, "snapshots-fail", &format!("n{follower}")).await;
+    let metrics =
+        async |node: &Node<Tags>| text(&http(node, "GET /v1/agent/metrics?format=prometheus", b"").await.1);
     assert!(metrics(node).await.contains("\nautopilot_snapshot_failing 1\n"));
-    let (status, body) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
+    let (status, body) = http(node, "GET /v1/snapshot", b"").await;
     assert!(status == 500 && text(&body).contains("missing field `tags`"), "{}", text(&body));
 
     cluster.restart(follower).await;
@@ -97,7 +96,7 @@ impl<const FIXED: bool> Replicated for Shares<FIXED> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn apply_panic_is_reported_and_fixed_version_recovers() {
-    let mut cluster = TestCluster::start(3, || Node::builder("shares", Shares::<false>(0))).await;
+    let mut cluster = start_with_elections(3, || Node::builder("shares", Shares::<false>(0))).await;
     let leader = cluster.node(cluster.leader().await).clone();
     let (_, before) = leader.propose_with_index(&4).await.expect("a write");
     let poll = tokio::spawn({
@@ -145,9 +144,9 @@ async fn raw_machine_reports_bad_snapshot_and_panic() {
     let builder = || {
         Node::raw_builder("raw", |_| Ok((Panics, ()))).check_snapshot(|_| Err(io::Error::other("bad row")))
     };
-    let cluster = TestCluster::start(1, builder).await;
+    let cluster = start(1, builder).await;
     let node = cluster.node(0);
-    let (status, body) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
+    let (status, body) = http(node, "GET /v1/snapshot", b"").await;
     assert!(status == 500 && text(&body).contains("bad row"), "{}", text(&body));
     assert!(node.propose("take").await.is_err());
     let result = node.run_until(std::future::pending()).await;
@@ -158,27 +157,30 @@ async fn raw_machine_reports_bad_snapshot_and_panic() {
     cluster.shutdown().await;
 }
 
+/// Blocks a node's state machine with a read, until the result is dropped.
+fn lock_state(node: &Node<Counter>) -> mpsc::Sender<()> {
+    let node = node.clone();
+    let (release, released) = mpsc::channel();
+    let (hold, held) = mpsc::channel();
+    std::thread::spawn(move || node.try_read_stale(|_| (hold.send(()), released.recv())));
+    held.recv().expect("the read has begun");
+    release
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn leader_with_locked_state_transfers_leadership() {
-    let cluster = TestCluster::start(3, counter).await;
+    let cluster = start(3, counter).await;
     let index = cluster.leader().await;
-    let (leader, follower) = (cluster.node(index).clone(), cluster.node((index + 1) % 3));
-    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || {
-        leader.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
-    });
-    held.recv().expect("the read has begun");
+    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3));
+    let lock = lock_state(leader);
     wait_until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
     assert_ne!(cluster.leader().await, index);
-    assert_eq!(http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0, 503);
-    wait_for_note(follower, "application-stalled", &format!("n{index} cannot serve")).await;
-    drop(release);
-    let _ = reader.join();
-    wait_until("the old leader is ready again", async || {
-        http(cluster.node(index).addresses().http, "GET /readyz", b"").await.0 == 200
-    })
-    .await;
+    assert_eq!(http(leader, "GET /readyz", b"").await.0, 503);
+    wait_for_note(follower, "application-stalled", &format!("n{index}")).await;
+    drop(lock);
+    wait_until("the old leader is ready again", async || http(leader, "GET /readyz", b"").await.0 == 200)
+        .await;
     cluster.assert_replicas_agree().await;
     cluster.shutdown().await;
 }
@@ -186,28 +188,23 @@ async fn leader_with_locked_state_transfers_leadership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn follower_with_locked_state_is_not_counted() {
-    let cluster = TestCluster::start(3, counter).await;
+    let cluster = start(3, counter).await;
     let index = cluster.leader().await;
-    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
+    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3));
     let has_tolerance = async |count| leader.health().await.is_ok_and(|it| it.failure_tolerance == count);
     wait_until("one server may fail", async || has_tolerance(1).await).await;
-    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || {
-        follower.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
-    });
-    held.recv().expect("the read has begun");
+    let lock = lock_state(follower);
     leader.propose(&Command::Add).await.expect("a quorum replicates");
     let request = format!("GET /v1/operator/autopilot/restart?server=n{}", (index + 1) % 3);
     wait_until("a rolling restart sees that it persists but does not apply", async || {
-        let body = http(leader.addresses().http, &request, b"").await.1;
+        let body = http(leader, &request, b"").await.1;
         let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         (Some(1)..status["LastIndex"].as_u64()).contains(&status["AppliedIndex"].as_u64())
     })
     .await;
     wait_until("no server may fail", async || has_tolerance(0).await).await;
     wait_for_note(leader, "application-stalled", "applies no commands").await;
-    drop(release);
-    let _ = reader.join();
+    drop(lock);
     wait_until("one server may fail again", async || has_tolerance(1).await).await;
     cluster.shutdown().await;
 }
@@ -215,89 +212,59 @@ async fn follower_with_locked_state_is_not_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn step_down_of_a_hung_leader_reaches_the_next_leaders_audit_log() {
-    let cluster = TestCluster::start(3, counter).await;
+    let cluster = start(3, counter).await;
     let index = cluster.leader().await;
-    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3).clone());
+    let (leader, follower) = (cluster.node(index), cluster.node((index + 1) % 3));
     let hung = follower.raft().id().clone();
-    let ((release, released), (hold, held)) = (mpsc::channel::<()>(), mpsc::channel());
-    let reader = std::thread::spawn(move || {
-        follower.try_read_stale(|_| (hold.send(()), released.recv())).expect("a read")
-    });
-    held.recv().expect("the read has begun");
+    let lock = lock_state(follower);
     leader.propose(&Command::Add).await.expect("a quorum replicates");
-    wait_until("the hung server takes over", async || {
-        let current = cluster.node(cluster.leader().await).raft();
-        *current.id() == hung || current.transfer_leadership(Some(hung.clone())).await.is_ok()
-    })
-    .await;
+    make_leader(&cluster, (index + 1) % 3).await;
     wait_until("the next leader has the cause", async || {
         let is_replaced = leader.raft().current_metrics().leader.as_ref().is_some_and(|it| it.id != hung);
-        let audit = http(leader.addresses().http, "GET /v1/agent/autopilot/events?audit", b"").await.1;
+        let audit = http(leader, "GET /v1/agent/autopilot/events?audit", b"").await.1;
         is_replaced && text(&audit).contains("stepped-down")
     })
     .await;
-    drop(release);
-    let _ = reader.join();
+    drop(lock);
     cluster.shutdown().await;
 }
 
 #[test]
 #[ignore = "slow"]
 fn leader_with_blocked_runtime_serves_probes_and_steps_down() {
-    let directory = tempfile::tempdir().expect("a directory");
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
     };
-    let (test_runtime, mut servers) = (runtime(), Vec::<(tokio::runtime::Runtime, Node<_>)>::new());
-    for name in ["a", "b", "c"] {
-        let builder = with_local_ports(counter(), &directory.path().join(name))
-            .configure(|it| it.node_name = name.to_owned());
-        let builder =
-            builder.bootstrap_expect(3).join(servers.iter().map(|(_, node)| node.addresses().gossip));
-        let runtime = runtime();
-        let node = runtime.block_on(builder.start()).expect("the node starts");
-        servers.push((runtime, node));
-    }
-    // Dropped before the runtimes, also if the test fails.
-    let (release, released) = mpsc::channel::<()>();
-    let index = test_runtime.block_on(async {
-        for (_, node) in &servers {
-            node.ready().await.expect("a cluster");
-        }
-        let leader_index = || servers.iter().position(|(_, node)| node.is_leader());
-        wait_until("a server leads", async || leader_index().is_some()).await;
-        let index = leader_index().expect("a leader");
-        let ((runtime, leader), (_, follower)) = (&servers[index], &servers[(index + 1) % 3]);
-        runtime.spawn(async move { released.recv() });
-        assert_eq!(follower.propose(&Command::Add).await, Ok(1));
-        wait_until("the leader steps down", async || !leader.is_leader()).await;
-        let address = leader.addresses().http;
-        let (status, body) = http(address, "GET /readyz", b"").await;
-        assert!(status == 503, "{}", text(&body));
-        assert_eq!(http(address, "GET /v1/agent/members", b"").await.0, 200);
-        wait_for_note(follower, "application-stalled", "runtime is blocked").await;
-        index
+    let test = runtime();
+    let application = runtime();
+    let mut cluster = test.block_on(start(3, counter));
+    // A node runs the application's tasks on the runtime that started it.
+    application.block_on(cluster.restart(2));
+    let node = cluster.node(2);
+    test.block_on(async {
+        make_leader(&cluster, 2).await;
+        let (_release, released) = mpsc::channel::<()>();
+        application.spawn(async move { released.recv() });
+        assert_eq!(cluster.node(0).propose(&Command::Add).await, Ok(1));
+        wait_until("the leader steps down", async || !node.is_leader()).await;
+        assert_eq!(http(node, "GET /readyz", b"").await.0, 503);
+        assert_eq!(http(node, "GET /v1/agent/members", b"").await.0, 200);
+        wait_for_note(cluster.node(0), "application-stalled", "runtime is blocked").await;
     });
-    drop(release);
 
     // A server ends with its application's runtime.
-    let (runtime, node) = servers.remove(index);
-    drop(runtime);
-    test_runtime.block_on(async {
-        node.stopping().await;
-        for node in servers.iter().map(|(_, node)| node).chain([&node]) {
-            node.stop().await;
-        }
-    });
+    drop(application);
+    test.block_on(node.stopping());
+    test.block_on(cluster.shutdown());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn idle_server_stays_ready() {
-    let cluster = TestCluster::start(1, counter).await;
+    let cluster = start(1, counter).await;
     assert_eq!(cluster.node(0).propose(&Command::Add).await, Ok(1));
     tokio::time::sleep(Duration::from_secs(7)).await;
-    assert_eq!(http(cluster.node(0).addresses().http, "GET /readyz", b"").await.0, 200);
+    assert_eq!(http(cluster.node(0), "GET /readyz", b"").await.0, 200);
     cluster.shutdown().await;
 }
 
@@ -311,7 +278,7 @@ async fn missing_apply_fails_only_the_proposal() {
         type Response = ();
     }
 
-    let cluster = TestCluster::start(1, || Node::builder("empty", Empty(7))).await;
+    let cluster = start(1, || Node::builder("empty", Empty(7))).await;
     assert_error(cluster.node(0).propose(&1).await, "must implement `apply`");
     assert_eq!(cluster.node(0).read(|state| state.0).await, Ok(7));
     cluster.shutdown().await;

@@ -6,7 +6,7 @@ use autopilot_node::Node;
 use tempfile::TempDir;
 
 use crate::notes::v1::{self, Notes};
-use crate::{assert_error, wait_until, with_local_ports};
+use crate::{assert_error, start_alone, wait_until};
 
 struct Disk(TempDir);
 
@@ -29,8 +29,7 @@ impl Drop for Disk {
 async fn snapshot_fails_before_it_fills_the_disk() {
     let disk = Disk(tempfile::tempdir().unwrap());
     disk.mount("size=256m");
-    let builder = with_local_ports(Node::durable_builder("notes", Notes::open), disk.0.path());
-    let node = builder.bootstrap_expect(1).start().await.unwrap();
+    let node = start_alone(Node::durable_builder("notes", Notes::open), disk.0.path()).await.unwrap();
     let append = |key: u32| v1::Command::Append { key: key.to_string(), text: "x".repeat(200_000) };
     for key in 0..40 {
         wait_until("a write", async || node.propose(&append(key)).await.is_ok()).await;

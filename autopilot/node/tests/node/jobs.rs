@@ -7,16 +7,15 @@ mod v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use v1::{Lease, Outcome};
 
-use crate::{assert_error, http, wait_until};
+use crate::{PROPOSAL_DEADLINE, assert_conflict, http, start, start_with_elections, wait_until};
 
 /// Format 2 adds priorities, counts attempts, and leases the newest job among those of the highest priority.
 #[derive(Default, Serialize, Deserialize)]
@@ -104,10 +103,10 @@ fn example_fits_in_150_lines() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_is_leased_expires_and_is_completed() {
-    let cluster = TestCluster::start(2, v1::builder).await;
+    let cluster = start(2, v1::builder).await;
     let call = |server: usize, request: String, body: &'static [u8]| {
-        let address = cluster.node(server).addresses().http;
-        async move { serde_json::from_slice::<Value>(&http(address, &request, body).await.1).expect("JSON") }
+        let node = cluster.node(server).clone();
+        async move { serde_json::from_slice::<Value>(&http(&node, &request, body).await.1).expect("JSON") }
     };
     let claim = |lease_ms: u32, wait_ms: u32| {
         call(1, format!("POST /claims?lease_ms={lease_ms}&wait_ms={wait_ms}"), b"")
@@ -149,7 +148,7 @@ impl Server {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_upgrades_under_writes_with_a_crash() {
-    let mut cluster = TestCluster::start(3, v1::builder).await;
+    let mut cluster = start_with_elections(3, v1::builder).await;
     let servers = Arc::new(Mutex::new(cluster.running().cloned().map(Server::V1).collect::<Vec<_>>()));
     let (acknowledged, is_done) =
         (Arc::new(Mutex::new(vec![Vec::new(); 3])), Arc::new(AtomicBool::new(false)));
@@ -159,8 +158,10 @@ async fn queue_upgrades_under_writes_with_a_crash() {
         tokio::spawn(async move {
             while !is_done.load(Ordering::SeqCst) {
                 let server = servers.lock()[index].clone();
+                let started = Instant::now();
                 match server.write().await {
                     Ok(id) => acknowledged.lock()[index].push(id),
+                    Err(_) if started.elapsed() >= PROPOSAL_DEADLINE => {}
                     Err(error) => {
                         assert!(error.to_string().contains("this server has stopped"), "n{index}: {error}");
                     }
@@ -181,7 +182,7 @@ async fn queue_upgrades_under_writes_with_a_crash() {
         if index == 1 {
             // It replays the commands of format 1 with the second version.
             cluster.crash(index).await;
-            assert_error(cluster.node_as::<Queue>(0).propose(&enqueue(9)).await, "it needs format 2");
+            assert_conflict(&cluster.node_as::<Queue>(0).propose(&enqueue(9)).await);
         }
         cluster.upgrade(index, v2_builder).await;
         servers.lock()[index] = Server::V2(cluster.node_as(index).clone());

@@ -1,4 +1,7 @@
 //! The public API, on nodes in one process.
+//!
+//! A busy machine can delay a node for longer than the default election timeout. So a test either needs no election
+//! after the first, and uses [`start`]; or it uses [`start_with_elections`], and must pass wherever leadership moves.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests wait on a real clock")]
 
@@ -15,13 +18,17 @@ mod settings;
 mod sqlite;
 mod upgrades;
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use autopilot_node::{Builder, Node, Replicated};
+use autopilot_node::testing::TestCluster;
+use autopilot_node::testing::support::{bootstrap, keep_leader, quick_elections, tolerate_load, wait_until};
+use autopilot_node::{Builder, Error, Node, Replicated, StartError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// How long a node retries a proposal. On a busy machine, a failover can take longer.
+const PROPOSAL_DEADLINE: Duration = Duration::from_secs(15);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Counter(u64);
@@ -46,26 +53,59 @@ fn counter() -> Builder<Counter> {
     Node::builder("counter", Counter::default())
 }
 
-fn with_local_ports<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
-    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    builder.data_dir(data_dir).configure(|config| {
-        (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
+/// Starts a cluster whose leader changes only by a transfer.
+async fn start<S: Send + Sync + 'static>(
+    nodes: u32,
+    builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
+) -> TestCluster<S> {
+    TestCluster::start_with(nodes, builder, |config| {
+        tolerate_load(config);
+        keep_leader(config);
     })
+    .await
 }
 
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+/// Starts a cluster that replaces a lost leader quickly.
+async fn start_with_elections<S: Send + Sync + 'static>(
+    nodes: u32,
+    builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
+) -> TestCluster<S> {
+    TestCluster::start_with(nodes, builder, move |config| {
+        tolerate_load(config);
+        if nodes > 1 {
+            quick_elections(config);
         }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait)
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
+    })
+    .await
+}
+
+fn with_local_ports<S: Send + Sync + 'static>(builder: Builder<S>, data_dir: &Path) -> Builder<S> {
+    builder.data_dir(data_dir).configure(tolerate_load)
+}
+
+/// Starts or restarts a cluster of one node, for tests that also expect a start to fail.
+async fn start_alone<S: Send + Sync + 'static>(
+    builder: Builder<S>,
+    data_dir: &Path,
+) -> Result<Node<S>, StartError> {
+    let node = with_local_ports(builder, data_dir).start().await?;
+    bootstrap(&[&node]).await;
+    Ok(node)
+}
+
+/// Transfers leadership to a node.
+async fn make_leader<S: Send + Sync + 'static>(cluster: &TestCluster<S>, index: usize) {
+    wait_until("the transfer", async || {
+        let leader = cluster.leader().await;
+        let target = cluster.node(index).id().clone();
+        leader == index || cluster.node(leader).raft().transfer_leadership(Some(target)).await.is_ok()
+    })
+    .await;
 }
 
 /// Sends a request such as `GET /readyz`, and returns the status and body.
-async fn http(address: SocketAddr, request: &str, body: &[u8]) -> (u16, Vec<u8>) {
+async fn http<S>(node: &Node<S>, request: &str, body: &[u8]) -> (u16, Vec<u8>) {
+    let address = node.addresses().http;
     let head = format!("{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n", body.len());
     let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
     stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
@@ -85,7 +125,13 @@ fn assert_error<T: std::fmt::Debug>(result: Result<T, impl ToString>, part: &str
     assert!(error.contains(part), "{error}");
 }
 
-/// Waits until the health report has a note with this code and text.
+/// Asserts that a proposal was refused, and that a retry would be refused too.
+#[track_caller]
+fn assert_conflict<T: std::fmt::Debug>(result: &Result<T, Error>) {
+    assert!(matches!(result, Err(Error::Conflict(_))), "{result:?}");
+}
+
+/// Waits until the health report has a note with this code whose text includes `part`, such as a name.
 async fn wait_for_note<S>(node: &Node<S>, code: &str, part: &str) {
     let has_note = async || {
         let health = node.health().await;

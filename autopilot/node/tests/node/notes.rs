@@ -6,11 +6,9 @@ mod raw;
 #[allow(dead_code, reason = "the example's `main` is unused here")]
 pub(crate) mod v1;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, CommandOutcome, Context, DatabaseResult, Durable, Node, OnDisk, TypedState};
 use parking_lot::Mutex;
 use redb::{ReadTransaction, WriteTransaction};
@@ -18,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use v1::Notes;
 
-use crate::{assert_error, http, wait_until, with_local_ports};
+use crate::{assert_conflict, assert_error, http, start, start_with_elections, wait_until, with_local_ports};
 
 /// Format 2 stores text in upper case, and adds a command.
 struct NotesV2(Notes);
@@ -146,7 +144,7 @@ impl Writers {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_under_writes_survives_crash_and_deleted_database() {
-    let (mut cluster, writers) = (TestCluster::start(3, first).await, Writers::default());
+    let (mut cluster, writers) = (start_with_elections(3, first).await, Writers::default());
     cluster
         .running()
         .for_each(|node| writers.write_through(node, |key, text| v1::Command::Append { key, text }));
@@ -155,10 +153,7 @@ async fn upgrade_under_writes_survives_crash_and_deleted_database() {
         // n0 continues from its database, n1 from its log, and n2 from a snapshot.
         if index == 2 {
             cluster.node(index).raft().snapshot().await.unwrap();
-            assert_error(
-                cluster.node_as::<OnDisk<NotesV2>>(0).propose(&Command::Stamp).await,
-                "needs format 2",
-            );
+            assert_conflict(&cluster.node_as::<OnDisk<NotesV2>>(0).propose(&Command::Stamp).await);
         }
         cluster.crash(index).await;
         if index > 0 {
@@ -193,7 +188,7 @@ async fn upgrade_under_writes_survives_crash_and_deleted_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_ahead_of_log_is_repaired_only_on_a_member() {
-    let mut cluster = TestCluster::start(3, || first().repair_at_start(true)).await;
+    let mut cluster = start(3, || first().repair_at_start(true)).await;
     let append = |text: &str| v1::Command::Append { key: "k".to_owned(), text: text.to_owned() };
     let read = |view: &_| Notes::get(view, "k").unwrap();
     cluster.node(0).propose(&append("a")).await.unwrap();
@@ -224,20 +219,15 @@ async fn database_ahead_of_log_is_repaired_only_on_a_member() {
     cluster.shutdown().await;
 }
 
-async fn backup(address: SocketAddr) -> Vec<u8> {
-    let (status, archive) = http(address, "GET /v1/snapshot", b"").await;
-    assert_eq!(status, 200);
-    archive
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_byte_level_version_is_refused_and_kept() {
-    let mut old = TestCluster::start(1, || {
+    let mut old = start_with_elections(1, || {
         Node::raw_builder("notes", |path| Ok((raw::Store::open(&path.join("notes.redb")).unwrap(), ())))
     })
     .await;
     assert_eq!(old.node(0).propose("key=old").await.unwrap(), "3");
-    let archive = backup(old.node(0).addresses().http).await;
+    let (status, archive) = http(old.node(0), "GET /v1/snapshot", b"").await;
+    assert_eq!(status, 200);
     old.stop(0).await;
     let started = with_local_ports(first(), &old.data_dir(0)).repair_at_start(true).start().await;
     assert_error(started, "byte-level");
@@ -245,8 +235,8 @@ async fn data_of_byte_level_version_is_refused_and_kept() {
     assert_eq!(old.node(0).propose("key=er").await.unwrap(), "5");
     old.shutdown().await;
 
-    let new = TestCluster::start(1, first).await;
-    let (status, body) = http(new.node(0).addresses().http, "PUT /v1/snapshot", &archive).await;
+    let new = start(1, first).await;
+    let (status, body) = http(new.node(0), "PUT /v1/snapshot", &archive).await;
     assert!(status == 400 && crate::text(&body).contains("byte-level"), "{status} {}", crate::text(&body));
     new.shutdown().await;
 }

@@ -8,7 +8,7 @@ use autopilot_node::testing::TestCluster;
 use autopilot_node::{Node, Replicated};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::{wait_for_note, wait_until};
+use crate::{start_with_elections, wait_for_note, wait_until};
 
 #[derive(Default)]
 struct Gate {
@@ -55,7 +55,7 @@ impl Replicated for Slow {
 async fn start_with_closed_gate(has_view: bool) -> (TestCluster<Slow>, Arc<Gate>) {
     let gate = Arc::new(Gate::default());
     let state = Slow { count: 0, gate: Arc::clone(&gate), has_view };
-    let cluster = TestCluster::start(1, move || Node::builder("slow", state.clone())).await;
+    let cluster = start_with_elections(1, move || Node::builder("slow", state.clone())).await;
     assert_eq!(cluster.node(0).propose(&()).await, Ok(1));
     gate.is_closed.store(true, SeqCst);
     (cluster, gate)

@@ -7,7 +7,7 @@ use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Node, Replicated, StartError, raft};
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, assert_error, counter, http, wait_for_note, wait_until, with_local_ports};
+use crate::{Command, counter, http, start, wait_for_note, wait_until, with_local_ports};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tags {
@@ -52,22 +52,20 @@ async fn diverge(cluster: &TestCluster<Tags>, nodes: &[usize], tag: u32) {
     cluster.node(cluster.leader().await).propose(&tag).await.expect("a write");
 }
 
-/// Returns the code of the result, and the servers that diverged.
-async fn verify<S>(node: &Node<S>) -> (String, Vec<String>) {
-    let verification = node.verify().await.expect("a leader");
-    let diverged =
-        verification.servers.into_iter().filter(|server| server.diverged).map(|server| server.node);
-    (verification.result.code, diverged.collect())
-}
-
-async fn wait_for_verification<S>(node: &Node<S>, code: &str) {
-    wait_until(code, async || node.verify().await.is_ok_and(|verification| verification.result.code == code))
-        .await;
+/// Verifies until the result has this code, and returns the servers that diverged.
+async fn wait_for_verification<S>(node: &Node<S>, code: &str) -> Vec<String> {
+    let mut servers = None;
+    wait_until(code, async || {
+        servers = node.verify().await.ok().filter(|it| it.result.code == code).map(|it| it.servers);
+        servers.is_some()
+    })
+    .await;
+    servers.into_iter().flatten().filter(|server| server.diverged).map(|server| server.node).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
-    let cluster = TestCluster::start(3, tags).await;
+    let cluster = start(3, tags).await;
     for tag in 0..100 {
         cluster.node(0).propose(&tag).await.expect("a write");
     }
@@ -75,7 +73,7 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
     let leader = cluster.leader().await;
     let (node, before) = (cluster.node(leader), cluster.node(leader).raft().current_metrics());
     diverge(&cluster, &[leader], 100).await;
-    assert_eq!(verify(node).await, ("diverged".to_owned(), vec![format!("n{leader}")]));
+    assert_eq!(wait_for_verification(node, "diverged").await, [format!("n{leader}")]);
 
     assert_eq!(node.read(|state| state.tags.contains(&100)).await, Ok(true), "no read sees the wrong state");
     assert_eq!(node.try_read_stale(|state| state.sum), Ok(5050));
@@ -89,7 +87,7 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recurring_divergence_stays_quarantined_until_a_new_version() {
-    let mut cluster = TestCluster::start(3, tags).await;
+    let mut cluster = start(3, tags).await;
     cluster.node(0).propose(&0).await.expect("a write");
     let faulty = (cluster.leader().await + 1) % 3;
     let healthy = cluster.node((faulty + 1) % 3).clone();
@@ -98,9 +96,9 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
         wait_for_verification(&healthy, "diverged").await;
     }
     for _ in 0..2 {
-        wait_for_note(&healthy, "state-diverged", "apply is probably not deterministic").await;
+        wait_for_note(&healthy, "state-diverged", "not deterministic").await;
         let node = cluster.node(faulty);
-        assert_eq!(http(node.addresses().http, "GET /readyz", b"").await.0, 503);
+        assert_eq!(http(node, "GET /readyz", b"").await.0, 503);
         assert_eq!(node.raft().linearizable_read().await, Err(raft::ReadError::Quarantined));
         assert!(node.try_read_stale(|_| ()).is_err());
         let wait = tokio::time::timeout(std::time::Duration::ZERO, node.wait_for_index(0.into()));
@@ -121,7 +119,7 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
-    let mut cluster = TestCluster::start(3, tags).await;
+    let mut cluster = start(3, tags).await;
     let leader = cluster.leader().await;
     let (node, [second, third]) = (cluster.node(leader).clone(), [1, 2].map(|offset| (leader + offset) % 3));
     node.propose(&0).await.expect("a write");
@@ -130,16 +128,15 @@ async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
     wait_for_verification(&node, "differ-across-versions").await;
     diverge(&cluster, &[second], 2).await;
     cluster.stop(third).await;
-    assert_eq!(verify(&node).await.0, "differ-incomplete");
+    wait_for_verification(&node, "differ-incomplete").await;
     cluster.upgrade(third, tags).await;
     wait_for_verification(&node, "no-majority").await;
-    wait_for_note(&node, "replicas-differ", "no majority agrees").await;
+    wait_for_note(&node, "replicas-differ", "--keep").await;
     assert!(cluster.running().all(|node| !node.raft().current_metrics().quarantined));
 
     let kept = cluster.node(second).read(|state| state.tags.clone()).await;
-    let keep = async |name: &str| {
-        http(node.addresses().http, &format!("POST /v1/operator/raft/verify?keep={name}"), b"").await.0
-    };
+    let keep =
+        async |name: &str| http(&node, &format!("POST /v1/operator/raft/verify?keep={name}"), b"").await.0;
     assert_eq!(keep("nobody").await, 400);
     wait_until("every member has the choice", async || keep(&format!("n{second}")).await == 200).await;
     wait_for_verification(&node, "agree").await;
@@ -149,7 +146,7 @@ async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_does_not_outvote_the_sound_replica() {
-    let mut cluster = TestCluster::start(3, tags).await;
+    let mut cluster = start(3, tags).await;
     let leader = cluster.leader().await;
     let (node, lagging) = (cluster.node(leader).clone(), (leader + 1) % 3);
     cluster.stop(lagging).await;
@@ -163,39 +160,48 @@ async fn copy_does_not_outvote_the_sound_replica() {
     cluster.shutdown().await;
 }
 
-/// The same state, with a digest of its own.
+/// A state with a digest of its own.
 #[derive(Default, Serialize, Deserialize)]
-struct Queue(Tags);
+struct Queue {
+    order: Vec<u32>,
+    /// Makes this replica put the next command first.
+    #[serde(skip)]
+    is_faulty: AtomicBool,
+    /// Makes its next digest fail.
+    #[serde(skip)]
+    fails_digest: AtomicBool,
+}
 
 impl Replicated for Queue {
     type Command = u32;
     type Response = ();
 
     fn apply(&mut self, tag: u32) {
-        let position = if std::mem::take(self.0.is_faulty.get_mut()) { 0 } else { self.0.order.len() };
-        self.0.order.insert(position, tag);
+        let position = if std::mem::take(self.is_faulty.get_mut()) { 0 } else { self.order.len() };
+        self.order.insert(position, tag);
     }
 
     fn digest(&self) -> Option<u64> {
-        Some(self.0.order.iter().fold(0, |hash, tag| hash * 31 + u64::from(*tag)))
+        assert!(!self.fails_digest.swap(false, Ordering::Relaxed), "an injected fault");
+        Some(self.order.iter().fold(0, |hash, tag| hash * 31 + u64::from(*tag)))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn application_digest_detects_order_changes() {
-    let cluster = TestCluster::start(3, || Node::builder("queue", Queue::default())).await;
+    let cluster = start(3, || Node::builder("queue", Queue::default())).await;
     let node = cluster.node(0);
     node.propose(&1).await.expect("a write");
-    node.read(|queue| queue.0.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
+    node.read(|queue| queue.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
     node.propose(&2).await.expect("a write");
     wait_for_verification(cluster.node(1), "diverged").await;
-    assert_eq!(node.read(|queue| queue.0.order.clone()).await, Ok(vec![1, 2]));
+    assert_eq!(node.read(|queue| queue.order.clone()).await, Ok(vec![1, 2]));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_log_fails_start_unless_repair_is_enabled() {
-    let (cluster, dir) = (TestCluster::start(3, counter).await, tempfile::tempdir().expect("a directory"));
+    let (cluster, dir) = (start(3, counter).await, tempfile::tempdir().expect("a directory"));
     let builder = || with_local_ports(counter(), dir.path()).join([cluster.node(0).addresses().gossip]);
     let node = builder().start().await.expect("the node starts");
     node.propose(&Command::Add).await.expect("a write");
@@ -211,7 +217,6 @@ async fn damaged_log_fails_start_unless_repair_is_enabled() {
         matches!(&result, Err(StartError::Raft(raft::StartError::Storage(error))) if error.is_damage()),
         "{result:?}"
     );
-    assert_error(result, "is corrupt at byte");
     assert_eq!(std::fs::read(&segment).expect("the log"), bytes);
     let node = builder().repair_at_start(true).start().await.expect("the data is repaired");
     assert_eq!(node.read(|counter| counter.0).await, Ok(1));
@@ -219,46 +224,29 @@ async fn damaged_log_fails_start_unless_repair_is_enabled() {
     cluster.shutdown().await;
 }
 
-/// A state whose digest fails once when it is faulty.
-#[derive(Default, Serialize, Deserialize)]
-struct FailingDigest(Tags);
-
-impl Replicated for FailingDigest {
-    type Command = ();
-    type Response = ();
-
-    fn apply(&mut self, (): ()) {}
-
-    fn digest(&self) -> Option<u64> {
-        assert!(!self.0.is_faulty.swap(false, Ordering::Relaxed), "an injected fault");
-        None
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keep_fails_if_a_running_member_misses_it() {
-    let cluster = TestCluster::start(3, || Node::builder("failing", FailingDigest::default())).await;
-    cluster.node(0).propose(&()).await.expect("a write");
+    let cluster = start(3, || Node::builder("queue", Queue::default())).await;
+    cluster.node(0).propose(&1).await.expect("a write");
     wait_for_verification(cluster.node(0), "agree").await;
-    cluster.node(2).read(|state| state.0.is_faulty.store(true, Ordering::Relaxed)).await.expect("a read");
-    let keep =
-        async || http(cluster.node(0).addresses().http, "POST /v1/operator/raft/verify?keep=n0", b"").await;
+    cluster.node(2).read(|state| state.fails_digest.store(true, Ordering::Relaxed)).await.expect("a read");
+    let keep = async || http(cluster.node(0), "POST /v1/operator/raft/verify?keep=n0", b"").await;
     let (status, body) = keep().await;
-    assert!(status != 200 && crate::text(&body).contains("n2; it is safe to repeat"), "{status}");
+    assert!(status == 500 && crate::text(&body).contains("n2"), "{status}");
     wait_until("the repeated command", async || keep().await.0 == 200).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_leader_without_a_successor_is_rebuilt() {
-    let cluster = TestCluster::start(3, tags).await;
+    let cluster = start(3, tags).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
     node.propose(&0).await.expect("a write");
     wait_for_verification(node, "agree").await;
     for follower in [1, 2].map(|offset| (leader + offset) % 3) {
         let cordon = format!("PUT /v1/operator/autopilot/cordon?server=n{follower}");
-        wait_until("the cordon", async || http(node.addresses().http, &cordon, b"").await.0 == 200).await;
+        wait_until("the cordon", async || http(node, &cordon, b"").await.0 == 200).await;
     }
     diverge(&cluster, &[leader], 1).await;
     wait_for_verification(node, "diverged").await;

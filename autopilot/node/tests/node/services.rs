@@ -9,12 +9,14 @@ use autopilot_node::axum::Router;
 use autopilot_node::axum::http::Method;
 use autopilot_node::axum::routing::{get, post};
 use autopilot_node::operator::http::{Permission, Place, Reply, Routes};
-use autopilot_node::testing::TestCluster;
-use autopilot_node::{Context, Error, Node, Replicated};
+use autopilot_node::{Context, Node, Replicated, StartError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{Command, Counter, assert_error, counter, http, wait_until, with_local_ports};
+use crate::{
+    Command, Counter, assert_conflict, assert_error, counter, http, start, start_with_elections, wait_until,
+    with_local_ports,
+};
 
 /// The index, term and time of each command.
 #[derive(Default, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ impl Replicated for Contexts {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn context_has_index_term_and_leader_time() {
-    let mut cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
+    let mut cluster = start(3, || Node::builder("contexts", Contexts::default())).await;
     for server in 0..3 {
         let before = SystemTime::now() - Duration::from_millis(1);
         let ((index, term, time), returned) =
@@ -47,14 +49,16 @@ async fn context_has_index_term_and_leader_time() {
     }
     // Simulate a leader whose clock is behind: the time must not go backwards. The restart makes one server load the
     // time of the last command from a snapshot.
-    cluster.restart(0).await;
+    let restarted = (cluster.leader().await + 1) % 3;
+    cluster.restart(restarted).await;
     cluster.ready().await;
     // The entry's metadata: build id 1, a time of 5 ms since 1970, and the trailer's magic bytes.
     let early = [&1_u32.to_le_bytes()[..], &5_u64.to_le_bytes(), b"APt1"].concat();
     let leader = cluster.node(cluster.leader().await);
     // 0xc0 is the command `()` in MessagePack.
     leader.raft().propose_with(vec![0xc0], early.into()).await.expect("a write");
-    let times = cluster.node(0).read(|contexts| (contexts.0[2].2, contexts.0[3].2)).await.expect("a read");
+    let times =
+        cluster.node(restarted).read(|contexts| (contexts.0[2].2, contexts.0[3].2)).await.expect("a read");
     assert_eq!(times.0, times.1);
     cluster.assert_replicas_agree().await;
     cluster.shutdown().await;
@@ -63,7 +67,7 @@ async fn context_has_index_term_and_leader_time() {
 /// Concurrent commands may be packed into one log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packed_commands_have_distinct_indexes() {
-    let cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
+    let cluster = start(3, || Node::builder("contexts", Contexts::default())).await;
     let proposals = (0..600).map(|client| cluster.node(client % 3).propose_with_index(&()));
     let mut entries = HashSet::new();
     for proposal in futures_util::future::join_all(proposals).await {
@@ -82,7 +86,7 @@ async fn packed_commands_have_distinct_indexes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn long_poll_ends_on_condition_or_partition() {
-    let mut cluster = TestCluster::start(3, counter).await;
+    let mut cluster = start_with_elections(3, counter).await;
     let leader = cluster.leader().await;
     let poll = |server: usize, count| {
         let node = cluster.node(server).clone();
@@ -118,7 +122,7 @@ async fn leader_task_is_cancelled_and_fenced_after_its_term() {
             }
         })
     };
-    let cluster = TestCluster::start(2, builder).await;
+    let cluster = start(2, builder).await;
     let (_, first, cancelled): (_, Node<Counter>, _) = starts.recv().await.expect("a task");
     assert_eq!(first.propose(&Command::Add).await, Ok(1));
 
@@ -126,12 +130,12 @@ async fn leader_task_is_cancelled_and_fenced_after_its_term() {
     assert!(cancelled.await.is_err());
     let (count, second, _) = starts.recv().await.expect("a task");
     assert!(count == 1 && second.id() != first.id());
-    assert!(matches!(first.propose(&Command::Add).await, Err(Error::Conflict(_))));
+    assert_conflict(&first.propose(&Command::Add).await);
 
     second.raft().transfer_leadership(None).await.expect("a transfer");
     let (_, third, _) = starts.recv().await.expect("a task");
     assert_eq!(third.id(), first.id());
-    assert_error(first.propose(&Command::Add).await, "was not applied");
+    assert_conflict(&first.propose(&Command::Add).await);
     assert_eq!(third.propose(&Command::Add).await, Ok(2));
     cluster.shutdown().await;
 }
@@ -142,7 +146,7 @@ async fn leader_task_restarts_after_panic() {
         assert!(node.propose(&Command::Add).await? > 1, "the first run panics");
         Ok(())
     };
-    let cluster = TestCluster::start(1, move || counter().leader_task(task)).await;
+    let cluster = start(1, move || counter().leader_task(task)).await;
     wait_until("the task has run twice", async || {
         cluster.node(0).try_read_stale(|counter| counter.0).expect("a read") == 2
     })
@@ -153,7 +157,12 @@ async fn leader_task_restarts_after_panic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn route_conflicting_with_node_path_is_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start = |router: Router| with_local_ports(counter(), directory.path()).routes(|_| router).start();
+    let start_routes =
+        |router: Router| with_local_ports(counter(), directory.path()).routes(|_| router).start();
+    let assert_config_error = |result: Result<Node<Counter>, StartError>, path: &str| {
+        assert!(matches!(result, Err(StartError::Config(_))), "{result:?}");
+        assert_error(result, path);
+    };
     let handler = async || "mine";
     for (router, path) in [
         (Router::new().route("/readyz", get(handler)), "/readyz"),
@@ -161,7 +170,7 @@ async fn route_conflicting_with_node_path_is_rejected() {
         (Router::new().route("/ui", get(handler)), "/ui"),
         (Router::new().route("/v1/agent/autopilot/rounds/{file}", get(handler)), "rounds/{name}"),
     ] {
-        assert_error(start(router).await, &format!("{path}, so the route"));
+        assert_config_error(start_routes(router).await, path);
     }
     let livez = |_| {
         let handler = async |_, _| Ok(Reply::empty());
@@ -169,14 +178,15 @@ async fn route_conflicting_with_node_path_is_rejected() {
             .route(Method::GET, "/livez", Place::Local, Permission::None, handler)
             .finish()
     };
-    assert_error(
+    assert_config_error(
         with_local_ports(counter(), directory.path()).endpoints(livez).start().await,
-        "GET /livez exists already",
+        "/livez",
     );
 
-    let node =
-        start(Router::new().route("/{key}", get(handler)).fallback(handler)).await.expect("the node starts");
-    assert_eq!(http(node.addresses().http, "GET /key", b"").await, (200, b"mine".to_vec()));
+    let node = start_routes(Router::new().route("/{key}", get(handler)).fallback(handler))
+        .await
+        .expect("the node starts");
+    assert_eq!(http(&node, "GET /key", b"").await, (200, b"mine".to_vec()));
     node.stop().await;
 }
 
@@ -219,8 +229,7 @@ async fn test_cluster_detects_clocks_and_hash_order() {
         (Step::Stamp, Some(".seconds")),
     ];
     let checks = checks.map(async |(step, expected)| {
-        let cluster =
-            TestCluster::start(1, || Node::builder("nondeterministic", Nondeterministic::default())).await;
+        let cluster = start(1, || Node::builder("nondeterministic", Nondeterministic::default())).await;
         for step in [Step::Add, step] {
             cluster.node(0).propose(&step).await.expect("a write");
         }
@@ -248,7 +257,7 @@ impl Replicated for Doubling {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn test_cluster_detects_disagreeing_versions() {
-    let mut cluster = TestCluster::start(1, counter).await;
+    let mut cluster = start(1, counter).await;
     cluster.add_with(|| Node::builder("counter", Doubling::default())).await;
     cluster.ready().await;
     cluster.node(0).propose(&Command::Add).await.expect("a write");
@@ -268,12 +277,12 @@ async fn leader_task_starts_again_after_a_restore() {
             std::future::pending()
         })
     };
-    let cluster = TestCluster::start(1, builder).await;
+    let cluster = start(1, builder).await;
     let before: Node<Counter> = starts.recv().await.expect("a task");
-    let (_, backup) = http(before.addresses().http, "GET /v1/snapshot", b"").await;
+    let (_, backup) = http(&before, "GET /v1/snapshot", b"").await;
     assert_eq!(before.propose(&Command::Add).await, Ok(1));
-    assert_eq!(http(before.addresses().http, "PUT /v1/snapshot", &backup).await.0, 200);
-    assert_error(before.propose(&Command::Add).await, "was not applied");
+    assert_eq!(http(&before, "PUT /v1/snapshot", &backup).await.0, 200);
+    assert_conflict(&before.propose(&Command::Add).await);
     assert_eq!(starts.recv().await.expect("a task").propose(&Command::Add).await, Ok(1));
     cluster.shutdown().await;
 }

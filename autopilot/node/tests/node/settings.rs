@@ -28,17 +28,17 @@ async fn later_settings_override_only_what_they_name() {
         .configure(|config| config.raft.trailing_logs = 7)
         .setup(Setup::from_settings(&json!({ "datacenter": "dc1", "bootstrap_expect": 1 })).expect("valid"));
     let node = builder.start().await.expect("the node starts");
-    let (config, address) = (node.config(), node.addresses().http);
+    let config = node.config();
     assert_eq!((config.zone.as_str(), config.datacenter.as_str()), ("file", "dc1"));
     assert_eq!(config.data_dir, directory.path().join("data"));
-    assert_eq!(http(address, "GET /v1/snapshot", b"").await.0, 403);
+    assert_eq!(http(&node, "GET /v1/snapshot", b"").await.0, 403);
 
     // A reload reads the file again, and keeps what the program has set.
     write(200, "");
-    assert_eq!(http(address, "PUT /v1/agent/reload", b"").await.0, 200);
+    assert_eq!(http(&node, "PUT /v1/agent/reload", b"").await.0, 200);
     let raft = node.raft().reloadable_config();
     assert_eq!((raft.snapshot_threshold, raft.trailing_logs), (200, 7));
-    assert_eq!(http(address, "PUT /v1/agent/reload", b"").await.0, 403);
+    assert_eq!(http(&node, "PUT /v1/agent/reload", b"").await.0, 403);
     node.stop().await;
 }
 
@@ -62,7 +62,7 @@ async fn flags_override_the_builder_and_keep_its_tokens() {
     let node = node.await.expect("the node starts");
     assert_eq!((node.config().zone.as_str(), node.config().datacenter.as_str()), ("flag", "east"));
     assert_eq!(node.config().data_dir, directory.path());
-    assert_eq!(http(node.addresses().http, "GET /v1/snapshot", b"").await.0, 403);
+    assert_eq!(http(&node, "GET /v1/snapshot", b"").await.0, 403);
     node.stop().await;
     assert_eq!(process.join().expect("the process thread exits"), ExitCode::SUCCESS);
 }

@@ -7,7 +7,7 @@ use autopilot_node::{Context, DatabaseResult, Durable, Node, OnDisk};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use crate::{assert_error, http, wait_until, with_local_ports};
+use crate::{assert_error, http, start_with_elections, wait_until, with_local_ports};
 
 struct Accounts {
     path: PathBuf,
@@ -93,7 +93,10 @@ impl Durable for Accounts {
 type Cluster = TestCluster<OnDisk<Accounts>>;
 
 async fn start(nodes: u32) -> Cluster {
-    let cluster = TestCluster::start(nodes, || Node::durable_builder("accounts", Accounts::open)).await;
+    let builder = || Node::durable_builder("accounts", Accounts::open);
+    // A single node must elect itself again after a restart.
+    let cluster =
+        if nodes == 1 { start_with_elections(1, builder).await } else { crate::start(nodes, builder).await };
     assert_eq!(deposit(&cluster, "a", 5).await, Ok(5));
     cluster.ready().await;
     cluster
@@ -115,7 +118,7 @@ fn tamper(cluster: &Cluster, index: usize, sql: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_restores_and_restarts() {
     let mut cluster = start(3).await;
-    let (_, archive) = http(cluster.node(0).addresses().http, "GET /v1/snapshot", b"").await;
+    let (_, archive) = http(cluster.node(0), "GET /v1/snapshot", b"").await;
     for expected in 6..26 {
         let (_, index) = cluster.node(0).propose_with_index(&("b".to_owned(), 1)).await.unwrap();
         for node in cluster.running() {
@@ -123,7 +126,7 @@ async fn waits_restores_and_restarts() {
             assert_eq!(node.try_read_stale(total), Ok(expected));
         }
     }
-    assert_eq!(http(cluster.node(0).addresses().http, "PUT /v1/snapshot", &archive).await.0, 200);
+    assert_eq!(http(cluster.node(0), "PUT /v1/snapshot", &archive).await.0, 200);
     let waited = cluster.node(1).wait_for(|view| Some(total(view)).filter(|total| *total != 5));
     assert_eq!(tokio::join!(waited, deposit(&cluster, "b", 2)), (Ok(7), Ok(2)));
     cluster.crash(1).await;

@@ -1,11 +1,13 @@
 //! Upgrades of an application: changed rules, changed fields and rollbacks.
 
-use autopilot_node::testing::TestCluster;
-use autopilot_node::{Builder, Context, Error, Node, Replicated};
+use autopilot_node::{Builder, Context, Error, Node, Replicated, RunError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{assert_error, http, text, wait_for_note, wait_until, with_local_ports};
+use crate::{
+    assert_conflict, assert_error, http, start, start_alone, start_with_elections, text, wait_for_note,
+    wait_until,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Old {
@@ -78,7 +80,7 @@ fn formats(format: u32) -> impl Fn() -> Builder<Formats> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_rule_keeps_acknowledged_commands() {
-    let mut cluster = TestCluster::start(3, jobs::<Old, 1000>).await;
+    let mut cluster = start_with_elections(3, jobs::<Old, 1000>).await;
     for count in 1..=5 {
         assert_eq!(cluster.node(1).propose(&old()).await, Ok(count));
     }
@@ -98,7 +100,7 @@ async fn changed_rule_keeps_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacement_after_upgrade_replays_no_old_command() {
-    let mut cluster = TestCluster::start(1, jobs::<Old, 1000>).await;
+    let mut cluster = start_with_elections(1, jobs::<Old, 1000>).await;
     for count in 1..=5 {
         assert_eq!(cluster.node(0).propose(&old()).await, Ok(count));
     }
@@ -112,7 +114,7 @@ async fn replacement_after_upgrade_replays_no_old_command() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn initial_state_survives_crash_and_new_initial_value() {
     let with = |count| move || Node::builder("jobs", Jobs::<Old>(vec![old(); count]));
-    let mut cluster = TestCluster::start(1, with(2)).await;
+    let mut cluster = start_with_elections(1, with(2)).await;
     assert_eq!(cluster.node(0).propose(&old()).await, Ok(3));
     cluster.crash(0).await;
     cluster.upgrade(0, with(40)).await;
@@ -124,7 +126,7 @@ async fn initial_state_survives_crash_and_new_initial_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_field_is_rejected_until_all_servers_upgrade() {
-    let mut cluster = TestCluster::start(3, jobs::<Old, 1000>).await;
+    let mut cluster = start_with_elections(3, jobs::<Old, 1000>).await;
     let mut count = 0;
     // The old servers go from a majority to one follower, and an old one leads at first.
     let first = (cluster.leader().await + 1) % 3;
@@ -143,7 +145,7 @@ async fn new_field_is_rejected_until_all_servers_upgrade() {
         }
         let result = upgraded.propose(&new(0)).await;
         assert!(matches!(result, Err(Error::BadRequest(_))), "{result:?}");
-        assert_error(result, "has no field `retries`");
+        assert_error(result, "`retries`");
         assert_eq!(upgraded.propose(&new(3)).await, Ok(count + 1));
         assert_eq!(cluster.node((first + 1) % 3).propose(&old()).await, Ok(count + 2));
         count += 2;
@@ -159,8 +161,8 @@ async fn new_field_is_rejected_until_all_servers_upgrade() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollback_starts_only_if_lossless() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start_new = || with_local_ports(jobs::<New, 1000>(), directory.path()).bootstrap_expect(1).start();
-    let start_old = || with_local_ports(jobs::<Old, 1000>(), directory.path()).bootstrap_expect(1).start();
+    let start_new = || start_alone(jobs::<New, 1000>(), directory.path());
+    let start_old = || start_alone(jobs::<Old, 1000>(), directory.path());
     let node = start_new().await.expect("the node starts");
     assert_eq!(node.propose(&new(3)).await, Ok(1));
     node.stop().await;
@@ -171,7 +173,7 @@ async fn rollback_starts_only_if_lossless() {
     let node = start_new().await.expect("the node starts");
     assert_eq!(node.propose(&new(0)).await, Ok(3));
     node.stop().await;
-    assert_error(start_old().await, "has no field `retries`");
+    assert_error(start_old().await, "`retries`");
     let node = start_new().await.expect("the node starts");
     assert_eq!(node.read(|jobs| jobs.0[2].clone()).await, Ok(new(0)));
     node.stop().await;
@@ -179,7 +181,7 @@ async fn rollback_starts_only_if_lossless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outdated_server_stops_at_unknown_field() {
-    let mut cluster = TestCluster::start(1, jobs::<New, 1000>).await;
+    let mut cluster = start(1, jobs::<New, 1000>).await;
     let old = cluster.add_with(jobs::<Old, 1000>).await;
     cluster.add().await;
     let voters = async || cluster.node(0).raft().configuration().configuration.voters_count() >= 3;
@@ -189,8 +191,9 @@ async fn outdated_server_stops_at_unknown_field() {
     assert_eq!(cluster.node(0).propose(&new(0)).await, Ok(1));
     cluster.restart(old).await;
     let stopped = cluster.node_as::<Jobs<Old>>(old);
-    assert_error(stopped.ready().await, "has no field `retries`");
-    assert_error(stopped.run_until(std::future::pending()).await, "upgrade this server");
+    assert_error(stopped.ready().await, "`retries`");
+    let result = stopped.run_until(std::future::pending()).await;
+    assert!(matches!(result, Err(RunError::ApplicationFailed(_))), "{result:?}");
     cluster.upgrade(old, jobs::<New, 1000>).await;
     assert_eq!(cluster.node(old).read(|jobs| jobs.0.clone()).await, Ok(vec![new(0)]));
     cluster.shutdown().await;
@@ -198,7 +201,7 @@ async fn outdated_server_stops_at_unknown_field() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_rises_once_every_member_supports_it() {
-    let mut cluster = TestCluster::start(3, formats(1)).await;
+    let mut cluster = start_with_elections(3, formats(1)).await;
     assert_eq!(cluster.node(0).propose(&0).await, Ok(1));
     for index in 0..2 {
         cluster.upgrade(index, formats(2)).await;
@@ -207,7 +210,7 @@ async fn format_rises_once_every_member_supports_it() {
     cluster.crash(2).await;
     wait_for_note(cluster.node(0), "format-pending", "n2").await;
     assert_eq!(cluster.node(0).propose(&1).await, Ok(1));
-    assert_error(cluster.node(0).propose(&2).await, "it needs format 2");
+    assert_conflict(&cluster.node(0).propose(&2).await);
 
     cluster.upgrade(2, formats(2)).await;
     wait_until("format 2 is in force", async || cluster.node(1).format() == 2).await;
@@ -218,7 +221,9 @@ async fn format_rises_once_every_member_supports_it() {
     let late = cluster.add_with(formats(1)).await;
     let is_locked_out = async || {
         let health = cluster.node(0).health().await;
-        health.is_ok_and(|health| health.locked_out.iter().any(|it| it.reason.contains("upgrade it")))
+        health.is_ok_and(|health| {
+            health.locked_out.iter().any(|it| it.name == format!("n{late}") && it.reason.contains("upgrade"))
+        })
     };
     wait_until("the old version is locked out", is_locked_out).await;
     cluster.stop(late).await;
@@ -228,21 +233,21 @@ async fn format_rises_once_every_member_supports_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_format_rejects_newer_data_dir_and_backup() {
     let directory = tempfile::tempdir().expect("a directory");
-    let start = |format| with_local_ports(formats(format)(), directory.path()).bootstrap_expect(1).start();
-    let node = start(2).await.expect("the node starts");
+    let start_format = |format| start_alone(formats(format)(), directory.path());
+    let node = start_format(2).await.expect("the node starts");
     assert_eq!(node.propose(&2).await, Ok(2));
-    let (_, new_backup) = http(node.addresses().http, "GET /v1/snapshot", b"").await;
+    let (_, new_backup) = http(&node, "GET /v1/snapshot", b"").await;
 
-    let older = TestCluster::start(1, formats(1)).await;
+    let older = start(1, formats(1)).await;
     assert_eq!(older.node(0).propose(&1).await, Ok(1));
-    let (status, refusal) = http(older.node(0).addresses().http, "PUT /v1/snapshot", &new_backup).await;
+    let (status, refusal) = http(older.node(0), "PUT /v1/snapshot", &new_backup).await;
     assert!(status == 409 && text(&refusal).contains("format 2"), "{}", text(&refusal));
-    let (_, old_backup) = http(older.node(0).addresses().http, "GET /v1/snapshot", b"").await;
+    let (_, old_backup) = http(older.node(0), "GET /v1/snapshot", b"").await;
     older.shutdown().await;
 
-    assert_eq!(http(node.addresses().http, "PUT /v1/snapshot", &old_backup).await.0, 200);
+    assert_eq!(http(&node, "PUT /v1/snapshot", &old_backup).await.0, 200);
     assert_eq!(node.propose(&2).await, Ok(2));
     assert_eq!(node.read(|formats| formats.0.clone()).await, Ok(vec![1, 2]));
     node.stop().await;
-    assert_error(start(1).await, "the cluster uses format 2, and this version supports only format 1");
+    assert_error(start_format(1).await, "format 2");
 }

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use autopilot::StablePromoter;
 use autopilot::core::Round;
 use autopilot::testing::Situation;
+use autopilot_node::testing::support::unused_address;
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -162,7 +163,8 @@ fn replay_fetches_recent_rounds_from_all_servers() {
     let member = |name: &str, address: &str| {
         format!(r#"{{"Name":"{name}","Status":1,"Tags":{{"http_addr":"{address}"}}}}"#)
     };
-    let members = format!("[{},{}]", member("n1", &recorder.address()), member("n2", "127.0.0.1:1"));
+    let members =
+        format!("[{},{}]", member("n1", &recorder.address()), member("n2", &unused_address().to_string()));
     let seed = FakeServer::start(move |_| (200, members.clone()));
     let outcome = run_replay(&[], &["--since", "1h", "--http-addr", &seed.address()]);
     assert_eq!(text(&outcome), "5 rounds, 0 would have acted differently\n");
@@ -177,8 +179,8 @@ fn replay_fetches_recent_rounds_from_all_servers() {
 
 #[test]
 fn replay_without_rounds_exits_with_1() {
-    let members = r#"[{"Name":"n1","Status":1,"Tags":{"http_addr":"127.0.0.1:1"}}]"#;
-    let seed = FakeServer::start(move |_| (200, members.to_owned()));
+    let members = serde_json::json!([{"Name": "n1", "Status": 1, "Tags": {"http_addr": unused_address()}}]);
+    let seed = FakeServer::start(move |_| (200, members.to_string()));
     let outcome = run_replay(&[], &["--since", "1h", "--http-addr", &seed.address()]);
     assert_eq!((text(&outcome), outcome.code), ("0 rounds, 0 would have acted differently\n", 1));
     let warning = outcome.stderr.expect("a warning that nothing was replayed");
