@@ -43,7 +43,7 @@ fn main() {
 
 fn row(count: usize, voters: usize) -> String {
     let configure = |_: usize, agent: &mut Agent| {
-        agent.fast_intervals = false;
+        agent.default_timing = true;
         agent.flags.extend(["--promoter", "read-replicas"].map(str::to_owned));
     };
     let mut cluster = Cluster::start_with(VOTERS, configure);

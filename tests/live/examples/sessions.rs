@@ -50,7 +50,7 @@ fn clients<T: Send>(
 }
 
 fn main() {
-    let mut cluster = Cluster::start_with(3, |_, agent| agent.fast_intervals = false);
+    let mut cluster = Cluster::start_with(3, |_, agent| agent.default_timing = true);
     let before: Vec<_> = cluster.agents.iter().map(usage).collect();
     let ids = clients(&cluster, |_, put| {
         let create = |_| {

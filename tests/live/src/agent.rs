@@ -3,15 +3,30 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::mpsc;
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::{OnceLock, mpsc};
+
+use parking_lot::Mutex;
 
 use crate::TIMEOUT;
 use crate::http::{Access, Response, request_with};
+use crate::process::{Process, printed};
 use crate::usage::Usage;
+
+pub use crate::process::{run, run_with_stdin};
+
+/// Autopilot acts sooner than by default, so that tests wait less. Servers get more time to respond, so that a busy
+/// machine causes neither elections nor unhealthy servers.
+const TEST_TIMING: [&str; 6] = [
+    "--autopilot-server-stabilization-time=2s",
+    "--autopilot-update-interval=300ms",
+    "--autopilot-reconcile-interval=500ms",
+    "--autopilot-last-contact-threshold=2s",
+    "--raft-election-timeout=2s",
+    "--raft-heartbeat-interval=200ms",
+];
 
 /// Returns the binary that `LIVE_BINARY` names, or builds one from the current source with this test's profile.
 ///
@@ -51,18 +66,26 @@ pub fn binary() -> &'static Path {
 
 /// Returns an unused port below the ephemeral range, so that it is still free when its server restarts.
 ///
+/// Tests in other processes need ports too, so each process reserves blocks of them by listening on the first port of
+/// the block.
+///
 /// # Panics
 /// If there is none.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let process = u16::try_from(std::process::id() % 160).expect("below 160");
-    for _ in 0..2000 {
-        let port = 12_000 + (process * 120 + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+    const BLOCK: u16 = 50;
+    static RESERVED: Mutex<(Vec<TcpListener>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
+    let listen = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
+    let (listeners, ports) = &mut *RESERVED.lock();
+    loop {
+        let is_free = |port: &u16| listen(*port).is_some() && UdpSocket::bind(("127.0.0.1", *port)).is_ok();
+        if let Some(port) = ports.find(is_free) {
             return port;
         }
+        let mut blocks = (12_000..32_000).step_by(BLOCK.into());
+        let (first, listener) = blocks.find_map(|port| Some((port, listen(port)?))).expect("a free port");
+        listeners.push(listener);
+        *ports = first + 1..first + BLOCK;
     }
-    panic!("no free port");
 }
 
 /// A server process, running or stopped.
@@ -80,8 +103,8 @@ pub struct Agent {
     pub gossip: String,
     /// The network namespace to run in, if not the test's own.
     pub namespace: Option<PathBuf>,
-    /// Whether autopilot uses shorter intervals than the default.
-    pub fast_intervals: bool,
+    /// Whether the server keeps the default intervals and timeouts, instead of those for tests.
+    pub default_timing: bool,
     /// Additional command-line flags.
     pub flags: Vec<String>,
     /// Environment variables that name files.
@@ -91,7 +114,7 @@ pub struct Agent {
     /// The credentials for requests to this server.
     pub access: Access,
     log: PathBuf,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Agent {
@@ -106,7 +129,7 @@ impl Agent {
             raft: address(),
             gossip: address(),
             namespace: None,
-            fast_intervals: true,
+            default_timing: false,
             flags: Vec::new(),
             env: Vec::new(),
             example: None,
@@ -133,14 +156,8 @@ impl Agent {
         command.args(example.is_none().then_some("agent"));
         command.args(["--node-name", &self.name, "--node-id", &self.name, "--data-dir"]).arg(&self.data);
         command.args(["--raft-addr", &self.raft, "--http-addr", &self.http, "--gossip-addr", &self.gossip]);
-        if self.fast_intervals {
-            command.args([
-                "--autopilot-server-stabilization-time",
-                "2s",
-                "--autopilot-update-interval",
-                "300ms",
-            ]);
-            command.args(["--autopilot-reconcile-interval", "500ms"]);
+        if !self.default_timing {
+            command.args(TEST_TIMING);
         }
         command.args(&self.flags).envs(self.env.clone()).stdin(Stdio::null());
         command
@@ -154,8 +171,8 @@ impl Agent {
         let log = File::options().create(true).append(true).open(&self.log).expect("a log file");
         let mut command = self.command();
         command.args(extra_flags).stdout(Stdio::piped()).stderr(log);
-        let mut child = command.spawn().expect("failed to spawn the binary");
-        let output = child.stdout.take().expect("a pipe");
+        let mut child = Process::start(&mut command);
+        let output = child.0.stdout.take().expect("a pipe");
         self.child = Some(child);
         let (sender, ready) = mpsc::channel();
         std::thread::spawn(move || {
@@ -181,7 +198,7 @@ impl Agent {
     /// Returns the process id, if the server is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.child.as_ref().map(|child| child.0.id())
     }
 
     /// Returns the resource usage, or `None` if the server is stopped or the system does not report it.
@@ -192,16 +209,13 @@ impl Agent {
 
     /// Kills the server with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.child = None;
     }
 
     /// Sends a signal, such as `STOP`. Does nothing if the server is stopped.
     pub fn signal(&self, name: &str) {
         if let Some(child) = &self.child {
-            let _ = Command::new("kill").arg(format!("-{name}")).arg(child.id().to_string()).status();
+            child.signal(name);
         }
     }
 
@@ -210,8 +224,7 @@ impl Agent {
     /// # Panics
     /// If it is not running, or does not exit.
     pub fn terminate(&mut self) -> ExitStatus {
-        let id = self.child.as_ref().expect("a running server").id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &id]).status().expect("failed to run kill").success());
+        self.signal("TERM");
         self.wait_for_exit()
     }
 
@@ -220,12 +233,7 @@ impl Agent {
     /// # Panics
     /// If it is not running, or does not exit.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("a running server");
-        crate::wait_for("the server to exit", || match child.try_wait() {
-            Ok(Some(status)) => Ok(status),
-            Ok(None) => Err("still running".to_owned()),
-            Err(error) => Err(error.to_string()),
-        })
+        self.child.take().expect("a running server").wait_for_exit()
     }
 
     /// Returns the whole log.
@@ -264,6 +272,29 @@ impl Agent {
     pub fn request(&self, method: &str, path: &str, body: &[u8]) -> Result<Response, String> {
         request_with(&self.access, method, &self.url(path), body)
     }
+
+    /// Runs the CLI against this server.
+    #[must_use]
+    pub fn run_cli(&self, arguments: &[&str]) -> Output {
+        run(Command::new(binary()).args(arguments).args(["--http-addr", &self.http]))
+    }
+
+    /// Like [`Agent::run_cli`], but returns what the command printed.
+    ///
+    /// # Errors
+    /// The same text, if it does not exit with 0.
+    pub fn cli(&self, arguments: &[&str]) -> Result<String, String> {
+        let output = self.run_cli(arguments);
+        if output.status.success() { Ok(printed(&output)) } else { Err(printed(&output)) }
+    }
+
+    /// Runs a command of `operator autopilot` against this server.
+    ///
+    /// # Errors
+    /// As [`Agent::cli`].
+    pub fn operator(&self, arguments: &[&str]) -> Result<String, String> {
+        self.cli(&[&["operator", "autopilot"], arguments].concat())
+    }
 }
 
 impl Drop for Agent {
@@ -275,39 +306,7 @@ impl Drop for Agent {
     }
 }
 
-/// Lengthens a server's timeouts, so that a busy machine causes neither elections nor unhealthy servers.
-pub fn relax_timeouts(agent: &mut Agent) {
-    let flags = ["--raft-election-timeout", "2s", "--autopilot-last-contact-threshold", "5s"];
-    agent.flags.extend(flags.map(str::to_owned));
-}
-
 /// Keeps frozen and partitioned servers in the configuration, because later faults assume the original members.
 pub fn disable_dead_server_cleanup(agent: &mut Agent) {
     agent.flags.extend(["--autopilot-cleanup-dead-servers".to_owned(), "false".to_owned()]);
-}
-
-/// Runs a command to completion, with an empty standard input.
-///
-/// # Panics
-/// If it does not exit in time.
-pub fn run(command: &mut Command) -> Output {
-    run_with_stdin(command.stdin(Stdio::null()))
-}
-
-/// Like [`run`], but keeps the command's standard input.
-///
-/// # Panics
-/// If it does not exit in time.
-pub fn run_with_stdin(command: &mut Command) -> Output {
-    let mut child =
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to spawn the binary");
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while child.try_wait().expect("the process status").is_none() {
-        if std::time::Instant::now() > deadline {
-            let _ = child.kill();
-            panic!("{command:?} did not exit");
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    child.wait_with_output().expect("the output")
 }

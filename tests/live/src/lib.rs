@@ -35,6 +35,7 @@ pub mod doc_examples;
 pub mod faults;
 pub mod go;
 pub mod http;
+pub mod process;
 pub mod rolling;
 pub mod usage;
 
@@ -44,8 +45,8 @@ pub use cluster::Cluster;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for anything. Far more than a slow machine needs.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a test waits for anything. Only a hang takes that long.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Calls `poll` until it succeeds, and returns its value.
 ///

@@ -124,12 +124,12 @@ fn watcher_logs_in_again_after_restore() {
     watcher.wait_for_output("etcd: healthy");
     etcd.kill(0);
     watcher.wait_for_output("unreachable:");
-    watcher.process.signal("-STOP");
+    watcher.process.signal("STOP");
     // Like a restore, this keeps the ids and users and starts a new log.
     etcd.members[0].flags.push("--data-dir=restored".to_owned());
     let etcd = etcd.bootstrap(1);
     enable_users(&etcd);
-    watcher.process.signal("-CONT");
+    watcher.process.signal("CONT");
     watcher.wait_for_output("etcd: healthy");
 }
 

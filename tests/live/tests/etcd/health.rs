@@ -123,7 +123,7 @@ fn watcher_suggests_min_quorum_to_restore_tolerance() {
     etcd.kill(dead);
     watcher
         .wait_for_output("no failure, while 3 voters would tolerate one failure; --autopilot-min-quorum 3");
-    watcher.process.signal("-TERM");
+    watcher.process.signal("TERM");
     let _shrinking = Watcher::start(&etcd, "--act --dead-after 1s --autopilot-min-quorum 3");
     etcd.wait_for_members(&format!("n0 n1 n{}", 5 - dead));
     etcd.kill(1);

@@ -1,28 +1,13 @@
 //! etcd processes on loopback. The binary is the one that `ETCD` names, or `etcd` on the path.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use live_tests::agent::free_port;
 use live_tests::http::request;
+use live_tests::process::Process;
 use live_tests::wait_for;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-/// A child process that is killed on drop.
-pub(super) struct Process(pub(super) Child);
-
-impl Process {
-    pub(super) fn signal(&self, name: &str) {
-        assert!(Command::new("kill").args([name, &self.0.id().to_string()]).status().unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 pub(super) struct Member {
     pub(super) name: String,

@@ -76,13 +76,13 @@ fn hung_voter_is_removed_only_with_lower_min_quorum() {
     let etcd = Etcd::with_three_voters();
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --format json");
     watcher.wait_for_output("acting");
-    etcd.members[2].process.as_ref().unwrap().signal("-STOP");
+    etcd.members[2].process.as_ref().unwrap().signal("STOP");
     // No learner is available to replace the dead voter.
     watcher.wait_for_output("no-standby");
     watcher.wait_for_polls();
     assert_eq!(etcd.member_list(0), "n0 n1 n2");
     run_once(&etcd, "", 2, "n2 is not removed");
-    watcher.process.signal("-TERM");
+    watcher.process.signal("TERM");
     assert!(watcher.process.0.wait().unwrap().success());
     let _shrinking = Watcher::start(&etcd, "--act --dead-after 1s --autopilot-min-quorum 2");
     etcd.wait_for_members("n0 n1");
@@ -135,10 +135,10 @@ fn only_one_watcher_acts_even_after_a_pause() {
     // This one keeps a learner that the first one would promote.
     let mut second = Watcher::start(&etcd, "--act --voters 3");
     second.wait_for_output(&format!("waiting: process {} ", first.process.0.id()));
-    first.process.signal("-STOP");
+    first.process.signal("STOP");
     etcd.join_learner();
     second.wait_for_output("acting:");
-    first.process.signal("-CONT");
+    first.process.signal("CONT");
     first.wait_for_output(&format!("process {} ", second.process.0.id()));
     first.wait_for_polls();
     assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use base64::prelude::*;
 use live_tests::agent::{binary, free_port, run};
+use live_tests::doc_examples::document;
 use live_tests::http::{Access, get, request_with};
 use live_tests::rolling::{RESTART_HOOK, RollingRestart};
 use live_tests::wait_for;
@@ -126,9 +127,9 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
     wait_for_cli(&address, "pause", 0, "Paused");
     etcd.join_learner();
     wait_for_cli(&address, "explain n3", 0, "[healthy]");
-    let documented =
-        include_str!("../../../../docs/guides/engines.md").lines().find(|line| line.ends_with(" defrag'"));
-    let defrag = documented.and_then(|line| line.split('\'').nth(1)).expect("a command");
+    let guide = document("docs/guides/engines.md");
+    let (_, block) = guide.split_once("```sh defragment").expect("the example");
+    let defrag = block.split('\'').nth(1).expect("the command of --exec");
     let output = RollingRestart::start(&address, defrag, &["--no-restart"]).expect_exit_code(0);
     wait_for_cli(&address, "resume", 0, "Resumed");
     for member in &etcd.members[..3] {

@@ -3,10 +3,11 @@
 use std::process::{Command, Stdio};
 
 use live_tests::agent::{binary, run};
+use live_tests::process::{Process, printed};
 use live_tests::wait_for;
 use tempfile::NamedTempFile;
 
-use super::members::{Etcd, Process};
+use super::members::Etcd;
 
 /// Builds the command in etcd's directory, with a clean environment so that no variable names another cluster.
 pub(super) fn command(etcd: &Etcd, flags: &str) -> Command {
@@ -20,7 +21,7 @@ pub(super) fn command(etcd: &Etcd, flags: &str) -> Command {
 pub(super) fn run_once(etcd: &Etcd, flags: &str, code: i32, text: &str) -> String {
     wait_for(text, || {
         let output = run(command(etcd, flags).arg("--once"));
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let printed = printed(&output);
         if output.status.code() == Some(code) && printed.contains(text) { Ok(printed) } else { Err(printed) }
     })
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Stdio;
 
 use live_tests::http::{get, put};
+use live_tests::process::Process;
 use live_tests::{Agent, Cluster, wait_for};
 
 /// Returns the gossip status of `name` according to the server `via`.
@@ -85,12 +86,8 @@ fn server_survives_closed_log_pipe() {
     let agent = Agent::new(dir.path(), "n1");
     let mut command = agent.command();
     command.args(["--bootstrap-expect", "1", "--log-level", "trace"]);
-    let mut server =
-        command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("failed to spawn the binary");
-    drop(server.stderr.take());
-    let written = wait_for("a write", || put(&agent.url("/v1/kv/k"), b"v")?.ok());
-    let exit_status = server.try_wait().expect("the process status");
-    let _ = server.kill();
-    let _ = server.wait();
-    assert_eq!((written.trim(), exit_status), ("true", None));
+    let mut server = Process::start(command.stdout(Stdio::null()).stderr(Stdio::piped()));
+    drop(server.0.stderr.take());
+    wait_for("a write", || put(&agent.url("/v1/kv/k"), b"v")?.ok());
+    assert_eq!(server.0.try_wait().expect("the process status"), None);
 }

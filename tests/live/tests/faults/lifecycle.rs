@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 
 use live_tests::agent::binary;
+use live_tests::process::Process;
 use live_tests::{Cluster, wait_for};
 
 fn wait_for_voters(cluster: &Cluster, count: usize) {
@@ -43,33 +44,6 @@ fn servers_join_get_promoted_and_replace_dead_voter() {
     cluster.assert_writes_replicate("after the replacement");
 }
 
-#[test]
-#[ignore = "slow"]
-fn server_stops_on_sigterm_and_rejoins() {
-    let mut cluster = Cluster::start(3);
-    let follower = cluster.follower();
-    let status = cluster.agents[follower].terminate();
-    assert!(status.success(), "{status}");
-    cluster.assert_writes_replicate("two of three");
-    cluster.restart(follower);
-    cluster.wait_until_stable();
-    cluster.assert_writes_replicate("all three");
-}
-
-#[test]
-#[ignore = "slow"]
-fn leaving_server_is_removed_and_exits() {
-    let mut cluster = Cluster::start(3);
-    cluster.add("n4", &[]);
-    wait_for_voters(&cluster, 4);
-    let response = live_tests::http::put(&cluster.agents[3].url("/v1/agent/leave"), b"");
-    assert_eq!(response.map(|response| response.status), Ok(200));
-    let status = cluster.agents[3].wait_for_exit();
-    assert!(status.success(), "{status}");
-    wait_for_voters(&cluster, 3);
-    cluster.assert_writes_replicate("after the leave");
-}
-
 fn signal(name: &str, pid: &str) {
     assert!(
         Command::new("kill").args([&format!("-{name}"), pid]).status().expect("failed to run kill").success()
@@ -88,8 +62,8 @@ fn second_interrupt_stops_dev_and_deletes_its_data() {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let mut dev = dev.spawn().expect("failed to spawn the binary");
-    let id = dev.id().to_string();
+    let mut dev = Process::start(&mut dev);
+    let id = dev.0.id().to_string();
     let servers = wait_for("three servers", || {
         let listed = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
         let listed = listed.map_err(|error| error.to_string())?;
@@ -100,10 +74,6 @@ fn second_interrupt_stops_dev_and_deletes_its_data() {
     signal("INT", &id);
     std::thread::sleep(std::time::Duration::from_millis(500));
     signal("INT", &id);
-    let status = wait_for("dev to exit", || match dev.try_wait() {
-        Ok(Some(status)) => Ok(status),
-        other => Err(format!("{other:?}")),
-    });
-    assert_eq!(status.code(), Some(130));
+    assert_eq!(dev.wait_for_exit().code(), Some(130));
     assert!(!data.exists(), "the data directory was not deleted");
 }

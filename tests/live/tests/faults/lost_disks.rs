@@ -8,10 +8,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use live_tests::agent::{binary, run};
+use live_tests::agent::disable_dead_server_cleanup;
 use live_tests::http::get;
 use live_tests::{Agent, Cluster, wait_for};
 
@@ -45,7 +44,7 @@ fn reported_leader(cluster: &Cluster, via: usize) -> Result<String, String> {
     Ok(get(&cluster.agents[via].url("/v1/status/leader"))?.ok()?.trim().to_owned())
 }
 
-/// Waits until no server knows a leader, then asserts that none is elected for many election timeouts and writes fail.
+/// Waits until no server knows a leader, then asserts that none is elected for several election timeouts and writes fail.
 fn assert_no_leader(cluster: &Cluster) {
     const NO_LEADER: &str = "\"\"";
     for via in cluster.running() {
@@ -54,12 +53,12 @@ fn assert_no_leader(cluster: &Cluster) {
             leader => Err(leader),
         });
     }
-    for _ in 0..50 {
+    for _ in 0..40 {
         for via in cluster.running() {
             let leader = wait_for("the leader's address", || reported_leader(cluster, via));
             assert_eq!(leader, NO_LEADER, "{} has a leader", cluster.agents[via].name);
         }
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(250));
     }
     for via in cluster.running() {
         let written = cluster.write(via, "never", "must not be acknowledged");
@@ -77,8 +76,7 @@ fn wait_until_leader(cluster: &Cluster, server: usize) {
 }
 
 fn count_in_log(cluster: &Cluster, server: usize, text: &str) -> usize {
-    let log = cluster.dir().join(format!("{}.log", cluster.agents[server].name));
-    fs::read_to_string(log).expect("a log file").matches(text).count()
+    cluster.agents[server].log().matches(text).count()
 }
 
 fn data_loss_reports(cluster: &Cluster, server: usize) -> usize {
@@ -97,14 +95,6 @@ fn roles(cluster: &Cluster) -> (usize, usize, usize) {
     let leader = cluster.leader();
     let others: Vec<usize> = cluster.running().into_iter().filter(|server| *server != leader).collect();
     (leader, others[0], others[1])
-}
-
-fn disable_cleanup(cluster: &Cluster, via: usize) {
-    let mut command = Command::new(binary());
-    command.args(["operator", "autopilot", "set-config", "--cleanup-dead-servers=false"]);
-    command.args(["--http-addr", &cluster.agents[via].http]);
-    let output = run(&mut command);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Asserts that the cluster has healed. It also stops `third` for a while, so that every commit needs `victim`, the
@@ -142,9 +132,8 @@ fn d12_wiped_voter_is_readmitted_by_quorum() {
 #[test]
 #[ignore = "slow"]
 fn d12_wiped_voter_cannot_elect_before_readmission() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
     let (leader, victim, third) = roles(&cluster);
-    disable_cleanup(&cluster, leader);
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 5, &mut acknowledged);
     cluster.agents[third].kill();
@@ -210,9 +199,8 @@ fn copy_all(from: &Path, to: &Path) {
 #[test]
 #[ignore = "slow"]
 fn d12_older_disk_copy_is_detected_and_cannot_elect() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
     let (leader, victim, third) = roles(&cluster);
-    disable_cleanup(&cluster, leader);
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 10, &mut acknowledged);
     cluster.agents[victim].kill();

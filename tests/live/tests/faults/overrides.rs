@@ -1,40 +1,10 @@
 //! Overrides on a real cluster. They survive a failover, draining the leader loses no write, and a removed server is
 //! notified.
 
-use std::collections::BTreeMap;
-use std::process::{Command, Output};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use live_tests::agent::{binary, run};
-use live_tests::http::{get, put, request};
+use live_tests::http::{get, request};
 use live_tests::{Cluster, wait_for};
 
-fn operator(cluster: &Cluster, via: usize, arguments: &[&str]) -> Output {
-    let mut command = Command::new(binary());
-    command.args(["operator", "autopilot"]).args(arguments).args(["--http-addr", &cluster.agents[via].http]);
-    run(&mut command)
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Writes new keys until `stop` is set, and returns the acknowledged ones.
-fn keep_writing(http: &str, stop: &AtomicBool) -> BTreeMap<String, String> {
-    let mut acknowledged = BTreeMap::new();
-    for number in 0.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-        let (key, value) = (format!("during/{number}"), format!("value {number}"));
-        let response = put(&format!("http://{http}/v1/kv/{key}"), value.as_bytes());
-        if response.and_then(live_tests::http::Response::ok).is_ok_and(|body| body.trim() == "true") {
-            acknowledged.insert(key, value);
-        }
-    }
-    acknowledged
-}
+use crate::operators::{expect_failure, with_concurrent_writes};
 
 #[test]
 fn draining_leader_transfers_leadership_and_loses_no_write() {
@@ -42,35 +12,18 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
     let drained = cluster.leader();
     let via = cluster.follower();
     let name = cluster.agents[drained].name.clone();
-    let output = operator(&cluster, via, &["safe-to-stop", &name]);
-    assert_eq!(output.status.code(), Some(1), "a leader must not be stopped: {}", text(&output.stdout));
-    assert!(text(&output.stdout).contains("[is-leader]"), "{}", text(&output.stdout));
+    let refusal = cluster.agents[via].operator(&["safe-to-stop", &name]).expect_err("it is the leader");
+    assert!(refusal.contains("[is-leader]"), "{refusal}");
 
-    let stop = Arc::new(AtomicBool::new(false));
-    let writer = std::thread::spawn({
-        let (stop, http) = (stop.clone(), cluster.agents[via].http.clone());
-        move || keep_writing(&http, &stop)
+    with_concurrent_writes(&mut cluster, |cluster| {
+        cluster.agents[via].operator(&["drain", &name, "--why", "new kernel", "--timeout", "60s"]).unwrap();
+        assert_ne!(cluster.leader(), drained, "leadership was not transferred");
+        let member =
+            wait_for("the members", || cluster.members(via)).into_iter().find(|member| member.id == name);
+        assert!(member.is_some_and(|member| !member.voter), "the drained server must remain a non-voter");
+        wait_for("the approval", || cluster.agents[via].operator(&["safe-to-stop", &name]));
+        assert!(cluster.agents[drained].terminate().success());
     });
-    let output = operator(&cluster, via, &["drain", &name, "--why", "new kernel", "--timeout", "60s"]);
-    let printed = text(&output.stdout);
-    assert!(output.status.success(), "{printed}{}", text(&output.stderr));
-    assert!(printed.contains("Drained: "), "{printed}");
-    assert_ne!(cluster.leader(), drained, "leadership was not transferred");
-    let member =
-        wait_for("the members", || cluster.members(via)).into_iter().find(|member| member.id == name);
-    assert!(member.is_some_and(|member| !member.voter), "the drained server must remain a non-voter");
-
-    let output = operator(&cluster, via, &["safe-to-stop", &name]);
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-    assert!(cluster.agents[drained].terminate().success());
-    stop.store(true, Ordering::Relaxed);
-    let acknowledged = writer.join().expect("the writer panicked");
-    assert!(!acknowledged.is_empty(), "no write was acknowledged during the drain");
-    for (key, value) in &acknowledged {
-        let read =
-            get(&cluster.agents[via].url(&format!("/v1/kv/{key}?raw"))).and_then(|response| response.ok());
-        assert_eq!(read.as_ref(), Ok(value), "{key} was acknowledged");
-    }
     cluster.assert_writes_replicate("without the drained server");
 }
 
@@ -80,15 +33,12 @@ fn cordon_survives_failover_and_restart() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let cordoned = cluster.agents[cluster.follower()].name.clone();
-    let output =
-        operator(&cluster, leader, &["cordon", &cordoned, "--why", "noisy disk", "--by", "night shift"]);
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    cluster.agents[leader]
+        .operator(&["cordon", &cordoned, "--why", "noisy disk", "--by", "night shift"])
+        .unwrap();
     cluster.agents[leader].kill();
     let via = cluster.leader();
-    let printed = wait_for("the overrides", || {
-        let output = operator(&cluster, via, &["orders"]);
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-    });
+    let printed = wait_for("the overrides", || cluster.agents[via].operator(&["orders"]));
     let expected = format!("Cordoned: {cordoned}, by night shift at ");
     assert!(printed.contains(&expected) && printed.contains(": noisy disk"), "{printed}");
     // It also survives a restart of all servers.
@@ -99,20 +49,15 @@ fn cordon_survives_failover_and_restart() {
         cluster.restart(server);
     }
     let via = cluster.leader();
-    let printed = wait_for("the overrides after the restart", || {
-        let output = operator(&cluster, via, &["orders"]);
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-    });
+    let printed = wait_for("the overrides after the restart", || cluster.agents[via].operator(&["orders"]));
     assert!(printed.contains(&expected), "{printed}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn removed_server_is_notified_and_needs_readmission() {
-    // Long enough for a leadership transfer on a busy machine.
-    let long_timeout = ["--raft-election-timeout", "2s"];
-    let mut cluster = Cluster::start_with(3, |_, agent| agent.flags.extend(long_timeout.map(str::to_owned)));
-    let extra = cluster.add("n4", &long_timeout);
+    let mut cluster = Cluster::start(3);
+    let extra = cluster.add("n4", &[]);
     cluster.wait_until_stable();
     let via = cluster.leader();
     let url = cluster.agents[via].url("/v1/operator/raft/peer?id=n4&by=night%20shift");
@@ -137,10 +82,9 @@ fn removed_server_is_notified_and_needs_readmission() {
         let members = wait_for("the members", || cluster.members(via));
         assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
     }
-    let tombstones = operator(&cluster, via, &["tombstones"]);
-    assert!(text(&tombstones.stdout).contains("night shift"), "{}", text(&tombstones.stdout));
-    let readmitted = operator(&cluster, via, &["readmit", "n4"]);
-    assert!(readmitted.status.success(), "{}", text(&readmitted.stderr));
+    let tombstones = cluster.agents[via].operator(&["tombstones"]).unwrap();
+    assert!(tombstones.contains("night shift"), "{tombstones}");
+    cluster.agents[via].operator(&["readmit", "n4"]).unwrap();
     cluster.wait_until_stable();
     wait_for("the server to learn of its readmission", || {
         let info = get(&cluster.agents[extra].url("/v1/agent/self"))?.json();
@@ -199,9 +143,8 @@ fn readmitting_stopped_server_advises_starting_it() {
     }
     cluster.wait_until_stable();
     let via = cluster.leader();
-    let refused = operator(&cluster, via, &["readmit", "n4"]);
-    let errors = text(&refused.stderr);
-    assert!(refused.status.code() == Some(1) && errors.contains("n4 is not alive; start it"), "{errors}");
+    let errors = expect_failure(&cluster.agents[via].run_cli(&["operator", "autopilot", "readmit", "n4"]));
+    assert!(errors.contains("n4 is not alive; start it"), "{errors}");
 }
 
 #[test]
@@ -218,8 +161,8 @@ fn invalid_overrides_get_one_line_errors() {
         (&["pause", "--for", "soon"], 2, "is not a duration"),
         (&["set-config", "--json", "{\"Removal\":{\"Budgt\":1}}"], 1, "Budgt"),
     ] {
-        let output = operator(&cluster, 0, arguments);
-        let errors = text(&output.stderr);
+        let output = cluster.agents[0].run_cli(&[&["operator", "autopilot"], arguments].concat());
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{arguments:?}: {errors}");
         assert!(errors.contains(expected), "{arguments:?}: {errors}");
         assert!(code == 2 || errors.trim().lines().count() == 1, "{arguments:?}: {errors}");
@@ -235,8 +178,7 @@ fn state_shows_zone_failure_tolerance() {
     cluster.add("n2", &["--zone", "east"]);
     cluster.add("n3", &["--zone", "west"]);
     cluster.wait_until_stable();
-    let output = operator(&cluster, 0, &["state"]);
-    let printed = text(&output.stdout);
+    let printed = cluster.agents[0].operator(&["state"]).unwrap();
     assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
     assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
 }

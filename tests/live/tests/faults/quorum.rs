@@ -1,24 +1,13 @@
 //! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use live_tests::agent::{binary, run};
 use live_tests::faults::syscalls::{SyscallFaults, Syscalls};
 use live_tests::{Agent, Cluster, wait_for};
 
-/// Runs `autopilot operator autopilot ...` and returns its output, as an error unless it exits with 0.
-fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(binary());
-    let output =
-        run(command.args(["operator", "autopilot"]).args(arguments).args(["--http-addr", &agent.http]));
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() { Ok(text) } else { Err(text) }
-}
-
 fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
     wait_for(expected, || {
-        let (Ok(text) | Err(text)) = operator(agent, arguments);
+        let (Ok(text) | Err(text)) = agent.operator(arguments);
         if text.contains(expected) { Ok(()) } else { Err(text) }
     });
 }
@@ -38,16 +27,16 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     let agent = &cluster.agents[leader];
 
     delay_syncs(bad, u32::MAX);
-    operator(agent, &["safe-to-stop", &good_name]).expect_err("the other follower cannot persist");
+    agent.operator(&["safe-to-stop", &good_name]).expect_err("the other follower cannot persist");
     wait_for_output(agent, &["explain", &bad_name], "[stalled]");
 
     delay_syncs(bad, 1_500);
     wait_for_output(agent, &["health"], &format!("{bad_name} is slow"));
-    operator(agent, &["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
+    agent.operator(&["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
 
     delay_syncs(bad, 0);
     // The approval places a hold, so a second stop is refused.
-    wait_for("approval", || operator(agent, &["safe-to-stop", &good_name]));
+    wait_for("approval", || agent.operator(&["safe-to-stop", &good_name]));
     wait_for_output(agent, &["safe-to-stop", &bad_name], "[stop-hold]");
     cluster.agents[good].terminate();
     wait_for("a write", || cluster.write(leader, "while-stopped", "x"));
@@ -65,7 +54,7 @@ fn instance_refresh_completes_despite_removal_budget() {
     let zone = |index: usize| format!("--zone=zone-{}", index % 3);
     let mut cluster = Cluster::start_with(3, |number, agent| agent.flags.push(zone(number - 1)));
     let settings = r#"{"RedundancyZoneTag": "zone", "Removal": {"Budget": 1}}"#;
-    wait_for("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
+    wait_for("the policy", || cluster.agents[0].operator(&["set-config", "--json", settings]));
     for old in 0..4 {
         let new = cluster.add(&format!("n{}", old + 4), &[&zone(old)]);
         wait_for_output(&cluster.agents[new], &["explain", &cluster.agents[new].name], "[healthy]");
@@ -85,14 +74,14 @@ fn instance_refresh_completes_despite_removal_budget() {
 #[ignore = "slow"]
 fn standby_is_swapped_for_killed_leader() {
     let mut cluster = Cluster::start_with(3, |number, agent| {
-        agent.fast_intervals = false;
+        agent.default_timing = true;
         agent.flags.push(format!("--zone=zone-{}", number % 3));
     });
     let settings = r#"{"RedundancyZoneTag": "zone", "ServerStabilizationTime": "2s"}"#;
-    wait_for("the policy", || operator(&cluster.agents[0], &["set-config", "--json", settings]));
+    wait_for("the policy", || cluster.agents[0].operator(&["set-config", "--json", settings]));
     let leader = cluster.leader();
     let zone = format!("--zone=zone-{}", (leader + 1) % 3);
-    let standby = cluster.add_with("standby", &[&zone], |agent| agent.fast_intervals = false);
+    let standby = cluster.add_with("standby", &[&zone], |agent| agent.default_timing = true);
     wait_for_output(&cluster.agents[standby], &["explain", "standby"], "[healthy]");
     cluster.agents[leader].kill();
     wait_for_output(&cluster.agents[standby], &["events"], "swapped");
@@ -121,11 +110,11 @@ fn netns_followers_accept_writes_when_firewall_blocks_leader() {
 fn full_cpu_and_write_load_causes_no_membership_change() {
     let seconds = std::env::var("SOAK").map_or(20, |text| text.parse().expect("SOAK in seconds"));
     let mut cluster = Cluster::start_with(5, |number, agent| {
-        agent.fast_intervals = false;
+        agent.default_timing = true;
         agent.flags.push(format!("--zone=zone-{}", number % 3));
     });
     let agent = &cluster.agents[0];
-    wait_for("the policy", || operator(agent, &["set-config", "--json", r#"{"RedundancyZoneTag": "zone"}"#]));
+    wait_for("the policy", || agent.operator(&["set-config", "--json", r#"{"RedundancyZoneTag": "zone"}"#]));
     let configuration = || {
         wait_for("three voters and two non-voters", || {
             let json = agent.request("GET", "/v1/operator/raft/configuration", b"")?.json();

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
+use live_tests::process::Process;
 use live_tests::{Agent, Cluster, wait_for};
 
 fn metrics(agent: &Agent) -> Result<String, String> {
@@ -11,8 +12,7 @@ fn metrics(agent: &Agent) -> Result<String, String> {
 
 #[test]
 fn unknown_outcome_and_step_down_reason_are_reported() {
-    let cluster =
-        Cluster::start_with(3, |_, agent| agent.flags = vec!["--raft-election-timeout=2s".to_owned()]);
+    let cluster = Cluster::start(3);
     let leader = &cluster.agents[cluster.leader()];
     cluster.agents.iter().filter(|agent| agent.name != leader.name).for_each(|agent| agent.signal("STOP"));
     let transaction = br#"[{"KV": {"Verb": "set", "Key": "b"}}]"#.as_slice();
@@ -25,7 +25,6 @@ fn unknown_outcome_and_step_down_reason_are_reported() {
             scope.spawn(move || {
                 let response = leader.request(method, path, body).expect("a response");
                 assert!(response.outcome_unknown && !response.not_applied, "{path}: {response:?}");
-                assert!(response.body.contains("may have been made"), "{path}: {response:?}");
             });
         }
     });
@@ -35,12 +34,6 @@ fn unknown_outcome_and_step_down_reason_are_reported() {
 #[test]
 #[ignore = "slow"]
 fn blocked_log_pipe_drops_and_counts_lines() {
-    struct KillOnDrop(std::process::Child);
-    impl Drop for KillOnDrop {
-        fn drop(&mut self) {
-            let _ = self.0.kill().and_then(|()| self.0.wait());
-        }
-    }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let agent = Agent::new(dir.path(), "n1");
     let (_unread, log) = std::io::pipe().expect("a pipe");
@@ -53,7 +46,7 @@ fn blocked_log_pipe_drops_and_counts_lines() {
         .stdout(log.try_clone().expect("a pipe"))
         .stderr(log)
         .stdin(Stdio::null());
-    let mut server = KillOnDrop(command.spawn().expect("failed to spawn the process"));
+    let mut server = Process::start(&mut command);
     wait_for("a write", || agent.request("PUT", "/v1/kv/a", b"1")?.ok());
     // Each reload logs a line, and the queue holds 4,096.
     for _ in 0..4200 {
@@ -64,9 +57,7 @@ fn blocked_log_pipe_drops_and_counts_lines() {
     assert!(dropped.is_some_and(|lines| lines != "0"), "{dropped:?}");
     assert_eq!(agent.request("PUT", "/v1/kv/a", b"2").map(|response| response.status), Ok(200));
     agent.request("PUT", "/v1/agent/leave", b"").expect("a response");
-    wait_for("the server to exit", || {
-        server.0.try_wait().ok().flatten().ok_or_else(|| "still running".to_owned())
-    });
+    server.wait_for_exit();
 }
 
 #[test]

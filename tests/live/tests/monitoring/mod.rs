@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use live_tests::agent::{binary, free_port, run};
 use live_tests::doc_examples::document;
 use live_tests::http::{Access, get};
+use live_tests::process::Process;
 use live_tests::{Cluster, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -39,7 +40,7 @@ fn alerting_rules_pass_their_unit_tests() {
 
 /// A Prometheus server that is killed on drop.
 struct Prometheus {
-    process: Child,
+    _process: Process,
     address: String,
 }
 
@@ -54,7 +55,7 @@ impl Prometheus {
             .stderr(File::create(dir.join("prometheus.log")).expect("a log file"))
             .spawn()
             .expect("prometheus runs; install Debian's package prometheus");
-        Self { process, address }
+        Self { _process: Process(process), address }
     }
 
     fn api(&self, path: &str) -> Result<Value, String> {
@@ -71,12 +72,6 @@ impl Prometheus {
             }
             Err(format!("{response}; targets: {}", self.api("targets")?))
         });
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 

@@ -9,7 +9,7 @@ use live_tests::http::{get, put, send_get};
 use live_tests::{Cluster, wait_for};
 use serde_json::Value;
 
-use super::{cli, expect_failure, expect_success};
+use super::{expect_failure, expect_success};
 
 /// Writes `keys` values of about `kib` KiB each, all prefixed with `tag`.
 fn fill(cluster: &Cluster, tag: &str, keys: usize, kib: usize) {
@@ -41,7 +41,7 @@ fn tags(cluster: &Cluster, server: usize, keys: usize) -> Result<Vec<String>, St
 /// Saves a backup through the server with the index `via`.
 fn save(cluster: &Cluster, via: usize, file: &Path) {
     let path = file.to_str().expect("a UTF-8 path");
-    let printed = expect_success(&cli(cluster, via, &["snapshot", "save", path]));
+    let printed = expect_success(&cluster.agents[via].run_cli(&["snapshot", "save", path]));
     assert!(printed.starts_with("Saved and verified snapshot to index "), "{printed}");
 }
 
@@ -54,26 +54,45 @@ fn json(cluster: &Cluster, via: usize, path: &str) -> Value {
 fn backup_restores_into_another_cluster() {
     let old = Cluster::start(1);
     fill(&old, "old", 40, 16);
-    expect_success(&cli(&old, 0, &["operator", "autopilot", "set-config", "--min-quorum", "3"]));
-    expect_success(&cli(&old, 0, &["operator", "autopilot", "pause", "--why", "of the old cluster"]));
+    expect_success(&old.agents[0].run_cli(&["operator", "autopilot", "set-config", "--min-quorum", "3"]));
+    expect_success(&old.agents[0].run_cli(&[
+        "operator",
+        "autopilot",
+        "pause",
+        "--why",
+        "of the old cluster",
+    ]));
     let file = old.dir().join("backup.snap");
     save(&old, 0, &file);
     // The file name can include the server's name and role, and `--stale` allows a backup from a non-leader.
     let path = file.to_str().expect("valid UTF-8");
-    expect_success(&cli(&old, 0, &["snapshot", "save", "--append-filename=node,status", "--stale", path]));
+    expect_success(&old.agents[0].run_cli(&[
+        "snapshot",
+        "save",
+        "--append-filename=node,status",
+        "--stale",
+        path,
+    ]));
     assert!(old.dir().join("backup-n1-leader.snap").exists());
 
     let new = Cluster::start(3);
     let (leader, follower) = (new.leader(), new.follower());
     wait_for("a write", || new.write(leader, "only/here", "x"));
-    expect_success(&cli(&new, leader, &["operator", "autopilot", "cordon", "n2", "--why", "noisy disk"]));
+    expect_success(&new.agents[leader].run_cli(&[
+        "operator",
+        "autopilot",
+        "cordon",
+        "n2",
+        "--why",
+        "noisy disk",
+    ]));
     let before = json(&new, leader, "/v1/agent/self")["Stats"]["consul"]["cluster"].clone();
     let index = get(&new.agents[follower].url("/v1/kv/only/here")).expect("a response").index;
     let mut blocking_query =
         send_get(&new.agents[follower].http, &format!("/v1/kv/only/here?stale&wait=10m&index={index}"))
             .expect("failed to connect");
 
-    let printed = expect_success(&cli(&new, follower, &["snapshot", "restore", path]));
+    let printed = expect_success(&new.agents[follower].run_cli(&["snapshot", "restore", path]));
     assert_eq!(printed, "Restored snapshot\n");
     for server in 0..3 {
         wait_for("the keys of the backup", || match tags(&new, server, 40)?.as_slice() {
@@ -89,7 +108,7 @@ fn backup_restores_into_another_cluster() {
     let configuration = json(&new, follower, "/v1/operator/autopilot/configuration");
     assert_eq!(configuration["MinQuorum"], 3, "the configuration must be restored too");
     // A restore keeps this cluster's cordon, and does not import the old cluster's pause.
-    let overrides = expect_success(&cli(&new, follower, &["operator", "autopilot", "orders"]));
+    let overrides = expect_success(&new.agents[follower].run_cli(&["operator", "autopilot", "orders"]));
     assert!(overrides.contains("noisy disk") && !overrides.contains("of the old cluster"), "{overrides}");
     assert_eq!(json(&new, leader, "/v1/agent/self")["Stats"]["consul"]["cluster"], before);
     assert_eq!(wait_for("the members", || new.members(follower)).len(), 3);

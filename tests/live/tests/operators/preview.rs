@@ -1,28 +1,17 @@
 //! `set-config --dry-run` predicts the effect of new settings, such as the target number of voters. A server warns if
 //! its local settings differ from the cluster's.
 
-use std::process::Command;
-
-use live_tests::agent::{binary, relax_timeouts, run};
 use live_tests::{Cluster, wait_for};
 use serde_json::{Value, json};
 
 fn set_config(cluster: &Cluster, flags: &str) -> String {
-    let mut command = Command::new(binary());
-    command
-        .args(["operator", "autopilot", "set-config", "--http-addr", &cluster.agents[0].http])
-        .args(flags.split(' '));
-    wait_for("set-config to succeed", || {
-        let output = run(&mut command);
-        let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-    })
+    let arguments = Vec::from_iter(["set-config"].into_iter().chain(flags.split(' ')));
+    wait_for("set-config to succeed", || cluster.agents[0].operator(&arguments))
 }
 
 #[test]
 fn dry_run_predicts_changes_without_applying_them() {
-    // An election or an unhealthy server would change the plan.
-    let mut cluster = Cluster::start_with(5, |_, agent| relax_timeouts(agent));
+    let mut cluster = Cluster::start(5);
     let configuration = |cluster: &Cluster| {
         let path = "/v1/operator/autopilot/configuration";
         wait_for("the configuration", || cluster.agents[0].request("GET", path, b"")?.ok())
@@ -58,13 +47,6 @@ fn dry_run_predicts_changes_without_applying_them() {
 
     let file = cluster.dir().join("n6.toml");
     std::fs::write(&file, "[autopilot.policy]\ntarget = 5\n").expect("failed to write the file");
-    let joined = cluster.add_with("n6", &["--config", file.to_str().expect("valid UTF-8")], relax_timeouts);
-    wait_for("the warning", || {
-        let log = cluster.agents[joined].log();
-        if log.contains("which apply: Policy.Target is 5 here and 3 in the cluster;") {
-            Ok(())
-        } else {
-            Err(log)
-        }
-    });
+    let joined = cluster.add("n6", &["--config", file.to_str().expect("valid UTF-8")]);
+    cluster.agents[joined].wait_for_log("Policy.Target is 5 here and 3 in the cluster");
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use live_tests::{Agent, Cluster, wait_for};
 
-use super::{App, cli, files_matching};
+use super::{App, files_matching};
 
 fn start(app: App, directory: &Path, extra_flags: &[&str]) -> Cluster {
     Cluster::start_with(3, |_, agent| {
@@ -55,7 +55,7 @@ fn backups_survive_failovers(app: App) {
     assert!(old.iter().all(|path| path.exists()));
     let newest =
         old.iter().max_by_key(|path| log_index(path)).and_then(|path| path.to_str()).expect("a backup");
-    wait_for("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
+    wait_for("the restore", || cluster.agents[0].cli(&["snapshot", "restore", newest]));
     app.assert_write_count(&cluster, writes);
 }
 
@@ -132,7 +132,7 @@ fn reload_cancels_a_hanging_command_and_tries_a_new_directory() {
     next_backup(&first, &[]);
     for directory in [second, third] {
         configure(&directory, "true");
-        cli(&cluster.agents[0], &["reload"]).unwrap();
+        cluster.agents[0].cli(&["reload"]).unwrap();
         wait_for_text(&cluster.agents[0], "/v1/operator/autopilot/state", directory.to_str().unwrap(), true);
     }
 }

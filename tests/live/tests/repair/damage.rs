@@ -6,7 +6,7 @@ use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 use raft::storage::DataDirectory;
 
-use super::{App, cli, damage_log, files_matching, flip_bit, wait_for_event};
+use super::{App, damage_log, files_matching, flip_bit, wait_for_event};
 
 fn take_snapshot(agent: &Agent) -> PathBuf {
     wait_for("a snapshot", || agent.request("GET", "/v1/snapshot?stale", b"")?.ok());
@@ -126,7 +126,7 @@ fn majority_with_damaged_snapshots_keeps_its_votes() {
             let backup = cluster.agents[0].data.with_extension("backup");
             for command in ["save", "restore"] {
                 wait_for(command, || {
-                    cli(&cluster.agents[0], &["snapshot", command, &backup.to_string_lossy()])
+                    cluster.agents[0].cli(&["snapshot", command, &backup.to_string_lossy()])
                 });
             }
         }

@@ -7,7 +7,7 @@ use live_tests::agent::{binary, run};
 use live_tests::{Agent, wait_for};
 use raft::storage::{DataDirectory, LogOptions, LogStore};
 
-use super::{App, cli, files_matching, wait_for_event};
+use super::{App, files_matching, wait_for_event};
 
 /// Changes the last write in the log of a stopped server.
 fn alter_last_write(app: App, agent: &Agent) {
@@ -32,7 +32,7 @@ fn check_diverged_server_is_rebuilt(app: App) {
     let diverged = cluster.leader();
     let writes = app.write_up_to(&cluster.agents[diverged], 10);
     let verify =
-        |agent: &Agent| wait_for("all states to match", || cli(agent, &["operator", "raft", "verify"]));
+        |agent: &Agent| wait_for("all states to match", || agent.cli(&["operator", "raft", "verify"]));
     assert!(verify(&cluster.agents[diverged]).contains("[agree]"));
     cluster.agents[diverged].kill();
     alter_last_write(app, &cluster.agents[diverged]);

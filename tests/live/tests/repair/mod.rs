@@ -6,9 +6,7 @@ mod divergence;
 mod recovery;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use live_tests::agent::{binary, run};
 use live_tests::{Agent, Cluster, wait_for};
 
 /// The server program under test. For each, a test can count the writes that it has applied.
@@ -72,13 +70,6 @@ impl App {
             assert_eq!(count, writes, "{self:?} on {}", cluster.agents[server].name);
         }
     }
-}
-
-/// Runs the command line against a server, and returns its output, as an error unless it exits with 0.
-fn cli(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
-    let output = run(Command::new(binary()).args(arguments).args(["--http-addr", &agent.http]));
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() { Ok(text) } else { Err(text) }
 }
 
 fn wait_for_event(cluster: &Cluster, server: usize, kind: &str, reason: &str) {

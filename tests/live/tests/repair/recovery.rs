@@ -5,10 +5,10 @@ use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 
-use super::{App, cli, wait_for_event};
+use super::{App, wait_for_event};
 
 fn recover(agent: &Agent, extra_flags: &[&str]) -> Result<String, String> {
-    cli(agent, &[&["operator", "raft", "recover"], extra_flags].concat())
+    agent.cli(&[&["operator", "raft", "recover"], extra_flags].concat())
 }
 
 fn wait_for_refusal(agent: &Agent, extra_flags: &[&str], reason: &str) {

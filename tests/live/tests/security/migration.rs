@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use live_tests::agent::relax_timeouts;
 use live_tests::http::{Access, request_with};
 use live_tests::{Cluster, StopOnDrop, wait_for};
 use parking_lot::RwLock;
@@ -39,7 +38,7 @@ impl Client {
 #[ignore = "slow"]
 fn securing_cluster_under_load_loses_no_write() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
-    let mut cluster = Cluster::start_with(3, |_, agent| relax_timeouts(agent));
+    let mut cluster = Cluster::start(3);
     let servers = cluster.agents.iter().map(|agent| agent.http.clone()).collect();
     let client = RwLock::new(Client { servers, access: Access::default() });
     let (next, done) = (AtomicUsize::new(0), AtomicBool::new(false));

@@ -1,9 +1,10 @@
 //! The CLI command `autopilot lock`.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use live_tests::agent::{binary, free_port, run, run_with_stdin};
+use live_tests::process::Process;
 use live_tests::{Cluster, wait_for};
 
 use super::{create_session, kv_entry, request};
@@ -19,8 +20,8 @@ fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
     lock
 }
 
-/// A `lock` process, and the process id of a grandchild that its command started; empty if there is none.
-struct LockProcess(Child, String);
+/// A `lock` process, and the process id of a grandchild that its command started.
+struct LockProcess(Process, String);
 
 impl LockProcess {
     fn start(address: &str, dir: &Path) -> Self {
@@ -33,11 +34,10 @@ impl LockProcess {
     fn run(command: &mut Command, dir: &Path) -> Self {
         let file = dir.join("pid");
         let _ = std::fs::remove_file(&file);
-        let mut holder =
-            Self(command.current_dir(dir).spawn().expect("failed to spawn the binary"), String::new());
-        holder.1 =
+        let process = Process::start(command.current_dir(dir));
+        let grandchild =
             wait_for("the command", || std::fs::read_to_string(&file).map_err(|error| error.to_string()));
-        holder
+        Self(process, grandchild)
     }
 
     /// Whether the grandchild is running. A zombie has no command line.
@@ -47,24 +47,7 @@ impl LockProcess {
 
     fn wait_until_stopped(&mut self) -> Option<i32> {
         wait_for("the command to stop", || (!self.is_running()).then_some(()).ok_or_else(String::new));
-        self.exit_code()
-    }
-
-    fn exit_code(&mut self) -> Option<i32> {
-        wait_for("lock to exit", || self.0.try_wait().ok().flatten().ok_or_else(String::new)).code()
-    }
-
-    fn signal(&self, name: &str) {
-        let mut kill = Command::new("sh");
-        kill.args(["-c", r#"kill -s "$0" "$1""#, name, &self.0.id().to_string()]);
-        assert!(kill.status().expect("failed to run the shell").success());
-    }
-}
-
-impl Drop for LockProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.wait_for_exit().code()
     }
 }
 
@@ -100,7 +83,7 @@ fn command_survives_failover_but_not_lock_loss() {
     assert_eq!(holder.wait_until_stopped(), Some(1));
 
     let mut holder = LockProcess::start(&agent.http, cluster.dir());
-    holder.0.kill().expect("failed to kill");
+    holder.0.0.kill().expect("failed to kill");
     assert_eq!(holder.wait_until_stopped(), None);
     assert!(kv_entry(agent, "job/.lock")["Session"].is_string());
 }
@@ -120,16 +103,13 @@ fn waiter_survives_outage_and_session_loss() {
     let mut cluster = Cluster::start(1);
     let (address, dir) = (cluster.agents[0].http.clone(), cluster.dir().to_owned());
     cluster.agents[0].kill();
-    let mut first = lock(&address, &["--name", "first"], &["touch held; sleep 300"]);
     let mut first =
-        LockProcess(first.current_dir(&dir).spawn().expect("failed to spawn the binary"), String::new());
+        Process::start(lock(&address, &["--name", "first"], &["touch held; sleep 300"]).current_dir(&dir));
     std::thread::sleep(std::time::Duration::from_millis(500));
     cluster.restart(0);
     wait_for("the first command", || dir.join("held").exists().then_some(()).ok_or_else(String::new));
 
-    let waiter =
-        lock(&address, &["--name", "waiter"], &["exit 7"]).spawn().expect("failed to spawn the binary");
-    let mut waiter = LockProcess(waiter, String::new());
+    let mut waiter = Process::start(&mut lock(&address, &["--name", "waiter"], &["exit 7"]));
     let session = wait_for("the waiter's session", || {
         let list = request(&cluster.agents[0], "GET", "session/list", "").body;
         let sessions: Vec<serde_json::Value> = serde_json::from_str(&list).map_err(|_| list.clone())?;
@@ -141,8 +121,8 @@ fn waiter_survives_outage_and_session_loss() {
     });
     request(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
     first.signal("TERM");
-    assert_eq!(first.exit_code(), Some(1));
-    assert_eq!(waiter.exit_code(), Some(7));
+    assert_eq!(first.wait_for_exit().code(), Some(1));
+    assert_eq!(waiter.wait_for_exit().code(), Some(7));
 }
 
 #[test]
@@ -150,12 +130,10 @@ fn commands_never_overlap_after_suspend_or_key_deletion() {
     let cluster = Cluster::start(1);
     let (agent, dir) = (&cluster.agents[0], cluster.dir());
     let slow_to_stop = "trap 'sleep 2; rm busy; exit' TERM; touch busy; sleep 300 & wait";
-    let holder = lock(&agent.http, &[], &[slow_to_stop]).current_dir(dir).spawn();
-    let mut holder = LockProcess(holder.expect("failed to spawn the binary"), String::new());
+    let mut holder = Process::start(lock(&agent.http, &[], &[slow_to_stop]).current_dir(dir));
     wait_for("the command", || dir.join("busy").exists().then_some(()).ok_or_else(String::new));
     holder.signal("TSTP");
-    let waiter = lock(&agent.http, &[], &["test ! -e busy"]).current_dir(dir).spawn();
-    let mut waiter = LockProcess(waiter.expect("failed to spawn the binary"), String::new());
+    let mut waiter = Process::start(lock(&agent.http, &[], &["test ! -e busy"]).current_dir(dir));
     wait_for("the waiter's session", || {
         let list = request(agent, "GET", "session/list", "").body;
         if list.matches("\"ID\"").count() == 2 { Ok(()) } else { Err(list) }
@@ -163,17 +141,15 @@ fn commands_never_overlap_after_suspend_or_key_deletion() {
     // The waiter reads the key right after it has created its session.
     std::thread::sleep(std::time::Duration::from_secs(2));
     request(agent, "DELETE", "kv/job/.lock", "");
-    assert_eq!(waiter.exit_code(), Some(0), "the first command was still running");
-    assert_eq!(holder.exit_code(), Some(1));
+    assert_eq!(waiter.wait_for_exit().code(), Some(0), "the first command was still running");
+    assert_eq!(holder.wait_for_exit().code(), Some(1));
 }
 
 /// Starts `lock`, and waits until it reports `reason` as the reason why it cannot acquire the lock.
-fn waiter(address: &str, dir: &Path, reason: &str) -> LockProcess {
+fn waiter(address: &str, dir: &Path, reason: &str) -> Process {
     let log = dir.join("waiter.log");
-    let child = lock(address, &["--ttl=1h"], &["exit 7"])
-        .stderr(std::fs::File::create(&log).expect("a file"))
-        .spawn();
-    let waiter = LockProcess(child.expect("failed to spawn the binary"), String::new());
+    let errors = std::fs::File::create(&log).expect("a file");
+    let waiter = Process::start(lock(address, &["--ttl=1h"], &["exit 7"]).stderr(errors));
     wait_for(reason, || {
         let text = std::fs::read_to_string(&log).expect("a log");
         if text.starts_with("Waiting for job/.lock: ") && text.contains(reason) { Ok(()) } else { Err(text) }
@@ -199,7 +175,7 @@ fn mistakes_are_reported_and_change_nothing() {
     }
     let mut waiter = waiter(&format!("127.0.0.1:{}", free_port()), cluster.dir(), "cannot reach");
     waiter.signal("INT");
-    assert_eq!(waiter.exit_code(), Some(1));
+    assert_eq!(waiter.wait_for_exit().code(), Some(1));
 }
 
 #[test]
@@ -221,7 +197,7 @@ fn waiter_follows_new_servers_and_takes_released_key() {
         &format!("kv/job/.lock?release={service}&flags={LOCK_FLAGS}"),
         "",
     );
-    assert_eq!(waiter.exit_code(), Some(7));
+    assert_eq!(waiter.wait_for_exit().code(), Some(7));
 }
 
 #[test]
@@ -231,9 +207,9 @@ fn daemon_outlives_exit_and_nohup_ignores_sighup() {
     let mut nohup = Command::new("nohup");
     nohup.arg(binary()).args(lock(&cluster.agents[0].http, &[], &[script]).get_args()).stdout(Stdio::null());
     let mut holder = LockProcess::run(&mut nohup, cluster.dir());
-    holder.signal("HUP");
+    holder.0.signal("HUP");
     std::fs::write(cluster.dir().join("go"), "").expect("failed to write the file");
-    assert_eq!(holder.exit_code(), Some(0));
+    assert_eq!(holder.0.wait_for_exit().code(), Some(0));
     assert!(holder.is_running());
     assert!(Command::new("kill").arg(holder.1.trim()).status().expect("failed to run kill").success());
 }
@@ -244,10 +220,10 @@ fn signals_to_lock_stop_all_descendants() {
     let agent = &cluster.agents[0];
     for signal in ["TERM", "HUP", "USR1", "STOP"] {
         let mut holder = LockProcess::start(&agent.http, cluster.dir());
-        holder.signal(signal);
+        holder.0.signal(signal);
         wait_for(signal, || (!holder.is_running()).then_some(()).ok_or_else(String::new));
-        holder.signal("CONT");
-        assert_ne!(holder.exit_code(), Some(0));
+        holder.0.signal("CONT");
+        assert_ne!(holder.0.wait_for_exit().code(), Some(0));
         request(agent, "DELETE", "kv/job/.lock", "");
     }
 }

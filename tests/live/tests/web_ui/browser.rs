@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use live_tests::TIMEOUT;
+use live_tests::process::Process;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -17,7 +18,7 @@ const FLAGS: &str = "--headless=new --no-sandbox --disable-gpu --disable-dev-shm
     --remote-debugging-pipe";
 
 pub(super) struct Browser {
-    process: Child,
+    _process: Process,
     commands: File,
     responses: mpsc::Receiver<Value>,
     last_id: u64,
@@ -57,7 +58,14 @@ impl Browser {
                 .filter_map(|text| serde_json::from_slice(&text).ok())
                 .all(|response| sender.send(response).is_ok())
         });
-        let mut browser = Self { process, commands, responses: receiver, last_id: 0, tab: None, _dir: dir };
+        let mut browser = Self {
+            _process: Process(process),
+            commands,
+            responses: receiver,
+            last_id: 0,
+            tab: None,
+            _dir: dir,
+        };
         let target = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", &attach);
@@ -103,12 +111,5 @@ impl Browser {
     pub(super) fn screenshot(&mut self) -> Vec<u8> {
         let response = self.call("Page.captureScreenshot", &json!({"captureBeyondViewport": true}));
         BASE64_STANDARD.decode(response["data"].as_str().expect("a screenshot")).expect("base64")
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -1,9 +1,10 @@
 //! The web UI during a failure and an upgrade, and behind a reverse proxy.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use live_tests::agent::{free_port, relax_timeouts};
+use live_tests::agent::free_port;
 use live_tests::http::get;
+use live_tests::process::Process;
 use live_tests::{Agent, Cluster, wait_for};
 
 use super::browser::Browser;
@@ -52,7 +53,6 @@ fn standbys_and_upgrade_progress_are_shown() {
     let prepare = |agent: &mut Agent, number: usize, build: &str| {
         let zone = ["eu-a", "eu-b", "eu-c"][(number - 1) % 3];
         agent.flags = ["--zone", zone, "--meta", &format!("build={build}")].map(str::to_owned).to_vec();
-        relax_timeouts(agent);
     };
     let mut cluster = Cluster::start_with(3, |number, agent| prepare(agent, number, "1.0.0"));
     configure(
@@ -82,15 +82,6 @@ fn standbys_and_upgrade_progress_are_shown() {
     check_layout(&mut browser, "upgrading");
 }
 
-struct Nginx(Child);
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs Chromium and nginx"]
 fn page_works_behind_nginx_under_sub_path() {
@@ -108,7 +99,7 @@ fn page_works_behind_nginx_under_sub_path() {
     std::fs::write(dir.join("nginx.conf"), config).expect("failed to write the file");
     let mut nginx = Command::new("nginx");
     nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir).stdin(Stdio::null());
-    let _nginx = Nginx(nginx.spawn().expect("nginx is missing; install Debian's package"));
+    let _nginx = Process::start(&mut nginx);
     let url = format!("http://127.0.0.1:{port}/raft/ui");
     wait_for("nginx", || get(&url)?.ok());
 
