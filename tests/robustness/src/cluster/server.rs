@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use live_tests::faults::disk::Disk;
 use live_tests::faults::syscalls::Syscalls;
 use live_tests::faults::{files, run_tool};
+use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -176,6 +177,27 @@ impl Server {
         if std::mem::replace(&mut self.paused, paused) != paused {
             self.signal(if paused { Signal::SIGSTOP } else { Signal::SIGCONT });
         }
+    }
+
+    /// Puts all threads on one processor, where those of Raft run last, or undoes that. When a paused server resumes,
+    /// Raft otherwise almost always learns of a new leader before a waiting request is parsed.
+    pub(crate) fn set_raft_runs_last(&self, is_last: bool) -> io::Result<()> {
+        let Some(pid) = self.pid() else { return Ok(()) };
+        let mut processors = sched_getaffinity(Pid::this())?;
+        if is_last {
+            processors = CpuSet::new();
+            processors.set(sched_getcpu()?)?;
+        }
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
+            let Ok(id) = thread.file_name().to_string_lossy().parse() else { continue };
+            // The thread may have ended.
+            let _ = sched_setaffinity(Pid::from_raw(id), &processors);
+            if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim() == "raft") {
+                let policy = if is_last { "--idle" } else { "--other" };
+                let _ = run_tool(Command::new("chrt").args([policy, "--pid", "0", &id.to_string()]));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn set_few_files(&mut self, few: bool) {

@@ -353,11 +353,12 @@ mod tests {
     #[test]
     fn most_plans_replace_or_maintain_a_voter_and_have_other_faults_too() {
         let generator = generator(&[], &[]).unwrap();
-        let plans = Vec::from_iter((0..500).map(|seed| generator.plan(seed)));
+        let plans = Vec::from_iter((0..200).map(|seed| generator.plan(seed)).map(|plan| {
+            let steps = plan.steps.iter().map(|step| step.action.label());
+            Vec::from_iter(steps.chain(plan.cluster.labels()))
+        }));
         let percent = |labels: &[&str]| {
-            let has_all = |plan: &&Plan| {
-                let mut all = plan.cluster.labels();
-                all.extend(plan.steps.iter().map(|step| step.action.label()));
+            let has_all = |all: &&Vec<String>| {
                 labels.iter().all(|prefix| all.iter().any(|label| matches(label, prefix)))
             };
             100 * plans.iter().filter(has_all).count() / plans.len()

@@ -1,5 +1,7 @@
-//! What follows the last step: the cluster must heal, come to rest, survive a power cut, and hold the right data.
+//! What follows the last step: the cluster must heal, come to rest, survive pauses and a power cut, and hold the
+//! right data.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::Result;
@@ -9,12 +11,14 @@ use super::operator::{RECOVER, VERIFY};
 use crate::checks::availability::{RECOVERY, latency_allowance};
 use crate::checks::split_brain::DISCOVERY;
 use crate::checks::{backups, healing, history};
-use crate::cluster::Integrity;
+use crate::cluster::{Cluster, Integrity};
 use crate::journal::Seconds;
-use crate::plan::{Action, Command, DiskFault, Release};
+use crate::plan::{Action, Command, DiskFault, ProcessFault, Release};
 
 /// Longer than autopilot waits before a promotion, a removal or a move away from an outlier.
 const QUIET: Seconds = 30.0;
+/// A resumed leader may learn of its successor before it sees a read, so one pause proves little.
+const PAUSES: usize = 4;
 const ALL_KEYS: &str = "kv/?recurse&stale";
 
 impl Executor {
@@ -22,7 +26,7 @@ impl Executor {
         self.wait_for_steps()?;
         self.journal.note("all faults have ended");
         self.install(Release::Current, &self.cluster.all())?;
-        let is_whole = self.complete_recovery()? && self.heal()? && self.survive_power_cut()?;
+        let is_whole = self.complete_recovery()? && self.heal()? && self.survive_last_faults()?;
         self.cluster.workload.paused.store(true, Ordering::Relaxed);
         let read = |run: &mut Self| Ok(history::check_set(&run.cluster).then_some(()).ok_or(String::new()));
         if self.retry(if is_whole { RECOVERY } else { 0.0 }, read)?.is_err() && is_whole {
@@ -152,11 +156,40 @@ impl Executor {
         })
     }
 
-    /// Shows whether the disks hold what the running servers did.
-    fn survive_power_cut(&mut self) -> Result<bool> {
+    /// Pauses the leader until its successor has acknowledged a write, and resumes it with a read of that key waiting.
+    fn read_from_deposed_leader(&mut self) -> Result<()> {
+        let Some(leader) = self.cluster.roles.leader() else { return Ok(()) };
+        let workload = Arc::clone(&self.cluster.workload);
+        let path = format!("kv/deposed/{}", self.journal.micros());
+        let url = workload.url(leader, &path);
+        let read = move || workload.listing.request("GET", &url, b"").map(|response| response.status);
+        // This opens the connection, and has the leader use its lease just before the pause.
+        let _ = read();
+        let reader = self.during(Action::Process(ProcessFault::Pause), &[leader], |run| {
+            let write = |cluster: &Cluster| cluster.workload.request(cluster.serving(), "PUT", &path, "x");
+            let is_written =
+                run.commits_within(RECOVERY)? && write(&run.cluster).is_ok_and(|it| it.status == 200);
+            let reader = is_written.then(|| std::thread::spawn(read));
+            run.cluster.servers[leader].set_raft_runs_last(true)?;
+            run.wait(0.1).map(|()| reader)
+        })?;
+        self.wait(0.05)?;
+        self.cluster.servers[leader].set_raft_runs_last(false)?;
+        let Some(reader) = reader else { return Ok(()) };
+        self.wait_until(RECOVERY, |_| reader.is_finished())?;
+        let is_stale = reader.join().is_ok_and(|status| status == Ok(404));
+        let message = format!("{} did not find {path} after its pause", self.cluster.names(&[leader]));
+        self.record("deposed-leader", "history/stale-read", if is_stale { Err(message) } else { Ok(()) });
+        // The servers' views are a second old.
+        self.wait(1.2)
+    }
+
+    /// Shows whether leases end in time, and whether the disks hold what the running servers did.
+    fn survive_last_faults(&mut self) -> Result<bool> {
         let is_repaired =
             |run: &Self| run.cluster.truth.servers.iter().all(|it| it.integrity == Integrity::Intact);
         self.wait_until(10.0 * RECOVERY, is_repaired)?;
+        (0..PAUSES).try_for_each(|_| self.read_from_deposed_leader())?;
         self.journal.note("cutting the power of all servers");
         self.inject(Action::Disk(DiskFault::PowerCut), &self.cluster.all(), 0.0)?;
         let whole = self.wait_until_whole()?;
