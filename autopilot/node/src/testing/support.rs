@@ -38,7 +38,8 @@ pub fn tolerate_load(config: &mut AgentConfig) {
     config.raft.heartbeat_interval = Duration::from_millis(100);
     config.autopilot.last_contact_threshold = Duration::from_secs(3);
     config.autopilot.health.suspension = Duration::ZERO;
-    config.autopilot.health.flap_limit = 0;
+    // Zero would also disable the fast promotion of returning servers.
+    config.autopilot.health.flap_limit = 1_000;
 }
 
 /// Sets the longest election timeout, so that a busy machine does not change the leader. The first election and
