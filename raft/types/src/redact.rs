@@ -11,20 +11,31 @@ const SECRET_CHARS_MIN: usize = 22;
 /// The length of a full line of PEM.
 const PEM_LINE_CHARS: usize = 64;
 /// Extensions that identify a file name. Accepting any extension would reveal passwords that contain a dot.
-const EXTENSIONS: [&str; 10] = ["cer", "cert", "conf", "crt", "json", "key", "pem", "token", "toml", "txt"];
+const EXTENSIONS: [&str; 13] =
+    ["cer", "cert", "conf", "crt", "gz", "json", "key", "keys", "pem", "snap", "token", "toml", "txt"];
 
 /// Returns the path to show in an error about a file: `path` itself, or advice if the value may be the file's contents.
 /// `kind` describes the file, such as "token file".
 #[must_use]
 pub fn file(path: &Path, kind: &str) -> PathBuf {
-    if is_path(path) {
+    if path.as_os_str().len() < SECRET_CHARS_MIN || is_path(path) {
         path.to_owned()
     } else {
-        format!("<redacted: give the path of the {kind}, not its contents>").into()
+        placeholder(kind)
     }
 }
 
-/// A password has no recognizable form, so a value counts as a path only on evidence.
+/// Like [`file()`], for a password, which can be as short as a mistyped name.
+#[must_use]
+pub fn password_file(path: &Path) -> PathBuf {
+    if is_path(path) { path.to_owned() } else { placeholder("password file") }
+}
+
+fn placeholder(kind: &str) -> PathBuf {
+    format!("<redacted: give the path of the {kind}, not its contents>").into()
+}
+
+/// A token may have any form, so a value counts as a path only on evidence.
 fn is_path(path: &Path) -> bool {
     let has_extension = path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known));
     if has_extension || path.as_os_str().is_empty() {
@@ -66,11 +77,16 @@ const fn is_word_char(c: char) -> bool {
 }
 
 /// More than half of random base64 or hexadecimal text is digits and capitals. Names of settings and flags have few.
+/// Host names and paths can have many digits, but have no capitals and consist of short parts.
 fn is_random(word: &str) -> bool {
+    let is_long = |part: &str| part.len() >= SECRET_CHARS_MIN;
     let capitals_and_digits = word.chars().filter(|c| c.is_ascii_uppercase() || c.is_ascii_digit()).count();
     let is_number = word.chars().all(|c| c.is_ascii_digit() || c == '-');
     let is_variable = word.contains('_') && word.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-    word.len() >= SECRET_CHARS_MIN && capitals_and_digits * 5 >= word.len() && !is_number && !is_variable
+    let is_name = !word.contains(|c: char| c.is_ascii_uppercase())
+        && !word.split(|c: char| !c.is_ascii_alphanumeric()).any(is_long)
+        && !word.split(|c: char| !c.is_ascii_hexdigit() && c != '-').any(is_long);
+    is_long(word) && capitals_and_digits * 5 >= word.len() && !is_number && !is_variable && !is_name
 }
 
 #[cfg(test)]
@@ -86,13 +102,16 @@ mod tests {
             assert_eq!(text(&format!("bad value '{secret}': fix it")), "bad value '<redacted>': fix it");
             assert_ne!(file(secret.as_ref(), "key"), Path::new(secret));
         }
-        for name in ["--autopilot-server-stabilization-time", "AUTOPILOT_AGENT_NODE_NAME", "zürich"] {
+        let flag = "--autopilot-server-stabilization-time";
+        for name in [flag, "AUTOPILOT_AGENT_NODE_NAME", "zürich", "ip-10-120-130-140-eu-west-1"] {
             assert_eq!(text(name), name);
         }
-        for (value, is_shown) in
-            [("n1.pem", true), ("/no/such/key", true), ("src", true), ("pass.word", false)]
+        for path in
+            ["autopilot.tml", "~/token", "/no/such/prod-2026-12-31/token", "no-such-folder/n1-key.pem"]
         {
-            assert_eq!(file(value.as_ref(), "key") == Path::new(value), is_shown, "{value}");
+            assert_eq!(file(path.as_ref(), "key"), Path::new(path));
         }
+        assert_eq!(file("correct horse battery staple".as_ref(), "token"), placeholder("token"));
+        assert_eq!(password_file("pass.word".as_ref()), placeholder("password file"));
     }
 }

@@ -75,7 +75,7 @@ impl Options {
     pub(crate) fn url(&self, endpoint: &str) -> Result<String, OptionsError> {
         // Anything before an @ is a credential and must not appear in errors.
         let redacted = endpoint.rsplit('@').next().unwrap_or_default();
-        let invalid = |problem| Err(OptionsError::Endpoint { endpoint: redacted.to_owned(), problem });
+        let invalid = |problem| Err(OptionsError::Endpoint { endpoint: redact::text(redacted), problem });
         let malformed = "is not a URL like http://127.0.0.1:2379";
         if endpoint.contains('@') {
             return invalid("contains credentials; pass the user and password separately");
@@ -103,7 +103,7 @@ impl Options {
         let (Some((name, _)), Some(file)) = (&self.user, &self.password_file) else {
             return Ok(self.user.clone());
         };
-        let text = String::from_utf8(read(file, "password file")?)
+        let text = String::from_utf8(read(file, redact::password_file(file))?)
             .map_err(|_| unusable(file, &"it is not UTF-8"))?;
         Ok(Some((name.clone(), text.trim_end_matches(['\r', '\n']).to_owned())))
     }
@@ -139,9 +139,10 @@ fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
     OptionsError::File { file: redact::file(file, "file"), problem: problem.to_string() }
 }
 
-fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
+/// Reads a file. `shown` is its name in an error.
+fn read(file: &Path, shown: PathBuf) -> Result<Vec<u8>, OptionsError> {
     let bytes = std::fs::read(file)
-        .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })?;
+        .map_err(|error| OptionsError::File { file: shown, problem: error.to_string() })?;
     if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return Err(unusable(file, &"it is UTF-16; save it as UTF-8"));
     }
@@ -150,7 +151,7 @@ fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
 
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {
     let mut found = Vec::new();
-    for item in parse_pem(&read(file, "certificate file")?) {
+    for item in parse_pem(&read(file, redact::file(file, "certificate file"))?) {
         // The parser's error quotes the offending line, which can be a whole key.
         if let PemItem::Certificate(certificate) = item.map_err(|_| unusable(file, &MALFORMED_PEM))? {
             found.push(certificate);
@@ -161,7 +162,7 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> 
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let private_key = PrivateKey::from_pem(&read(key, "key file")?)
+    let private_key = PrivateKey::from_pem(&read(key, redact::file(key, "key file"))?)
         .map_err(|_| unusable(key, &"no PEM private key found"))?;
     // Check the key now. The HTTP client would fail only on its first request.
     let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|error| unusable(key, &error))?;

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, Read};
 use std::time::Duration;
 
+use autopilot::redact;
 use autopilot_node::address::{Address, HTTP_PORT};
 use autopilot_node::headers::TOKEN;
 use autopilot_operator::http::params::encode;
@@ -32,7 +33,7 @@ pub(crate) enum RequestError {
     /// The address is invalid. Nothing was sent.
     #[error("{address:?} is not an HTTP address: {problem}; write HOST:PORT or http://HOST:PORT")]
     Address {
-        /// The address as the user entered it.
+        /// The address as the user entered it, without credentials.
         address: String,
         problem: String,
     },
@@ -462,7 +463,10 @@ impl Resolver for FixedResolver {
 
 /// Normalizes an address to `SCHEME://HOST:PORT`. The scheme defaults to https if TLS is configured.
 fn normalize_address(text: &str, tls: bool) -> Result<String, RequestError> {
-    let invalid = |problem: String| RequestError::Address { address: text.to_owned(), problem };
+    // A URL may hold a password or a token.
+    let shown = redact::text(text.rsplit('@').next().unwrap_or_default());
+    let invalid =
+        |problem: String| RequestError::Address { address: shown.clone(), problem: redact::text(&problem) };
     // Go programs, including Consul, treat an address without a host as localhost.
     let port = typed::plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
     let localhost = port.map(|port| format!("127.0.0.1:{port}"));

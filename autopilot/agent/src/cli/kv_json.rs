@@ -120,8 +120,8 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
 
 /// Checks every entry as the server would, so that a bad file writes nothing.
 fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
-    let entries: Vec<ImportedEntry> =
-        serde_json::from_str(data.trim_start_matches('\u{feff}')).map_err(|error| error.to_string())?;
+    let entries: Vec<ImportedEntry> = serde_json::from_str(data.trim_start_matches('\u{feff}'))
+        .map_err(|error| autopilot::redact::text(&error.to_string()))?;
     // `kv get` ignores leading slashes.
     let prefix = prefix.trim_matches('/');
     let check = |(at, entry): (usize, ImportedEntry)| {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use autopilot::redact;
 use autopilot_node::address::{AddressError, GOSSIP_PORT};
 use autopilot_node::backup::ArchiveError;
 use autopilot_node::config::ConfigError;
@@ -110,7 +111,7 @@ pub(crate) enum CommandError {
     #[error("the system's random number generator is unavailable; retry shortly")]
     NoRandom,
     /// A file or standard input cannot be read. Nothing was sent.
-    #[error("cannot read {what}: {error}")]
+    #[error("cannot read {}: {error}", input_name(.what, .error))]
     Input {
         /// The name to show in the message.
         what: String,
@@ -139,4 +140,12 @@ pub(crate) enum CommandError {
     /// A text is not base64. Nothing was written.
     #[error("{what} is not base64: {problem}")]
     Base64 { what: String, problem: String },
+}
+
+/// A name that the system cannot open may be a secret that was given in place of a file.
+fn input_name(what: &str, error: &io::Error) -> String {
+    match error.raw_os_error() {
+        Some(_) => redact::file(what.as_ref(), "file").display().to_string(),
+        None => what.to_owned(),
+    }
 }

@@ -10,7 +10,7 @@ use live_tests::agent::{binary, run};
 use super::Credentials;
 
 /// Variables and arguments of commands that fail. `@` stands for a secret, and then for a file that holds it.
-const COMMANDS: [&str; 16] = [
+const COMMANDS: [&str; 21] = [
     "agent --tls-key @",
     "agent --tls-ca=@",
     "AUTOPILOT_AGENT_TLS_KEY=@ agent",
@@ -27,6 +27,11 @@ const COMMANDS: [&str; 16] = [
     "ETCDCTL_KEY=@ watch etcd --help",
     "watch etcd --user root --password-file=@",
     "watch etcd --zones-file=@",
+    "watch etcd --user=@",
+    "members --http-addr=ftp://host/?token=@",
+    "snapshot inspect @",
+    "operator autopilot apply @",
+    "operator autopilot set-config --json=@",
 ];
 /// Configuration files, in which `@` stands for a secret.
 const SETTINGS: [&str; 5] = [

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use autopilot::redact;
 use autopilot_operator::api::autopilot::{AutopilotState, Preview};
 use autopilot_operator::duration;
 use autopilot_operator::typed::read_text;
@@ -84,11 +85,13 @@ pub(crate) struct ConfigChanges {
 }
 
 pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
-    let read = text
-        .strip_prefix('@')
-        .map(|file| read_text(file).map_err(|error| format!("cannot read {file}: {error}")));
+    let read = text.strip_prefix('@').map(|file| {
+        read_text(file).map_err(|error| {
+            format!("cannot read {}: {error}", redact::file(file.as_ref(), "file").display())
+        })
+    });
     let text = read.transpose()?.unwrap_or_else(|| text.to_owned());
-    serde_json::from_str(&text).map_err(|error| format!("not a JSON object: {error}"))
+    serde_json::from_str(&text).map_err(|error| redact::text(&format!("not a JSON object: {error}")))
 }
 
 /// Merges changes into a configuration: objects recursively, other values by replacement.

@@ -123,7 +123,10 @@ impl EtcdArgs {
         }
         match self.password.as_deref().map(|password| (user, password)).or_else(|| user.split_once(':')) {
             Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
-            None => bail!("the user {user} has no password; pass --password-file, or set ETCDCTL_PASSWORD"),
+            None => bail!(
+                "the user {} has no password; pass --password-file, or set ETCDCTL_PASSWORD",
+                autopilot::redact::text(user)
+            ),
         }
     }
 }
