@@ -4,10 +4,10 @@ use std::io::{Seek, Write};
 use std::path::Path;
 use std::process::Command;
 
-use live_tests::Cluster;
 use live_tests::agent::{binary, run_with_stdin};
 use live_tests::doc_examples::{Curl, Example, compare, curl, document, examples};
 use live_tests::http::request;
+use live_tests::{Cluster, wait_for};
 
 /// The values of an example's placeholders.
 struct Placeholders<'a> {
@@ -85,6 +85,11 @@ fn check(path: &str) {
                     "{path}:{}: on {}: {}\n{reason}",
                     example.line, cluster.agents[via].name, example.command
                 );
+            }
+            // It resets the settings that it omits, and the default threshold is too short for a busy machine.
+            if example.command.contains("PUT") && example.command.contains("autopilot/configuration") {
+                let command = ["set-config", "--last-contact-threshold=2s"];
+                wait_for("the threshold", || cluster.agents[via].operator(&command));
             }
         }
     }

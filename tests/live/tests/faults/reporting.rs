@@ -3,8 +3,9 @@
 use std::io::Write;
 use std::process::Stdio;
 
+use live_tests::http::Client;
 use live_tests::process::Process;
-use live_tests::{Agent, Cluster, wait_for};
+use live_tests::{Agent, Cluster, TIMEOUT, wait_for};
 
 fn metrics(agent: &Agent) -> Result<String, String> {
     agent.request("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()
@@ -49,8 +50,9 @@ fn blocked_log_pipe_drops_and_counts_lines() {
     let mut server = Process::start(&mut command);
     wait_for("a write", || agent.request("PUT", "/v1/kv/a", b"1")?.ok());
     // Each reload logs a line, and the queue holds 4,096.
+    let client = Client::new(&agent.access, TIMEOUT).expect("a client");
     for _ in 0..4200 {
-        wait_for("a reload", || agent.request("PUT", "/v1/agent/reload", b"")?.ok());
+        wait_for("a reload", || client.request("PUT", &agent.url("/v1/agent/reload"), b"")?.ok());
     }
     let text = wait_for("the metrics", || metrics(&agent));
     let dropped = text.lines().find_map(|line| line.strip_prefix("autopilot_log_lines_dropped "));

@@ -5,7 +5,6 @@ use std::process::{Command, Stdio};
 
 use live_tests::agent::run;
 use live_tests::{Cluster, go};
-use tempfile::TempDir;
 
 /// Runs a command that must succeed, and returns its trimmed output.
 pub(super) fn expect_success(command: &mut Command) -> String {
@@ -17,8 +16,7 @@ pub(super) fn expect_success(command: &mut Command) -> String {
 /// Runs `consul_api/main.go`, whose clients contend for a lock or a semaphore (`kind`) and check that it never has too
 /// many holders. Kills the leader while the lock, or every slot of the semaphore, is held.
 fn contend(kind: &str) {
-    let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
-    let program = go::build("tests/sessions/consul_api", dir.path().to_str().expect("valid UTF-8"));
+    let program = go::build("tests/sessions/consul_api", env!("CARGO_TARGET_TMPDIR"));
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let mut command = Command::new(program);
