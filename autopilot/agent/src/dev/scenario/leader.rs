@@ -6,14 +6,14 @@ use crate::dev::observe::{members, removal_explanation};
 use crate::dev::view::Origin;
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers form a cluster", 30, |scenario, timeout| scenario.bootstrap(timeout, &[None; 3])),
-    ("two more join and are promoted", 40, |scenario, timeout| scenario.join(timeout, &[None; 2])),
-    ("keys are written through every server", 30, Scenario::write_keys),
-    ("the leader is killed and a new one is elected", 20, kill_leader),
-    ("autopilot removes the dead server", 40, wait_for_removal),
-    ("a replacement joins and is promoted", 40, |scenario, timeout| scenario.join(timeout, &[None])),
-    ("every key is read from every server", 30, Scenario::read_keys),
-    ("all servers shut down cleanly", 20, Scenario::stop),
+    ("three servers form a cluster", |scenario, timeout| scenario.bootstrap(timeout, &[None; 3])),
+    ("two more join and are promoted", |scenario, timeout| scenario.join(timeout, &[None; 2])),
+    ("keys are written through every server", Scenario::write_keys),
+    ("the leader is killed and a new one is elected", kill_leader),
+    ("autopilot removes the dead server", wait_for_removal),
+    ("a replacement joins and is promoted", |scenario, timeout| scenario.join(timeout, &[None])),
+    ("every key is read from every server", Scenario::read_keys),
+    ("all servers shut down cleanly", Scenario::stop),
 ];
 
 fn kill_leader(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {

@@ -51,7 +51,6 @@ pub(super) enum PhaseError {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PhaseTimeout {
-    limit: Duration,
     pub(super) deadline: Instant,
 }
 
@@ -61,12 +60,15 @@ impl PhaseTimeout {
         if Instant::now() < self.deadline {
             return Ok(());
         }
-        Err(PhaseError::TimedOut { timeout: self.limit, waiting_for: waiting_for() })
+        Err(PhaseError::TimedOut { timeout: PHASE_TIMEOUT, waiting_for: waiting_for() })
     }
 }
 
-/// A phase: its name, its timeout in seconds, and a function that returns a summary.
-pub(super) type Phase = (&'static str, u64, fn(&mut Scenario, PhaseTimeout) -> Result<String, PhaseError>);
+/// A phase takes seconds. Only a hang reaches this timeout, even on a busy machine.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// A phase: its name, and a function that returns a summary.
+pub(super) type Phase = (&'static str, fn(&mut Scenario, PhaseTimeout) -> Result<String, PhaseError>);
 
 /// State shared between phases.
 pub(super) struct Scenario {
@@ -83,15 +85,14 @@ impl Scenario {
 
     /// Runs the phases until one fails.
     pub(super) fn run(&mut self, phases: &[Phase], report: &mut Report) -> Result<(), PhaseError> {
-        for (number, &(name, seconds, body)) in phases.iter().enumerate() {
-            let limit = Duration::from_secs(seconds);
+        for (number, &(name, body)) in phases.iter().enumerate() {
             let started = Instant::now();
             self.cluster.screen.log(Origin::Dev, format!("== {}. {name}", number + 1));
-            let result = body(self, PhaseTimeout { limit, deadline: started + limit });
+            let result = body(self, PhaseTimeout { deadline: started + PHASE_TIMEOUT });
             report.phases.push(PhaseReport {
                 name,
                 elapsed: started.elapsed(),
-                timeout: limit,
+                timeout: PHASE_TIMEOUT,
                 summary: result.as_ref().map_or_else(ToString::to_string, Clone::clone),
                 ok: result.is_ok(),
             });

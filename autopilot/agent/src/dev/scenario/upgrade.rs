@@ -12,13 +12,13 @@ const NEW: Option<Label> = Some(Label::Version("1.4.0"));
 const NEXT: Option<Label> = Some(Label::Version("1.5.0"));
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers on 1.3.0 form a cluster", 30, |scenario, timeout| scenario.bootstrap(timeout, &[OLD; 3])),
-    ("keys are written through every server", 30, Scenario::write_keys),
-    ("three on 1.4.0 join, are promoted and take leadership", 60, migrate),
-    ("the old servers leave", 60, leave),
-    ("rolling restart to 1.5.0, in autopilot's order", 60, restart),
-    ("every key is read from every server", 30, Scenario::read_keys),
-    ("all servers shut down cleanly", 20, Scenario::stop),
+    ("three servers on 1.3.0 form a cluster", |scenario, timeout| scenario.bootstrap(timeout, &[OLD; 3])),
+    ("keys are written through every server", Scenario::write_keys),
+    ("three on 1.4.0 join, are promoted and take leadership", migrate),
+    ("the old servers leave", leave),
+    ("rolling restart to 1.5.0, in autopilot's order", restart),
+    ("every key is read from every server", Scenario::read_keys),
+    ("all servers shut down cleanly", Scenario::stop),
 ];
 
 fn migrate(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {

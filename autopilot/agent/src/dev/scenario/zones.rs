@@ -8,18 +8,18 @@ use crate::dev::view::{Label, ServerInfo};
 const ZONES: [Option<Label>; 3] = [Some(Label::Zone("a")), Some(Label::Zone("b")), Some(Label::Zone("c"))];
 
 pub(super) const PHASES: &[Phase] = &[
-    ("a server in each of three zones forms a cluster", 30, |scenario, timeout| {
+    ("a server in each of three zones forms a cluster", |scenario, timeout| {
         scenario.bootstrap(timeout, &ZONES)
     }),
-    ("one more joins in each zone and is promoted", 40, |scenario, timeout| scenario.join(timeout, &ZONES)),
-    ("each zone has one voter and one standby", 60, use_zones),
-    ("keys are written through every server", 60, Scenario::write_keys),
-    ("a voter is killed, the standby of its zone takes over", 60, kill_voter),
-    ("the dead server returns as a standby", 60, restart_killed),
-    ("a whole zone is killed, another gets a second voter", 60, kill_zone),
-    ("the zone returns, each zone has one voter again", 60, restart_killed),
-    ("every key is read from every server", 30, Scenario::read_keys),
-    ("all servers shut down cleanly", 20, Scenario::stop),
+    ("one more joins in each zone and is promoted", |scenario, timeout| scenario.join(timeout, &ZONES)),
+    ("each zone has one voter and one standby", use_zones),
+    ("keys are written through every server", Scenario::write_keys),
+    ("a voter is killed, the standby of its zone takes over", kill_voter),
+    ("the dead server returns as a standby", restart_killed),
+    ("a whole zone is killed, another gets a second voter", kill_zone),
+    ("the zone returns, each zone has one voter again", restart_killed),
+    ("every key is read from every server", Scenario::read_keys),
+    ("all servers shut down cleanly", Scenario::stop),
 ];
 
 fn use_zones(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
