@@ -256,6 +256,11 @@ pub use raft_application::RaftApplication;
 pub use raft_types::redact;
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
+/// The machines that a cluster needs, for an autoscaler.
+pub mod capacity {
+    pub use crate::model::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
+}
+
 /// The nested settings of [`Config`], and the intervals of the control loop.
 pub mod config {
     #[cfg(feature = "tokio")]

@@ -13,7 +13,7 @@ use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
 
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
-    MemberReport, ServerStats, State, Witnesses,
+    MemberReport, NodeStatus, ServerStats, State, Witnesses,
 };
 use crate::promoter::Promoter;
 
@@ -110,6 +110,19 @@ pub trait Cluster: Send + Sync + 'static {
     /// As for [`Cluster::add_nonvoter`]. Autopilot tries again in the next round.
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {
         Ok(())
+    }
+
+    /// Calls a server that is not a member, and returns whether it responds at this address with this id and this
+    /// cluster's. Autopilot then readmits a server that it had removed for silence. The call must change nothing on
+    /// either side.
+    ///
+    /// The default returns [`ClusterError::Unsupported`], which autopilot reports as the finding `not-readmitted`.
+    ///
+    /// # Errors
+    /// Any other error counts as no response. A retry is safe.
+    async fn identify(&self, id: ServerId, address: ServerAddress) -> Result<bool, ClusterError> {
+        let _ = (id, address);
+        Err(ClusterError::Unsupported { what: "call a removed server" })
     }
 
     /// Adds a non-voter, or changes a member's address. Returns the log index of the committed configuration.
@@ -211,6 +224,14 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Called once, without retries. A missed call is harmless, because autopilot ignores non-members.
     async fn remove_failed_server(&self, server: &KnownServer) {
         let _ = server;
+    }
+
+    /// Returns whether autopilot may readmit this server, which it removed for silence, once the server
+    /// [responds](Cluster::identify). The application must know the server by the time it is a member. Default:
+    /// whether [`ApplicationIntegration::known_servers`] reports it as alive.
+    async fn may_readmit(&self, id: &ServerId) -> bool {
+        let is_alive = |it: &KnownServer| it.id == *id && it.node_status == NodeStatus::Alive;
+        self.known_servers().await.is_ok_and(|servers| servers.iter().any(is_alive))
     }
 
     /// Receives the events since the last call, oldest first: membership changes, operator overrides, refusals
@@ -367,6 +388,10 @@ impl<T: Cluster + ?Sized> Cluster for Arc<T> {
         (**self).finish_joint_change().await
     }
 
+    async fn identify(&self, id: ServerId, address: ServerAddress) -> Result<bool, ClusterError> {
+        (**self).identify(id, address).await
+    }
+
     async fn add_nonvoter(
         &self,
         id: ServerId,
@@ -430,6 +455,10 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
 
     async fn remove_failed_server(&self, server: &KnownServer) {
         (**self).remove_failed_server(server).await;
+    }
+
+    async fn may_readmit(&self, id: &ServerId) -> bool {
+        (**self).may_readmit(id).await
     }
 
     async fn notify_events(&self, events: &[Event]) {

@@ -165,7 +165,8 @@ impl Builder {
             previous.stop().await;
         }
         let (requests, request_rx) = mpsc::channel(COMMANDS_MAX);
-        let (published, Subscriptions { state, plan, status, overrides, findings }) = Published::new();
+        let (published, Subscriptions { state, plan, status, overrides, findings, capacity }) =
+            Published::new();
         let shared = Arc::new(Shared {
             term: AtomicU64::new(term.0),
             follows_terms: AtomicBool::new(!self.reconciliation),
@@ -180,6 +181,7 @@ impl Builder {
             status,
             overrides,
             findings,
+            capacity,
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
             inherited_audit: parking_lot::Mutex::default(),
         });

@@ -13,7 +13,7 @@ use super::command::{Command, Join, JoinKind, PreviewSettings, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, AuditEntry, Event, Finding, Overrides, Plan, PruneReport,
+    Actor, AddServerOutcome, ApplyReport, AuditEntry, Capacity, Event, Finding, Overrides, Plan, PruneReport,
     ServerHealth, State,
 };
 
@@ -77,6 +77,7 @@ pub(super) struct Shared {
     pub(super) status: watch::Receiver<Status>,
     pub(super) overrides: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
+    pub(super) capacity: watch::Receiver<Option<Arc<Capacity>>>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) inherited_audit: Mutex<Arc<[AuditEntry]>>,
 }
@@ -124,6 +125,19 @@ impl Autopilot {
     #[must_use]
     pub fn findings(&self) -> Arc<[Finding]> {
         self.shared.findings.borrow().clone()
+    }
+
+    /// Returns which machines to start and to terminate, as of the last round. Only a leader that has a quorum and has
+    /// loaded the ledger knows that; any other server returns `None`.
+    #[must_use]
+    pub fn capacity(&self) -> Option<Arc<Capacity>> {
+        self.shared.capacity.borrow().clone()
+    }
+
+    /// Subscribes to changes of [`Autopilot::capacity`]. The channel closes when autopilot has stopped.
+    #[must_use]
+    pub fn capacity_changes(&self) -> watch::Receiver<Option<Arc<Capacity>>> {
+        self.shared.capacity.clone()
     }
 
     /// Subscribes to new events. A receiver that lags by more than [`Autopilot::EVENTS_MAX`] events loses the
@@ -423,7 +437,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_left_in_closed_queue_fails() {
         let (requests, mut queue) = mpsc::channel(1);
-        let (_published, Subscriptions { state, plan, status, overrides, findings }) = Published::new();
+        let (_published, Subscriptions { state, plan, status, overrides, findings, capacity }) =
+            Published::new();
         let shared = Arc::new(Shared {
             term: AtomicU64::new(1),
             follows_terms: AtomicBool::new(false),
@@ -438,6 +453,7 @@ mod tests {
             status,
             overrides,
             findings,
+            capacity,
             events: broadcast::Sender::new(1),
             inherited_audit: Mutex::default(),
         });

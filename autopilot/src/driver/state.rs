@@ -16,8 +16,8 @@ use super::records::RecentRounds;
 use super::running_probe::RunningProbe;
 use crate::core::{Conditions, RoundBuffers, Run};
 use crate::model::{
-    Actor, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Overrides, Plan,
-    Reason, State, Verdict,
+    Actor, Capacity, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Overrides,
+    Plan, Reason, State, Verdict,
 };
 use crate::promoter::Promoter;
 
@@ -32,6 +32,7 @@ pub(super) struct Published {
     status: watch::Sender<Status>,
     overrides: watch::Sender<Arc<Overrides>>,
     findings: watch::Sender<Arc<[Finding]>>,
+    capacity: watch::Sender<Option<Arc<Capacity>>>,
 }
 
 /// The receiving ends of [`Published`].
@@ -41,6 +42,7 @@ pub(super) struct Subscriptions {
     pub(super) status: watch::Receiver<Status>,
     pub(super) overrides: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
+    pub(super) capacity: watch::Receiver<Option<Arc<Capacity>>>,
 }
 
 impl Published {
@@ -49,21 +51,30 @@ impl Published {
         let (plan, plan_rx) = watch::channel(Arc::default());
         let (status, status_rx) = watch::channel(Status::Running);
         let (overrides, overrides_rx) = watch::channel(Arc::default());
-        let findings = watch::Sender::new(Arc::default());
+        let (findings, capacity) = (watch::Sender::new(Arc::default()), watch::Sender::new(None));
         let subscriptions = Subscriptions {
             state: state_rx,
             plan: plan_rx,
             status: status_rx,
             overrides: overrides_rx,
             findings: findings.subscribe(),
+            capacity: capacity.subscribe(),
         };
-        (Self { state, plan, status, overrides, findings }, subscriptions)
+        (Self { state, plan, status, overrides, findings, capacity }, subscriptions)
     }
 
     pub(super) fn clear(&self) {
         self.state.send_replace(Arc::default());
         self.plan.send_replace(Arc::default());
         self.findings.send_replace(Arc::default());
+        self.set_capacity(None);
+    }
+
+    /// Wakes the subscribers only if the value has changed.
+    pub(super) fn set_capacity(&self, capacity: Option<Capacity>) {
+        if self.capacity.borrow().as_deref() != capacity.as_ref() {
+            self.capacity.send_replace(capacity.map(Arc::new));
+        }
     }
 }
 

@@ -10,6 +10,7 @@
 pub mod duration_text;
 
 mod audit;
+mod capacity;
 mod cluster;
 mod cluster_error;
 mod config;
@@ -31,6 +32,7 @@ mod tolerance;
 mod tombstone;
 
 pub use audit::AuditEntry;
+pub use capacity::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
 pub use cluster::{Capabilities, ClusterView};
 pub use cluster_error::ClusterError;
 pub use config::{ChangePolicy, Config, ConfigError, HealthPolicy, RemovalPolicy};
