@@ -52,6 +52,11 @@ impl Cluster for Raft {
         written.map(drop).map_err(|error| ClusterError::OutcomeUnknown { reason: error.to_string() })
     }
 
+    async fn identify(&self, id: ServerId, address: ServerAddress) -> Result<bool, ClusterError> {
+        let identified = Self::identify(self, id, address).await;
+        identified.map_err(|error| ClusterError::Unavailable { reason: error.to_string() })
+    }
+
     async fn add_nonvoter(
         &self,
         id: ServerId,
@@ -119,6 +124,10 @@ impl Cluster for WeakRaft {
 
     async fn write_noop(&self) -> Result<(), ClusterError> {
         upgrade(self)?.write_noop().await
+    }
+
+    async fn identify(&self, id: ServerId, address: ServerAddress) -> Result<bool, ClusterError> {
+        Cluster::identify(&upgrade(self)?, id, address).await
     }
 
     async fn add_nonvoter(

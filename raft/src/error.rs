@@ -8,6 +8,7 @@ use crate::config::ConfigError;
 use crate::core::Peer;
 
 use crate::storage::StorageError;
+use crate::transport::SendError;
 
 /// Why a server did not start. Acknowledged data is unchanged; a snapshot that was never acknowledged may
 /// have been removed.
@@ -310,6 +311,21 @@ pub enum SnapshotError {
     Storage(#[from] StorageError),
     /// The server was shut down or its storage failed. A snapshot may still have been stored; it is
     /// consistent with the log.
+    #[error("the server has stopped")]
+    Stopped,
+}
+
+/// Why a server was not identified. Nothing was changed; a retry is safe.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum IdentifyError {
+    /// The server did not respond.
+    #[error(transparent)]
+    NoResponse(SendError),
+    /// Too many such calls are waiting for a response.
+    #[error("too many servers are being identified")]
+    Overloaded,
+    /// This server was shut down.
     #[error("the server has stopped")]
     Stopped,
 }

@@ -25,6 +25,7 @@ mod full_disk;
 mod fuzz_corpus;
 mod group_commit;
 mod handle;
+mod identify;
 mod operations;
 mod sessions;
 mod shared_lease;

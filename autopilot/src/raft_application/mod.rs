@@ -22,7 +22,8 @@ type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 /// An [`ApplicationIntegration`] for a program without gossip or a registry. The known servers are the members of the
 /// Raft configuration, and the leader's heartbeats are the failure detector.
 ///
-/// A server that was removed rejoins through [`Autopilot::add_server`](crate::Autopilot::add_server).
+/// A server that was removed for silence is readmitted when it returns with its data. Any other joins through
+/// [`Autopilot::add_server`](crate::Autopilot::add_server).
 pub struct RaftApplication {
     raft: WeakRaft,
     dead_after: Duration,
@@ -105,6 +106,10 @@ impl ApplicationIntegration for RaftApplication {
             server
         };
         Ok(metrics.configuration.servers().iter().map(known).collect())
+    }
+
+    async fn may_readmit(&self, _: &ServerId) -> bool {
+        true
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

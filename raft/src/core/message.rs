@@ -120,6 +120,11 @@ pub enum Request {
 }
 
 impl Request {
+    /// Asks whether the receiver has data of the sender's cluster, in which case it responds with a term above zero.
+    /// Every version responds to a pre-vote for term 0 without changing its state, and no log ends with this entry.
+    #[cfg(feature = "tokio")]
+    pub(crate) const IDENTIFY: Self = Self::PreVote { term: Term(0), last: EntryId::new(0, 1) };
+
     /// The sender's term, for a pre-vote the one it would campaign in.
     #[must_use]
     pub const fn term(&self) -> Option<Term> {

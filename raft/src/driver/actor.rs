@@ -198,6 +198,17 @@ impl Actor {
 
     fn on_incoming(&mut self, incoming: Incoming) {
         match incoming {
+            Incoming::Request { request, regard: expected_peer, responder, .. }
+                if request == Request::IDENTIFY =>
+            {
+                self.on_identify_request(expected_peer, responder);
+            }
+            Incoming::Response { sequence, response, .. } if self.is_identifying(sequence) => {
+                self.finish_identify(sequence, Ok(response));
+            }
+            Incoming::SendFailed { sequence, reason, .. } if self.is_identifying(sequence) => {
+                self.finish_identify(sequence, Err(reason));
+            }
             Incoming::Request { from, request, regard: expected_peer, responder } => {
                 self.on_request(from, request, expected_peer, responder);
             }
@@ -285,6 +296,7 @@ impl Actor {
                 Input::Barrier { request }
             }
             Command::Repair(command) => return self.on_repair(*command),
+            Command::Identify { server, reply } => return self.identify(server, reply),
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);
                 Input::VerifyLeader { request: self.add_waiter(Waiter::Verify(reply)) }
@@ -308,8 +320,7 @@ impl Actor {
                 return self.change_members(Input::Change { request, change, expected });
             }
             Command::ChangeMembership { changes, expected, unchecked, reply } => {
-                let lagging = self.core.lagging_voter(&changes).filter(|_| !unchecked);
-                if let Some((server, behind)) = lagging {
+                if let Some((server, behind)) = self.core.lagging_voter(&changes).filter(|_| !unchecked) {
                     self.report_lagging_server(&server, behind);
                     let _ = reply.send(Err(ChangeError::NotCaughtUp { server, behind }));
                     return;

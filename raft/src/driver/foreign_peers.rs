@@ -10,15 +10,13 @@ use tracing::warn;
 use super::observe::observers::Observation;
 use super::requests::waiters::Waiter;
 use super::state::Actor;
-use super::state::foreign_peers::Probe;
+use super::state::foreign_peers::{PROBE_SEQUENCES, Probe};
 use crate::core::{ExpectedPeer, Input, Peer, Request, RequestId, Role, Sequence};
 use crate::error::{ChangeError, format_cluster_id};
 use crate::transport::{Responder, SendError};
 
 /// How many foreign servers are remembered, so that each is reported once.
 const KNOWN_MAX: usize = 64;
-/// Sequence numbers from here on belong to probes, which the core does not see.
-const PROBE_SEQUENCES: u64 = 1 << 63;
 
 impl Actor {
     /// Rejects a request from a server that is not of this cluster.

@@ -24,6 +24,7 @@ mod disk;
 mod executor;
 mod foreign_peers;
 mod handle;
+mod identify;
 mod log_age;
 mod members;
 mod metrics;

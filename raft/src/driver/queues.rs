@@ -12,7 +12,8 @@ use super::requests::waiters::Client;
 use crate::config::{ConfigError, ReloadableConfig};
 use crate::core::{ExpectedPeer, Peer, Request, RequestId, Sequence, SnapshotMeta, WriteId};
 use crate::error::{
-    BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, SnapshotError, TransferError,
+    BootstrapError, ChangeError, IdentifyError, ProposeError, ReadError, RestoreError, SnapshotError,
+    TransferError,
 };
 use crate::storage::StorageError;
 use crate::transport::Responder;
@@ -59,6 +60,10 @@ pub(super) enum Command {
         change: ConfigurationChange,
         expected: Option<LogIndex>,
         reply: oneshot::Sender<Result<LogIndex, ChangeError>>,
+    },
+    Identify {
+        server: Peer,
+        reply: oneshot::Sender<Result<bool, IdentifyError>>,
     },
     Transfer {
         to: Option<ServerId>,
@@ -120,6 +125,7 @@ impl Command {
             | Self::Reload { .. }
             | Self::LeaseRead { .. }
             | Self::Bootstrap { .. }
+            | Self::Identify { .. }
             | Self::Transfer { .. }
             | Self::Snapshot { .. }
             | Self::Repair(_)

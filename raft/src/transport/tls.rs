@@ -265,8 +265,10 @@ impl StreamLayer for TlsLayer {
         Box::pin(async move {
             match layer.connect(&to).await {
                 Err(error) if layer.allows_plaintext => {
+                    // Dial first, so that a server that is down causes no warning.
+                    let plain = layer.inner.dial(&to).await?;
                     tracing::warn!(to = %to.id, %error, "TLS connection failed; falling back to plaintext");
-                    layer.inner.dial(&to).await
+                    Ok(plain)
                 }
                 connected => connected,
             }

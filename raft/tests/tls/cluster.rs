@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::ca::TestCa;
 use crate::support::{
-    RESTARTABLE_ADDRESS, Stores, TestServer, all_applied, bootstrap_all, propose_concurrently,
+    RESTARTABLE_ADDRESS, Stores, TestServer, all_applied, bootstrap_all, propose_concurrently, retry,
     wait_for_leader, wait_until,
 };
 
@@ -145,4 +145,24 @@ async fn tls_cluster_replicates_and_catches_up_restarted_server() {
         !captured.windows(16).any(|bytes| bytes == b"a secret command"),
         "a command was sent in plaintext"
     );
+}
+
+#[tokio::test]
+async fn removed_server_is_identified_only_with_a_trusted_certificate() {
+    let (ca, captured) = (TestCa::new(), Capture::default());
+    let mut servers = Vec::new();
+    for id in ["a", "b"] {
+        servers.push(start(id, "127.0.0.1:0", Stores::default(), &ca, &captured).await);
+    }
+    bootstrap_all(&servers).await;
+    let (leader, removed) = (&servers[0].raft, &servers[1]);
+    leader.remove_server("b".into(), None).await.unwrap();
+    let identify = async |server: &TestServer| {
+        retry("a response", async || leader.identify("b".into(), server.raft.address().clone()).await).await
+    };
+    assert!(identify(removed).await);
+
+    removed.raft.shutdown().await;
+    let untrusted = start("b", "127.0.0.1:0", removed.stores.clone(), &TestCa::new(), &captured).await;
+    assert!(!identify(&untrusted).await);
 }

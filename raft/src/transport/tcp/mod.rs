@@ -5,10 +5,11 @@
 //! number and are matched to requests by order. Each of the first two is a lane, with its own queue and task.
 //!
 //! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
-//! `snapshot` sends snapshots, and `server` handles inbound connections.
+//! `snapshot` sends snapshots, `identify` calls non-members, and `server` handles inbound connections.
 
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
+mod identify;
 mod lane;
 mod repoll;
 mod server;
@@ -336,6 +337,11 @@ impl Transport for TcpTransport {
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
+        if request == Request::IDENTIFY {
+            let call = identify::run(Arc::clone(&context), to.clone(), sequence, expected_peer);
+            context.tasks.spawn_on(call, &context.runtime);
+            return;
+        }
         let connections =
             state.peers.entry(to.id.clone()).or_insert_with(|| PeerConnections::start(&context, to));
         connections.set_address(&to.address);

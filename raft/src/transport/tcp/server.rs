@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, onesho
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::super::convert::{self, InboundRequest};
+use super::super::convert::{self, InboundRequest, InvalidMessage};
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
@@ -324,6 +324,7 @@ impl<'a> RequestReader<'a> {
             _ => (0, None),
         };
         let inbound = convert::read_request(frame, &self.context.options.limits);
+        let is_identify = inbound.as_ref().is_ok_and(|inbound| inbound.request == Request::IDENTIFY);
         let inbound = inbound.and_then(|inbound| inbound.check_sender(self.authenticated.as_deref()));
         let inbound = inbound.and_then(|inbound| inbound.check_accepted(&*self.context.senders.0));
         match inbound.and_then(|inbound| self.context.local.check_target(inbound)) {
@@ -335,7 +336,10 @@ impl<'a> RequestReader<'a> {
                 request => self.request(from, request, expected_peer, size).await,
             },
             Err(error) => {
-                if std::mem::replace(&mut self.refused, true) {
+                if is_identify && !matches!(error, InvalidMessage::SenderMismatch { .. }) {
+                    // A leader is looking for a removed server that had this address.
+                    tracing::debug!(from = %self.connection.from, %error, "refusing an identification");
+                } else if std::mem::replace(&mut self.refused, true) {
                     tracing::debug!(from = %self.connection.from, %error, "refusing another request");
                 } else {
                     tracing::warn!(from = %self.connection.from, %error, "refusing a request");
