@@ -23,7 +23,7 @@ pub(crate) const DISTANT_SERVER: &str = "distant-server";
 /// A server has been an outlier for some time.
 /// Remedy: check its disk and network.
 pub(crate) const OUTLIER: &str = "outlier";
-/// One server cannot reach another, so only one of them counts for the failure tolerance.
+/// One server cannot reach another. If both vote, only one of them counts for the failure tolerance.
 /// Remedy: check firewalls, routes and the MTU between them.
 pub(crate) const BROKEN_LINK: &str = "broken-link";
 /// A server cannot reach the leader, so requests sent to it fail.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_types::{ServerId, Time};
+use raft_types::{Configuration, ServerId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
@@ -62,10 +62,13 @@ impl Evidence {
         self.latencies.get(id).is_some_and(|it| it.outlier_for >= Some(OUTLIER_GRACE))
     }
 
-    /// Counts the other members that reach this one (`alive`), and those whose link to it is broken (`dead`).
-    pub(super) fn reachability(&self, id: &ServerId) -> Witnesses {
-        let dead = self.broken_links.iter().filter(|(_, to)| to == id).count();
-        Witnesses { dead, alive: if dead == 0 { 0 } else { witnesses(self.reports.values(), id).alive } }
+    /// Counts the other voters that reach this member (`alive`), and those whose link to it is broken (`dead`). The links
+    /// of a non-voter are checked when it is to be promoted.
+    pub(super) fn reachability(&self, configuration: &Configuration, id: &ServerId) -> Witnesses {
+        let dead =
+            self.broken_links.iter().filter(|(from, to)| to == id && configuration.is_voter(from)).count();
+        let reports = configuration.voters().filter_map(|voter| self.report(&voter.id));
+        Witnesses { dead, alive: if dead == 0 { 0 } else { witnesses(reports, id).alive } }
     }
 }
 

@@ -195,7 +195,7 @@ pub(super) fn evaluate(
     (health.healthy, health.stable_since) = (healthy, history.since);
 }
 
-/// Returns the reason if most of the servers that tried cannot connect to this one.
+/// Returns the reason if most of the voters that tried cannot connect to this one.
 pub(super) fn unreachable(
     inputs: &Inputs,
     evidence: &Evidence,
@@ -203,7 +203,8 @@ pub(super) fn unreachable(
     status: NodeStatus,
 ) -> Option<HealthReason> {
     let of_application = inputs.witnesses.get(id).filter(|_| inputs.view.is_leader && inputs.view.id == *id);
-    let Witnesses { dead, alive } = of_application.copied().unwrap_or_else(|| evidence.reachability(id));
+    let Witnesses { dead, alive } =
+        of_application.copied().unwrap_or_else(|| evidence.reachability(&inputs.view.configuration, id));
     (status == NodeStatus::Alive && dead > alive)
         .then(|| HealthReason::Unreachable { failed: dead, of: dead.saturating_add(alive) })
 }

@@ -17,6 +17,8 @@ use super::inputs::Inputs;
 use crate::model::{Config, Reason, ServerState, State, Step};
 use crate::promoter::PromoterInput;
 
+/// The fewest voters that tolerate a failure.
+pub(super) const VOTERS_KEPT: usize = 3;
 /// The rate limit on optional leadership transfers. It allows for one move and its reversal.
 pub(super) const TRANSFERS_MAX: usize = 2;
 pub(super) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);

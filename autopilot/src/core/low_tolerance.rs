@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::limits::VOTERS_KEPT;
 use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
 use crate::notes;
 
@@ -20,11 +21,11 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
         blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
     };
     // The promotion policy may limit the number of voters on purpose, so the standbys that it did not select
-    // (`NotWanted`) only count for filling vacancies.
+    // (`NotWanted`) only count for filling vacancies, and for tolerating one failure.
     let selected = standbys()
         .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))
         .count();
-    let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1));
+    let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1).max(VOTERS_KEPT));
     let possible = usable.saturating_sub(1) / 2;
     // What a broken link costs has a finding of its own.
     if possible <= healthy.saturating_sub(state.quorum) || state.leader.is_none() {

@@ -53,9 +53,11 @@ impl Evidence {
                 let text = format!("{a} cannot reach the leader, {b}, so requests sent to it fail; {remedy}");
                 Finding::new(notes::LEADER_PARTLY_UNREACHABLE, text)
             } else {
-                let text = format!(
-                    "{a} cannot reach {b}, so only one of them counts for the failure tolerance; {remedy}"
-                );
+                let effect = match state.voters.contains(from) && state.voters.contains(to) {
+                    true => ", so only one of them counts for the failure tolerance",
+                    false => "",
+                };
+                let text = format!("{a} cannot reach {b}{effect}; {remedy}");
                 Finding::new(notes::BROKEN_LINK, text)
             })
         })

@@ -28,15 +28,28 @@ pub struct Probing {
     /// The current pause, and the sum of the earlier ones. The sum ends the probe even if the clock stands still.
     poll_delay: Duration,
     total_delay: Duration,
+    detects_stalls: bool,
 }
 
 impl Probing {
-    /// Begins a probe from a view that was taken before the no-op is written. Returns `None` if the configuration
-    /// disables probes.
+    /// Begins a probe from a view that was taken before the no-op is written. Returns `None` for a periodic probe if the
+    /// configuration has no stall detection.
     #[must_use]
     pub fn begin(now: Time, view: &ClusterView, config: &Config, purpose: Purpose) -> Option<Self> {
-        let (probe, timeout) = (Probe::begin(now, view), config.stall_timeout()?);
-        Some(Self { probe, purpose, timeout, poll_delay: Duration::ZERO, total_delay: Duration::ZERO })
+        let detects_stalls = config.stall_timeout().is_some();
+        (detects_stalls || purpose != Purpose::Periodic).then(|| Self {
+            probe: Probe::begin(now, view),
+            purpose,
+            timeout: config.probe_timeout(),
+            poll_delay: Duration::ZERO,
+            total_delay: Duration::ZERO,
+            detects_stalls,
+        })
+    }
+
+    /// Returns whether the result counts. Without a no-op, a probe shows only a stall.
+    pub(crate) fn is_meaningful(&self) -> bool {
+        self.detects_stalls || self.probe.wrote_noop()
     }
 
     /// Returns how long to wait before the next poll.
@@ -72,6 +85,8 @@ impl Probing {
                 && probe.contact(id).is_some()
                 && !probe.replicates(id)
         });
-        (!undecided && (is_decided || probe.is_complete(state))) || waited >= self.timeout
+        (!undecided && (is_decided || probe.is_complete(state)))
+            || waited >= self.timeout
+            || !self.is_meaningful()
     }
 }

@@ -268,11 +268,11 @@ fn describe(
     state.set_promoter_memory(&evidence.promoter_memory);
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
     state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(policy);
-    state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
-        // Without a quorum no server can be promoted.
-        let working = state.healthy_voters_count() >= state.quorum;
-        state.failure_tolerance + if working { promotable } else { 0 }
-    });
+    state.optimistic_failure_tolerance = match state.failure_tolerance {
+        // The next failure ends the quorum, without which no standby can be promoted.
+        0 => 0,
+        tolerance => policy.optimistic_failure_tolerance(state).unwrap_or(tolerance + promotable),
+    };
 }
 
 /// Returns the history for the next round. Former members are dropped, except those removed as unresponsive.

@@ -12,9 +12,7 @@ use crate::core::{Probe, Probing, Purpose};
 use crate::model::{Reason, State};
 
 impl Task {
-    /// Begins a probe. Returns `None` if the configuration disables probes.
     async fn begin_probe(&mut self, purpose: Purpose) -> Option<RunningProbe> {
-        self.config.stall_timeout()?;
         let view = self.external.view().await.ok();
         let view = view.as_ref().or(self.recent_rounds.newest().map(|record| &record.inputs.view))?;
         let mut probing = Probing::begin(self.now(), view, &self.config, purpose)?;
@@ -57,15 +55,16 @@ impl Task {
         is_over
     }
 
-    /// Runs a probe to its end. Returns `None` if the configuration disables probes.
+    /// Runs a probe to its end. Returns `None` if it can show nothing.
     pub(super) async fn run_probe(&mut self, purpose: Purpose) -> Option<Probe> {
         let mut running = self.begin_probe(purpose).await?;
         loop {
             RunningProbe::due(Some(&mut running)).await;
             if self.poll_probe(&mut running).await {
+                let is_meaningful = running.probing.is_meaningful();
                 let Probing { probe, timeout, .. } = running.probing;
                 self.record_busy_time(probe.began(), timeout + self.external.intervals.query);
-                return Some(probe);
+                return is_meaningful.then_some(probe);
             }
         }
     }

@@ -85,11 +85,14 @@ impl Config {
     /// Returns how long a server may be behind without persisting anything, which is also how long a probe waits:
     /// [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
     ///
-    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor probes.
+    /// Returns `None` under [`HealthPolicy::reference`], which has no stall detection.
     #[must_use]
     pub fn stall_timeout(&self) -> Option<Duration> {
-        let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));
-        (!self.uses_hashicorp_health_rules()).then_some(timeout)
+        (!self.uses_hashicorp_health_rules()).then(|| self.probe_timeout())
+    }
+
+    pub(crate) fn probe_timeout(&self) -> Duration {
+        self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60))
     }
 
     /// Returns whether health follows hashicorp/raft-autopilot exactly, apart from `witnesses`.
