@@ -35,6 +35,13 @@ groups:
         annotations:
           summary: A server of {{ $labels.job }} is not healthy
           action: Run "autopilot operator autopilot state"; it says which one, and why.
+      - alert: ServersMissing
+        expr: max by (job) (autopilot_servers_missing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.job }} lacks {{ $value }} of its servers'
+          action: Run "autopilot operator autopilot plan", and start the servers that it names, or check the script that starts them.
       - alert: ServerSilent
         expr: up == 0 and on (job) job:autopilot:known
         for: 2m

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::capacity::TerminableServer;
 use autopilot::{Autopilot, Config, Promoter, ServerId, State, Supervisor};
 use tokio::sync::watch;
 
@@ -81,6 +82,18 @@ pub trait Host: Send + Sync + 'static {
     fn notes(&self, state: &State) -> Vec<Reason> {
         let _ = state;
         Vec::new()
+    }
+
+    /// Fails unless this server still leads a quorum. The default relies on autopilot's last round.
+    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// Returns whether a server that autopilot does not need may be listed for termination. The host may know that its
+    /// machine is in use, or holds data that the cluster lacks.
+    fn may_terminate(&self, autopilot: &Autopilot, server: &TerminableServer) -> bool {
+        let _ = (autopilot, server);
+        true
     }
 
     /// Returns the log index that a member has applied. A rolling restart waits for it to advance. With the default,

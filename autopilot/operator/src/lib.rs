@@ -30,6 +30,7 @@ pub mod http;
 pub mod settings;
 pub mod typed;
 
+mod capacity;
 mod endpoints;
 mod events;
 mod history;

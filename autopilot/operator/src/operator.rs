@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Reason;
+use crate::capacity::CapacityIndex;
 use crate::endpoints::{
-    Context, events, metrics, overrides, plan, preview, restart, standalone, state, target, ui,
+    Context, capacity, events, metrics, overrides, plan, preview, restart, standalone, state, target, ui,
 };
 use crate::events::EventLog;
 use crate::history::{self, History};
@@ -43,6 +44,7 @@ impl Operator {
         Self(Arc::new(Context {
             host,
             events: EventLog::default(),
+            capacity_index: CapacityIndex::default(),
             history: History::default(),
             metrics,
             journal,
@@ -132,6 +134,7 @@ impl Operator {
             .route(put(), "/v1/operator/autopilot/configuration", Leader, Operate, state::configure)
             .route(get(), "/v1/operator/autopilot/health", Leader, View, state::health)
             .route(get(), "/v1/operator/autopilot/state", Leader, View, state::state)
+            .route(get(), "/v1/operator/autopilot/capacity", Leader, View, capacity::capacity)
             .route(get(), "/v1/operator/autopilot/explain", Leader, View, plan::explain)
             .route(get(), "/v1/operator/autopilot/inputs", Leader, View, plan::inputs)
             .route(get(), "/v1/operator/autopilot/plan", Leader, View, plan::plan)

@@ -1,6 +1,7 @@
 //! Tests of whole servers in one process, over loopback sockets and real files.
 
 mod bootstrapping;
+mod capacity;
 mod cert_expiry;
 mod dead_voters;
 mod embedded;

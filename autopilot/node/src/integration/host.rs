@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::capacity::TerminableServer;
 use autopilot::{Autopilot, Config, NodeStatus, Promoter, StablePromoter, State};
 use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::LockedOut;
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 
 use super::delegate::config_for;
 use super::own_promoter::configured;
+use super::termination;
 use crate::disk::DiskGuard;
 use crate::gossip::Liveness;
 use crate::log::Logger;
@@ -121,6 +123,15 @@ impl Host for NodeHost {
         }
         warn(notes::FORMAT_PENDING, self.membership.formats.pending_warning.lock().clone());
         warnings
+    }
+
+    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+        Ok(self.membership.cluster.raft.verify_leader().await?)
+    }
+
+    fn may_terminate(&self, autopilot: &Autopilot, server: &TerminableServer) -> bool {
+        let members = self.membership.cluster.members.list();
+        termination::is_safe(&server.machine, server.cause, &members, &autopilot.findings())
     }
 
     fn applied_index(&self, server: &raft::ServerId) -> Option<u64> {

@@ -6,3 +6,4 @@ pub(crate) mod host;
 pub(crate) mod ignored_settings;
 pub(crate) mod ledger_age;
 mod own_promoter;
+mod termination;

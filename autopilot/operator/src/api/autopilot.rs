@@ -8,6 +8,7 @@ use autopilot::ServerId;
 use promoter_plugins::{UpgradeInfo, ZoneState};
 use serde::{Deserialize, Serialize};
 
+use super::capacity::Capacity;
 use super::{Reason, none_is_default};
 use crate::duration::GoDuration;
 
@@ -26,6 +27,9 @@ pub struct Health {
     /// Notes for operators. Omitted if empty.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
+    /// The machines to start and to terminate. Omitted unless it lists one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<Capacity>,
     /// The oldest release that can read the cluster's data, and so the limit of a rollback. Omitted if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_release: Option<String>,
@@ -96,6 +100,9 @@ pub struct AutopilotState {
     /// Extension: notes for operators.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Reason>,
+    /// Extension: the machines to start and to terminate. Omitted unless it lists one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<Capacity>,
     /// Extension: the latest scheduled backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<super::repair::Backup>,

@@ -5,9 +5,10 @@
 #![allow(missing_docs, reason = "the fields are the JSON keys that docs/reference/http-api.md describes")]
 
 pub mod autopilot;
+pub mod capacity;
 pub mod configuration;
 pub mod repair;
-mod state;
+pub(crate) mod state;
 
 use std::collections::BTreeMap;
 

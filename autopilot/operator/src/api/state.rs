@@ -1,5 +1,7 @@
 //! Converts autopilot's state to its API form.
 
+use std::time::Duration;
+
 use autopilot::health::NodeType;
 use autopilot::plan::Plan;
 use autopilot::{HealthReason, State, Time};
@@ -26,7 +28,7 @@ impl AutopilotState {
             servers: state
                 .servers
                 .iter()
-                .map(|(id, server)| (id.to_string(), server_state(server, now)))
+                .map(|(id, server)| (id.to_string(), server_state(state, server, now)))
                 .collect(),
             leader: state.leader.as_ref().map_or_else(String::new, ToString::to_string),
             voters: state.voters.iter().map(ToString::to_string).collect(),
@@ -60,7 +62,17 @@ fn reasons(reasons: &[HealthReason]) -> Vec<Reason> {
     reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect()
 }
 
-fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
+/// Returns how long a server has been silent. A new leader has never heard from a server that died before its election,
+/// so it counts from when the server became unhealthy.
+pub(crate) fn last_contact(state: &State, server: &autopilot::ServerState) -> GoDuration {
+    GoDuration(match server.stats.last_contact {
+        Some(contact) => contact.saturating_add(state.at.since(server.stats_at.unwrap_or(state.at))),
+        None if server.health.healthy => Duration::ZERO,
+        None => state.at.since(server.health.stable_since),
+    })
+}
+
+fn server_state(state: &State, server: &autopilot::ServerState, now: Time) -> ServerState {
     let healthy = server.health.healthy;
     let stable_for = now.since(server.health.stable_since);
     ServerState {
@@ -69,7 +81,7 @@ fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
         address: server.address.to_string(),
         node_status: server.node_status.as_str().to_owned(),
         version: server.version.to_string(),
-        last_contact: GoDuration(server.stats.last_contact.unwrap_or_default()),
+        last_contact: last_contact(state, server),
         last_term: server.stats.last_term.0,
         last_index: server.stats.last_index.0,
         healthy,

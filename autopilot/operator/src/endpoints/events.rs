@@ -16,9 +16,7 @@ pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<
     let Some(wait) = request.params.wait()? else {
         return Ok(Reply::json(&request, &new_events()));
     };
-    let _permit = context.blocking_queries.try_acquire().map_err(|_| {
-        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
-    })?;
+    let _permit = context.blocking_permit()?;
     let mut last_index = context.events.watch();
     let mut autopilot_changes = context.host.runs();
     // Ignore earlier leader changes.

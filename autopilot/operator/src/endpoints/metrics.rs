@@ -11,17 +11,17 @@ use crate::http::{ApiError, Call, Reply};
 pub(crate) async fn metrics(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     context.metrics.record(|| {
         crate::metrics::report_health(context.state().as_deref());
+        crate::metrics::report_capacity(context.capacity().as_ref());
         crate::metrics::report_memory();
         context.host.report_metrics();
     });
     let prometheus_requested = request.params.get("format").map(|format| format == "prometheus");
     if prometheus_requested.unwrap_or_else(|| is_prometheus(request.header("accept").unwrap_or_default())) {
-        let latencies =
-            context.state().map(|state| crate::metrics::render_latencies(&state)).unwrap_or_default();
+        let servers = context.state().map(|state| crate::metrics::render_servers(&state)).unwrap_or_default();
         return Ok(Reply::new(
             StatusCode::OK,
             crate::metrics::Metrics::CONTENT_TYPE,
-            context.metrics.render() + &latencies,
+            context.metrics.render() + &servers,
         ));
     }
     Ok(Reply::json(&request, &context.metrics.json()))

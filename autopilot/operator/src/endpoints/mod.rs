@@ -1,5 +1,6 @@
 //! The handlers of the operator API.
 
+pub(crate) mod capacity;
 pub(crate) mod events;
 pub(crate) mod metrics;
 pub(crate) mod overrides;
@@ -16,10 +17,12 @@ use std::sync::Arc;
 
 use autopilot::overrides::Actor;
 use autopilot::{Autopilot, State};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Reason;
+use crate::api::capacity::Capacity;
+use crate::capacity::CapacityIndex;
 use crate::events::EventLog;
 use crate::history::History;
 use crate::host::Host;
@@ -30,6 +33,7 @@ use crate::metrics::Metrics;
 pub(crate) struct Context {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) events: EventLog,
+    pub(crate) capacity_index: CapacityIndex,
     pub(crate) history: History,
     pub(crate) metrics: Metrics,
     /// The directory of the journal, if it is enabled.
@@ -59,6 +63,18 @@ impl Context {
     /// Returns the state if this server leads and has one.
     pub(crate) fn state(&self) -> Option<Arc<State>> {
         Some(self.host.state(&self.autopilot().ok()?)).filter(|state| !state.is_empty())
+    }
+
+    /// Returns the capacity if this server leads and knows it.
+    pub(crate) fn capacity(&self) -> Option<Capacity> {
+        crate::capacity::current(&*self.host, &self.autopilot().ok()?)
+    }
+
+    /// Admits a blocking query.
+    pub(crate) fn blocking_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.blocking_queries.try_acquire().map_err(|_| {
+            ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
+        })
     }
 
     /// Adds an operator's action to the audit log, both locally and in the ledger.

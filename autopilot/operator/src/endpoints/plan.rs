@@ -14,6 +14,7 @@ use super::Context;
 use super::target;
 use crate::api::Reason;
 use crate::api::autopilot::{Explained, Fact, Pruned, RoundsPart};
+use crate::api::capacity::{Capacity, PlanWithCapacity};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
@@ -92,9 +93,10 @@ fn to_sentence(phrase: &str) -> String {
 /// The key in a server's `details` under which the promoter says why it is a non-voter.
 const NO_VOTE: &str = "no-vote";
 
-/// Returns the steps that autopilot would take next.
+/// Returns the steps that autopilot would take next, and the machines that it needs.
 pub(crate) async fn plan(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let plan = context.autopilot()?.plan().await?;
+    let plan = PlanWithCapacity { plan, capacity: context.capacity().filter(Capacity::lists_machines) };
     if request.params.get("format") == Some("text") {
         return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", plan.to_string()));
     }

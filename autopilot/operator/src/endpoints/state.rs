@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use super::Context;
 use crate::api::Reason;
 use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
+use crate::api::capacity::Capacity;
 use crate::api::configuration::AutopilotConfiguration;
+use crate::api::state::last_contact;
 use crate::clock::date;
-use crate::duration::GoDuration;
 use crate::http::params::Consistency;
 use crate::http::{ApiError, Call, Reply};
 use crate::settings::{AutopilotSettings, Policy, Versioned};
@@ -161,7 +162,7 @@ pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<
         },
         version: server.version.to_string(),
         leader: server.is_leader(),
-        last_contact: GoDuration(server.stats.last_contact.unwrap_or_default()),
+        last_contact: last_contact(&state, server),
         last_term: server.stats.last_term.0,
         last_index: server.stats.last_index.0,
         healthy: server.health.healthy,
@@ -174,6 +175,7 @@ pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<
         servers: servers.collect(),
         locked_out: context.host.locked_out(),
         notes: notes(&context, &autopilot, &state),
+        capacity: context.capacity().filter(Capacity::lists_machines),
         oldest_release: context.host.oldest_release(),
     };
     let alarm = threshold.map_or(!state.healthy, |threshold| state.severity >= threshold);
@@ -207,6 +209,7 @@ pub(crate) async fn state(context: Arc<Context>, request: Arc<Call>) -> Result<R
             .collect(),
         upgrade: policies.upgrade(&state).map(|info| Upgrade::new(info, |id| zone_of(&policies, &state, id))),
         notes: notes(&context, &autopilot, &state),
+        capacity: context.capacity().filter(Capacity::lists_machines),
         last_backup: context.host.last_backup(),
         ..AutopilotState::new(&state, &autopilot.last_plan(), autopilot.now())
     };

@@ -3,14 +3,13 @@
 mod json;
 mod registry;
 
-use std::time::Duration;
-
-use autopilot::health::Latency;
 use autopilot::plan::Plan;
 use autopilot::{Autopilot, Event, ServerState, State, Time};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tokio::sync::watch;
+
+use crate::api::capacity::Capacity;
 
 pub use registry::Metrics;
 
@@ -33,25 +32,40 @@ pub(crate) fn report_health(state: Option<&State>) {
     set("consul_autopilot_failure_tolerance", help, tolerance);
 }
 
-/// Renders each member's disk sync time and round-trip time. They bypass the registry, which would keep the series of
-/// former members forever.
-pub(crate) fn render_latencies(state: &State) -> String {
-    let family = |name: &str, help: &str, time: fn(Latency) -> Option<Duration>| {
+/// Reports how many servers the cluster should have, lacks and does not need.
+#[allow(clippy::cast_precision_loss, reason = "small numbers")]
+pub(crate) fn report_capacity(capacity: Option<&Capacity>) {
+    let [wanted, missing, terminable] = capacity.map_or([f64::NAN; 3], |it| {
+        [it.wanted, it.missing.len(), it.terminable.len()].map(|count| count as f64)
+    });
+    set("autopilot_servers_wanted", "servers that the cluster should have; NaN except on the leader", wanted);
+    set("autopilot_servers_missing", "servers to start; NaN except on the leader", missing);
+    set("autopilot_servers_terminable", "unneeded servers; NaN except on the leader", terminable);
+}
+
+/// Renders each member's health, disk sync time and round-trip time. They bypass the registry, which would keep the
+/// series of former members forever.
+pub(crate) fn render_servers(state: &State) -> String {
+    let family = |name: &str, help: &str, value: fn(&ServerState) -> Option<f64>| {
         let sample = |server: &ServerState| {
             let (id, label) = (sanitize_label_value(server.id.as_str()), sanitize_label_value(&server.name));
-            Some(format!(
-                "{name}{{id=\"{id}\",name=\"{label}\"}} {}\n",
-                time(server.latency())?.as_secs_f64()
-            ))
+            Some(format!("{name}{{id=\"{id}\",name=\"{label}\"}} {}\n", value(server)?))
         };
         let samples: String = state.servers.values().filter_map(sample).collect();
         format!("# HELP {name} {help}\n# TYPE {name} gauge\n{samples}\n")
     };
-    family("autopilot_server_sync_seconds", "time in which a member persists an entry", |latency| {
-        latency.sync_time
-    }) + &family("autopilot_server_round_trip_seconds", "round trip from the leader to a member", |latency| {
-        latency.round_trip
-    })
+    let families = [
+        family("autopilot_server_healthy", "1 if a member is healthy, else 0", |server| {
+            Some(server.health.healthy.into())
+        }),
+        family("autopilot_server_sync_seconds", "time in which a member persists an entry", |server| {
+            Some(server.latency().sync_time?.as_secs_f64())
+        }),
+        family("autopilot_server_round_trip_seconds", "round trip from the leader to a member", |server| {
+            Some(server.latency().round_trip?.as_secs_f64())
+        }),
+    ];
+    families.concat()
 }
 
 /// Reports the memory of this process, where the system shows it.

@@ -26,8 +26,8 @@ function showNext(plan, decisions) {
   const planned = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   ") && !line.startsWith("No further"));
   const refused = decisions.filter((decision) => decision.Verdict === "refused" && decision.Action === "remove")
     .map((decision) => `Cannot remove ${decision.Server}: ${decision.Reason.Text}`);
-  // Without steps, the only line says that no changes are needed, which is untrue while one is refused.
-  const lines = !planned[0]?.startsWith("1.") && refused.length > 0 ? refused : planned;
+  // Without steps, the plan may say that no changes are needed, which is untrue while one is refused.
+  const lines = !planned[0]?.startsWith("1.") && refused.length > 0 ? [...refused, ...planned.filter((line) => !line.startsWith("No changes"))] : planned;
   byId("next").replaceChildren(...lines.map((line) => createElement("li", {}, withNames(line))));
 }
 

@@ -39,6 +39,7 @@ function describe(servers, condition) {
 export function verdict(state) {
   const notes = (state.Notes ?? []).filter((note) => !ADVICE.includes(note.Code));
   const tolerance = `failure tolerance is ${state.FailureTolerance}`;
+  const missing = state.Capacity?.Missing.length ? [`missing ${state.Capacity.Missing.length} of ${state.Capacity.Wanted} servers`] : [];
   if (notes.some((note) => note.Code === "out-of-space")) return { level: "bad", text: "Out of disk space: the cluster refuses writes" };
   if (!state.Leader) return { level: "bad", ...NO_LEADER };
   if (!state.Healthy || state.Severity !== "healthy") {
@@ -49,8 +50,9 @@ export function verdict(state) {
       return server.JoiningFor && !isVoter(server) ? "joining" : "unhealthy";
     };
     const affected = ["down", "unhealthy", "joining"].flatMap((word) => describe(unhealthy.filter((server) => condition(server) === word), word));
-    return { level, text: `${title}: ${[...affected, tolerance].join(", ")}` };
+    return { level, text: `${title}: ${[...affected, tolerance, ...missing].join(", ")}` };
   }
+  if (missing.length > 0) return { level: "warning", text: `Needs attention: ${missing[0]}, ${tolerance}` };
   // Raft implementations choose their own alarm codes, so no other note can be assumed harmless.
   if (notes.length > 0) return { level: "warning", text: `Needs attention: ${notes.length} ${notes.length === 1 ? "warning" : "warnings"}, ${tolerance}` };
   return { level: "good", text: `All is well: ${tolerance}` };

@@ -42,6 +42,21 @@ tests:
         eval_time: 9m
         exp_samples: []
 
+  - name: a server is missing, then replaced
+    interval: 1m
+    input_series:
+      - { series: 'autopilot_servers_missing{job="autopilot",instance="n1"}', values: 0 1x19 0x5 }
+    promql_expr_test:
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="ServersMissing",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="ServersMissing",alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{ labels: '{job="autopilot",severity="warning"}', value: 1 }]
+      - expr: group without (alertname, alertstate) (ALERTS{alertname="ServersMissing",alertstate="firing"})
+        eval_time: 23m
+        exp_samples: []
+
   - name: no server was ever reachable
     interval: 1m
     input_series:

@@ -85,6 +85,7 @@ fn healthy_banner_needs_current_state_without_warnings() {
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, HEALTHY);
     for (change, headline) in [
+        ("Capacity: {Wanted: 2, Missing: [{Tags: {}}], Terminable: []}", "Needs attention"),
         ("Healthy: false", "Unhealthy"),
         ("Notes: [{Code: 'nospace', Text: 'an alarm'}]", "Needs attention"),
         ("Notes: [{Code: 'out-of-space', Text: 'n1 is full'}]", "Out of disk space"),

@@ -1,6 +1,7 @@
 //! `operator autopilot`: the subcommand list, `state` and `health`.
 
 use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
+use autopilot_operator::api::capacity::Capacity;
 use autopilot_operator::duration;
 use clap::Subcommand;
 
@@ -237,6 +238,9 @@ fn state_text(state: &AutopilotState) -> String {
         block.heading(0, "Upgrade:");
         upgrade_text(&mut block, upgrade);
     }
+    if let Some(capacity) = &state.capacity {
+        block.list(0, "Capacity:", &capacity.lines());
+    }
     if !state.notes.is_empty() {
         let notes: Vec<String> = state.notes.iter().map(|note| note.sentence().to_owned()).collect();
         block.list(0, "Notes:", &notes);
@@ -341,7 +345,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     let text = match format {
         Format::Json => json(&response.body),
         Format::Pretty => format!(
-            "Healthy:            {}\nFailure Tolerance:  {}\n{}\n{}{}{}",
+            "Healthy:            {}\nFailure Tolerance:  {}\n{}\n{}{}{}{}",
             health.healthy,
             health.failure_tolerance,
             health
@@ -349,11 +353,18 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
                 .as_ref()
                 .map_or_else(String::new, |it| format!("Oldest Release:     {}\n", sanitize(it))),
             health_table(&health).text(palette),
+            capacity_text(&health),
             locked_out_text(&health),
             notes(&health)
         ),
     };
     Ok(Outcome::text(text).with_code(if health.healthy { 0 } else { 2 }))
+}
+
+fn capacity_text(health: &Health) -> String {
+    let lines: String =
+        health.capacity.iter().flat_map(Capacity::lines).map(|line| sanitize(&line) + "\n").collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 fn locked_out_text(health: &Health) -> String {

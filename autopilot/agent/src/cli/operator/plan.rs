@@ -3,8 +3,9 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use autopilot::plan::{ApplyReport, DryRunPlan};
+use autopilot::plan::ApplyReport;
 use autopilot_operator::api::autopilot::Explained;
+use autopilot_operator::api::capacity::PlanWithCapacity;
 use autopilot_operator::typed::read_text;
 
 use crate::cli::client::{Client, Method, Request};
@@ -46,7 +47,7 @@ pub(super) fn plan(client: &Client, format: Format) -> Result<Outcome, CommandEr
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let plan: DryRunPlan = client.decode(&request, &body)?;
+    let plan: PlanWithCapacity = client.decode(&request, &body)?;
     Ok(Outcome::text(lines(&plan.to_string())))
 }
 

@@ -1,7 +1,9 @@
 //! Tests of `explain`, `plan` and `apply` against a fake server.
 
+use autopilot::plan::DryRunPlan;
 use autopilot::testing::Situation;
 use autopilot::{Config, StablePromoter};
+use serde_json::json;
 
 use super::*;
 use crate::cli::fake_server::FakeServer;
@@ -49,4 +51,20 @@ fn plan_prints_steps_and_apply_submits_them() {
     assert_eq!(serde_json::from_slice::<DryRunPlan>(&fake.last_body()).expect("the plan"), dry_run);
     assert!(text(&outcome).ends_with("[overtaken]\n1 done, 1 left\n"), "{}", text(&outcome));
     assert_eq!(outcome.code, 2, "a step that was due was not performed");
+}
+
+#[test]
+fn plan_names_missing_servers_and_abbreviates_terminable_ones() {
+    let idle = DryRunPlan::compute(&Situation::new("n1").inputs, &StablePromoter);
+    let mut body = serde_json::to_value(&idle).expect("valid JSON");
+    let terminable: Vec<_> = (0..40).map(|number| json!({"Name": format!("old-{number}")})).collect();
+    let missing = json!([{"Tags": {"zone": "east"}, "Replaces": {"Name": "n3"}}]);
+    body["capacity"] = json!({"Wanted": 3, "Missing": missing, "Terminable": terminable});
+    assert_eq!(serde_json::from_value::<DryRunPlan>(body.clone()).expect("apply accepts it"), idle);
+
+    let fake = FakeServer::start(move |_| (200, body.to_string()));
+    let outcome = plan(&fake.client(), Format::Pretty).expect("a response");
+    let printed = text(&outcome);
+    assert!(["zone=east", "n3", "old-4", "35"].iter().all(|part| printed.contains(part)), "{printed}");
+    assert!(!printed.contains("old-5") && !printed.contains(&idle.to_string()), "{printed}");
 }
