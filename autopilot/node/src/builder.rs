@@ -185,6 +185,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
             spec: ServerSpec {
                 application: Application::new(name),
                 setup: AgentConfig::default().into(),
+                join_functions: Vec::new(),
                 promoter: None,
                 logger: None,
                 progress: Arc::default(),
@@ -241,9 +242,23 @@ impl<S: Send + Sync + 'static> Builder<S> {
         })
     }
 
-    /// Adds the gossip addresses of servers to join, each as `HOST` or `HOST:PORT`.
+    /// Adds the gossip addresses of servers to join, each as `HOST` or `HOST:PORT`. An entry `exec=COMMAND` is a shell
+    /// command that prints such addresses.
     pub fn join(self, addresses: impl IntoIterator<Item = impl fmt::Display>) -> Self {
         self.configure(|config| config.join.extend(addresses.into_iter().map(|address| address.to_string())))
+    }
+
+    /// Adds a function that finds servers to join, for example in a cloud's API. It returns their gossip addresses,
+    /// each as `HOST` or `HOST:PORT`, and may include this server's.
+    ///
+    /// It runs on the runtime that calls [`Builder::start`]: at startup, and again while this server is in no cluster
+    /// or reaches no peer. A call is cancelled after 10 s. An error or an empty list is logged and retried.
+    pub fn join_with<F>(mut self, find: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<Vec<String>>> + Send + 'static,
+    {
+        self.spec.join_functions.push(Arc::new(move || Box::pin(find())));
+        self
     }
 
     /// Bootstraps a new cluster once this many servers, all configured with this same number, see each other.

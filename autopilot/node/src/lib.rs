@@ -65,6 +65,7 @@ mod builder;
 mod cluster_client;
 mod codec;
 mod deprecated;
+mod discovery;
 mod disk;
 mod files;
 mod formats;
@@ -84,6 +85,7 @@ mod repair;
 mod replica;
 mod reports;
 mod server;
+mod shell;
 #[cfg(test)]
 mod tests;
 

@@ -1,9 +1,11 @@
 //! How servers form their first cluster.
 
-use autopilot_node::testing::support::unused_address;
+use autopilot_node::testing::support::{unused_address, wait_until};
 use axum::http::StatusCode;
 
-use super::fixtures::{Cluster, RAFT, get_json, list, wait_for, wait_for_healthy};
+use super::fixtures::{
+    Cluster, RAFT, STATUS_ALIVE, get_json, list, wait_for, wait_for_healthy, wait_for_status, wait_for_voters,
+};
 use crate::Agent;
 use crate::config::AgentConfig;
 
@@ -49,4 +51,40 @@ async fn servers_report_why_bootstrap_is_blocked() {
         refused.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
     };
     tokio::join!(expect_reason(&cluster[0]), expect_reason(&cluster[1]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_command_runs_again_until_it_finds_the_cluster() {
+    let mut cluster = Cluster::start(1).await;
+    let (ran, gossip) = (cluster.path("ran"), cluster[0].addresses().gossip);
+    let command = format!("exec=if mkdir '{}'; then exit 1; fi; echo {gossip} # secret", ran.display());
+    cluster.launch(AgentConfig { join: vec![command], ..cluster.config("b") }).await;
+    wait_for_healthy(&cluster[0], 2).await;
+    assert!(!get_json(&cluster[1], "/v1/agent/self").await.to_string().contains("# secret"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_that_saw_a_lost_cluster_names_it_and_bootstraps_after_a_restart() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.add_expecting("survivor", 2).await;
+    // Its cluster has no quorum, and so adds no server.
+    let voters = [("id-survivor", cluster[0].addresses().raft), ("id-lost", unused_address())];
+    let voters = voters.map(|(id, address)| raft::Server::voter(id, address.to_string()));
+    cluster[0]
+        .node()
+        .raft()
+        .bootstrap(raft::Configuration::new(voters.into()))
+        .await
+        .expect("an empty server");
+    let is_member = async || cluster[0].node().members().list().iter().any(|it| it.profile.bootstrapped);
+    wait_until("gossip shows the cluster", is_member).await;
+    cluster.add_expecting("a", 2).await;
+    wait_for_status(&cluster[1], "survivor", Some(STATUS_ALIVE)).await;
+    cluster.crash(0).await;
+    wait_for(&cluster[0], RAFT, |it| it.text().contains("survivor") && it.text().contains("restart")).await;
+
+    let config = cluster.crash(0).await;
+    cluster.launch(config).await;
+    cluster.add_expecting("b", 2).await;
+    wait_for_voters(&cluster[0], 2).await;
 }

@@ -98,7 +98,7 @@ pub struct AgentConfig {
     pub gossip_addr: SocketAddr,
     /// Bootstrap a cluster once this many servers see each other; 0 only joins.
     pub bootstrap_expect: u32,
-    /// Gossip addresses to join, `host:port`.
+    /// Gossip addresses to join, `host:port`, or `exec=` and a shell command that prints some.
     pub join: Vec<String>,
     /// Failure domain; empty when there is none.
     pub zone: String,
@@ -284,13 +284,15 @@ impl AgentConfig {
         self.validate_durations()
     }
 
-    /// Returns the join addresses as `host:port`.
+    /// Returns the join addresses as `host:port`, and the join commands unchanged.
     pub(crate) fn targets(&self) -> Result<Vec<String>, ConfigError> {
-        let targets = self.join.iter().map(|text| {
-            address::gossip(text).map_err(|(part, error)| {
+        let targets = self.join.iter().map(|text| match crate::discovery::command(text) {
+            Some("") => Err(ConfigError::quoting("join", "exec= needs a command that prints addresses")),
+            Some(_) => Ok(vec![text.clone()]),
+            None => address::gossip(text).map_err(|(part, error)| {
                 let message = format!("{part:?}: {error}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}");
                 ConfigError::quoting("join", &message)
-            })
+            }),
         });
         Ok(targets.collect::<Result<Vec<_>, _>>()?.concat())
     }
@@ -642,6 +644,7 @@ mod tests {
 
     #[test]
     fn invalid_addresses_are_rejected_at_startup() {
+        check_error("", &["--join", "exec= "], &["join", "command"]);
         check_error("", &["--join", ""], &["join", "empty", "10.0.0.1:8301"]);
         check_error("", &["--join", "a:1,10.0.0.256"], &["join: \"10.0.0.256\"", "10.0.0.1:8301"]);
         check_error("", &["--join", "http://10.0.0.2:8500"], &["join", "8301"]);

@@ -84,7 +84,7 @@ pub struct Settings {
     /// Bootstrap a cluster once this many servers with the same value see each other [default: 0, join only]
     #[cfg_attr(feature = "cli", arg(long, value_name = "N"))]
     pub bootstrap_expect: Option<u32>,
-    /// Comma-separated gossip addresses of servers to join; may be repeated
+    /// Comma-separated gossip addresses of servers to join, or exec=COMMAND to print them; may be repeated
     #[cfg_attr(feature = "cli", arg(long, value_name = "HOST:PORT"))]
     #[serde(deserialize_with = "one_or_many")]
     pub join: Option<Vec<String>>,

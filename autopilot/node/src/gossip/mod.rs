@@ -39,6 +39,7 @@ use swim::{Gossip, Request, Subscriptions};
 use autopilot_operator::clock::unix_ms;
 
 use crate::address::bind_advice;
+use crate::discovery::{Discovery, Found};
 use crate::partition::Partition;
 
 /// Capacity of the gossip task's request queue.
@@ -129,6 +130,7 @@ pub enum JoinError {
 pub struct Members {
     requests: mpsc::Sender<Request>,
     published: Subscriptions,
+    pub(crate) discovery: Arc<Discovery>,
     /// The resolved join addresses; `None` until a name resolves.
     joins: watch::Receiver<Option<Vec<SocketAddr>>>,
     keyring: watch::Sender<Keyring>,
@@ -137,7 +139,7 @@ pub struct Members {
     datacenter: Arc<str>,
 }
 
-// Released programs may rely on these. A panic cannot leave the map behind the only lock half changed.
+// Released programs may rely on these. A panic cannot leave a value behind a lock half changed.
 impl std::panic::UnwindSafe for Members {}
 impl std::panic::RefUnwindSafe for Members {}
 
@@ -213,7 +215,7 @@ impl Members {
         Self::start_with_state(
             socket,
             profile,
-            join,
+            Arc::new(Discovery::new(join)),
             PersistedState { cluster: None, generation_file, peers_path: None },
         )
         .await
@@ -223,7 +225,7 @@ impl Members {
     pub(crate) async fn start_with_state(
         socket: GossipSocket,
         profile: Profile,
-        join: &[String],
+        discovery: Arc<Discovery>,
         persisted: PersistedState<'_>,
     ) -> Result<Self, GossipError> {
         let generation = next_generation(persisted.generation_file)?;
@@ -248,10 +250,10 @@ impl Members {
         }
         let list = published.list.clone();
         tokio::spawn(driver.run(queue));
-        let (resolved, joins) = watch::channel(join.is_empty().then(Vec::new));
-        let names = JoinResolver { names: join.to_vec(), own: address, resolved, list };
+        let (resolved, joins) = watch::channel(discovery.is_empty().then(Vec::new));
+        let names = JoinResolver { discovery: Arc::clone(&discovery), own: address, resolved, list };
         tokio::spawn(names.run(requests.downgrade()));
-        Ok(Self { requests, published, joins, keyring, address, id, datacenter })
+        Ok(Self { requests, published, discovery, joins, keyring, address, id, datacenter })
     }
 
     /// Returns all known members, including this server.
@@ -444,7 +446,7 @@ impl Members {
 
 /// The names to join, which may not resolve at first and may change address later.
 struct JoinResolver {
-    names: Vec<String>,
+    discovery: Arc<Discovery>,
     own: SocketAddr,
     resolved: watch::Sender<Option<Vec<SocketAddr>>>,
     list: watch::Receiver<MemberList>,
@@ -454,7 +456,7 @@ impl JoinResolver {
     /// Sends the resolved addresses to the gossip task, repeating with backoff while no peer is alive.
     async fn run(mut self, requests: mpsc::WeakSender<Request>) {
         let mut delay = RESOLVE_DELAY;
-        while !self.names.is_empty() {
+        while !self.discovery.is_empty() {
             let (targets, all_resolved) = self.resolve().await;
             if all_resolved || !targets.is_empty() {
                 self.resolved.send_replace(Some(targets.clone()));
@@ -481,8 +483,8 @@ impl JoinResolver {
     /// Returns the resolved addresses and whether every name resolved.
     async fn resolve(&self) -> (Vec<SocketAddr>, bool) {
         let mut targets = Vec::new();
-        let mut resolved = true;
-        for name in &self.names {
+        let Found { addresses: names, is_complete: mut resolved } = self.discovery.lookup().await;
+        for name in &names {
             match resolve(name, self.own).await {
                 Ok(addresses) => targets.extend(addresses),
                 Err(reason) => {

@@ -38,7 +38,7 @@ async fn start_with_state(cluster: u64, address: SocketAddr, name: &str, dir: &P
         generation_file: &generation_file,
         peers_path: Some(&peers_path),
     };
-    Members::start_with_state(socket, profile(name), &[], persisted).await.expect("start")
+    Members::start_with_state(socket, profile(name), Arc::default(), persisted).await.expect("start")
 }
 
 /// Waits until `observer` sees exactly these members and statuses. The timeout only bounds a failing test.

@@ -2,7 +2,8 @@
 //!
 //! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The
 //! configuration lists the expected number of servers, by smallest id. They receive it through the log, and any others
-//! join as new servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
+//! join as new servers. A server that has Raft state, or has seen a member of a cluster since it started, never
+//! initiates a bootstrap.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +17,7 @@ use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
 use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
 use crate::cluster_client::ClusterClient;
+use crate::discovery::Found;
 use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
@@ -38,6 +40,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum BootstrapStatus {
     /// This member already belongs to a cluster.
     ClusterExists { name: String },
+    /// This member belonged to a cluster, of which no member is reachable now. Its data may still exist.
+    ClusterUnreachable { name: String },
     /// Enough candidates are present. The first of these sorted ids form the cluster.
     Ready(Vec<String>),
     /// Too few candidates: their names, and those of servers without an expected cluster size.
@@ -86,9 +90,18 @@ impl BootstrapStatus {
             Self::ClusterExists { name } => {
                 format!("{name} is part of a cluster; this server is waiting to be added to it")
             }
-            Self::Ready(ids) => {
-                format!("{} servers are ready to bootstrap a cluster: {}", ids.len(), ids.join(", "))
-            }
+            Self::ClusterUnreachable { name } => format!(
+                "this server does not bootstrap a cluster, because it has seen {name} in an existing one, which it \
+                 can no longer reach: start or reconnect the servers of that cluster. Only if all of them are \
+                 permanently lost, disks included, restart each server that reports this, so that they bootstrap an \
+                 empty cluster, and then restore a backup"
+            ),
+            Self::Ready(ids) => format!(
+                "{} servers are ready to bootstrap a cluster: {}; the first of them initiates it, so if none forms, \
+                 that server's log says why",
+                ids.len(),
+                ids.join(", ")
+            ),
             Self::Waiting { present, without_expect } => {
                 let summary = format!(
                     "bootstrap needs {expect} servers started with --bootstrap-expect {expect}, and only {} present",
@@ -131,8 +144,34 @@ fn names_with_verb(names: &[String], singular: &str, plural: &str) -> String {
     format!("{} {}", names.join(", "), if names.len() == 1 { singular } else { plural })
 }
 
+/// Returns the status of a server with an expected cluster size, and remembers any cluster that it sees.
+fn observe(Membership { cluster, replica, diagnostics, .. }: &Membership) -> BootstrapStatus {
+    let (members, expect) = (&cluster.members, replica.config.bootstrap_expect);
+    let status = bootstrap_status(&members.list(), cluster.id.as_str(), expect, members.is_joined());
+    let mut seen = diagnostics.seen_in_cluster.lock();
+    if let BootstrapStatus::ClusterExists { name } = &status {
+        *seen = Some(name.clone());
+        return status;
+    }
+    seen.clone().map_or(status, |name| BootstrapStatus::ClusterUnreachable { name })
+}
+
+/// Explains why this server is in no cluster, and what to do.
+pub(super) fn explain(membership: &Membership) -> String {
+    let members = &membership.cluster.members;
+    let objection = membership.diagnostics.bootstrap_objection.lock().clone();
+    let text = match membership.replica.config.bootstrap_expect {
+        0 => explain_no_cluster(&members.list(), members.own_id()),
+        expect => objection.unwrap_or_else(|| observe(membership).text(expect)),
+    };
+    match members.discovery.failure() {
+        Some(failure) => format!("{failure}; fix that first. Apart from it, {text}"),
+        None => text,
+    }
+}
+
 /// Explains why a server without an expected cluster size is in no cluster.
-pub(crate) fn explain_no_cluster(members: &[MemberView], own_id: &str) -> String {
+fn explain_no_cluster(members: &[MemberView], own_id: &str) -> String {
     const ONLY_JOINS: &str = "this server was started without --bootstrap-expect, so it only joins";
     let waiting = candidates(members).find(|member| member.profile.id != own_id);
     match (bootstrap_status(members, own_id, 0, true), waiting) {
@@ -155,8 +194,9 @@ pub(crate) fn explain_no_cluster(members: &[MemberView], own_id: &str) -> String
 async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicBool) {
     loop {
         let mut responses = JoinSet::new();
-        let mut resolved = true;
-        for name in &membership.replica.config.join {
+        let Found { addresses: names, is_complete: mut resolved } =
+            membership.cluster.members.discovery.lookup().await;
+        for name in &names {
             let addresses = tokio::net::lookup_host(name).await;
             resolved &= addresses.is_ok();
             for address in addresses
@@ -201,10 +241,11 @@ async fn log_while_waiting(cluster: &ClusterClient) {
 pub(crate) async fn run(membership: Arc<Membership>) {
     let expect = membership.replica.config.bootstrap_expect;
     if !membership.cluster.raft.has_state() {
-        let all_contacted = AtomicBool::new(membership.replica.config.join.is_empty());
+        let joins = !membership.cluster.members.discovery.is_empty();
+        let all_contacted = AtomicBool::new(!joins);
         let initial_voters = tokio::select! {
-            ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => ids,
-            () = contact_join_addresses(&membership, &all_contacted), if !membership.replica.config.join.is_empty() => None,
+            ids = wait_for_candidates(&membership, expect, &all_contacted), if expect > 0 => Some(ids),
+            () = contact_join_addresses(&membership, &all_contacted), if joins => None,
             () = log_while_waiting(&membership.cluster), if expect == 0 => None,
             () = wait_for_membership(&membership.cluster.raft) => None,
             () = membership.replica.stopping.cancelled() => return,
@@ -238,24 +279,22 @@ async fn wait_for_membership(raft: &Raft) {
     }
 }
 
-/// Waits until this server must bootstrap with the returned ids, or a cluster exists.
+/// Waits until this server must bootstrap with the returned ids.
 async fn wait_for_candidates(
     membership: &Membership,
     expect: u32,
     all_contacted: &AtomicBool,
-) -> Option<Vec<String>> {
+) -> Vec<String> {
     let mut observed: Option<(BootstrapStatus, Instant)> = None;
     let mut last_logged: Option<(BootstrapStatus, Instant)> = None;
     loop {
-        let status = bootstrap_status(
-            &membership.cluster.members.list(),
-            membership.cluster.id.as_str(),
-            expect,
-            membership.cluster.members.is_joined(),
-        );
+        let status = observe(membership);
         let since = match &observed {
             Some((previous, since)) if *previous == status => *since,
-            _ => Instant::now(),
+            _ => {
+                *membership.diagnostics.bootstrap_objection.lock() = None;
+                Instant::now()
+            }
         };
         observed = Some((status.clone(), since));
         if last_logged
@@ -264,7 +303,9 @@ async fn wait_for_candidates(
         {
             match status {
                 BootstrapStatus::ExpectMismatch { .. } => tracing::error!("{}", status.text(expect)),
-                BootstrapStatus::AwaitingJoin => tracing::warn!("{}", status.text(expect)),
+                BootstrapStatus::AwaitingJoin | BootstrapStatus::ClusterUnreachable { .. } => {
+                    tracing::warn!("{}", status.text(expect));
+                }
                 _ => tracing::info!("{}", status.text(expect)),
             }
             last_logged = Some((status.clone(), Instant::now()));
@@ -272,16 +313,13 @@ async fn wait_for_candidates(
         let may_be_incomplete = expect == 1 || !all_contacted.load(Ordering::Relaxed);
         let settle = if may_be_incomplete { LONG_SETTLE_TIME } else { SETTLE_TIME };
         let is_first = |ids: &[String]| ids.first().is_some_and(|id| id == membership.cluster.id.as_str());
-        match status {
-            BootstrapStatus::ClusterExists { .. } => return None,
-            BootstrapStatus::Ready(mut ids) if since.elapsed() >= settle && is_first(&ids) => {
-                let agreed = all_agree(membership, expect, &ids).await;
-                ids.truncate(expect as usize);
-                if agreed {
-                    return Some(ids);
-                }
-            }
-            _ => {}
+        if let BootstrapStatus::Ready(mut ids) = status
+            && since.elapsed() >= settle
+            && is_first(&ids)
+            && all_agree(membership, expect, &ids).await
+        {
+            ids.truncate(expect as usize);
+            return ids;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -299,8 +337,12 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         expect,
         candidates: candidate_ids.to_vec(),
     };
+    let report = |text: String| {
+        tracing::warn!("{text}");
+        *membership.diagnostics.bootstrap_objection.lock() = Some(text);
+    };
     if let Err(objection) = agree(membership, &request) {
-        tracing::warn!("this server cannot bootstrap a cluster: {objection}");
+        report(format!("this server cannot bootstrap a cluster: {objection}"));
         return false;
     }
     let others: Vec<MemberView> =
@@ -316,9 +358,9 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
                 "its version bootstraps only with exactly the expected number of servers".to_owned()
             }
             Some(BootstrapResponse::Objects(why)) => why,
-            None => "it does not respond over HTTP".to_owned(),
+            None => "it does not respond over HTTP; check its HTTP port and TLS settings".to_owned(),
         };
-        tracing::warn!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name);
+        report(format!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name));
         agreed = false;
     }
     // A server that misses the withdrawal keeps refusing other initiators, so retry until all have received it.

@@ -3,8 +3,7 @@
 use autopilot_operator::http::ApiError;
 use raft::{Configuration, ServerId};
 
-use super::Membership;
-use super::bootstrap::{bootstrap_status, explain_no_cluster};
+use super::{Membership, bootstrap};
 use crate::gossip::{Liveness, MemberView};
 
 impl Membership {
@@ -22,19 +21,10 @@ pub(crate) fn cause(membership: &Membership) -> Option<String> {
     if let Some(successor) = membership.cluster.raft.current_metrics().superseded_by {
         return Some(crate::read::superseded(successor));
     }
-    let (members, expect) = (membership.cluster.members.list(), membership.replica.config.bootstrap_expect);
+    let members = membership.cluster.members.list();
     let configuration = membership.cluster.raft.configuration().configuration;
     if configuration.is_empty() {
-        return Some(match expect {
-            0 => explain_no_cluster(&members, membership.cluster.id.as_str()),
-            _ => bootstrap_status(
-                &members,
-                membership.cluster.id.as_str(),
-                expect,
-                membership.cluster.members.is_joined(),
-            )
-            .text(expect),
-        });
+        return Some(bootstrap::explain(membership));
     }
     let removed = membership.diagnostics.removal_reason.lock().clone();
     match removed {

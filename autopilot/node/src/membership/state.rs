@@ -32,6 +32,10 @@ pub(crate) struct Membership {
 /// The problems that the tasks have detected, for health reports and error messages.
 #[derive(Debug, Default)]
 pub(crate) struct Diagnostics {
+    /// The name of a cluster member that this server saw while it waited to bootstrap.
+    pub(super) seen_in_cluster: Mutex<Option<String>>,
+    /// Why this server's last attempt to bootstrap with the current candidates failed.
+    pub(super) bootstrap_objection: Mutex<Option<String>>,
     /// Who removed this server and why, if it knows of a removal.
     pub(crate) removal_reason: Mutex<Option<String>>,
     /// On the leader, the running servers that were refused membership.

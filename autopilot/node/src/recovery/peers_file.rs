@@ -8,6 +8,7 @@ use raft::{Configuration, EntryId};
 use serde_json::Value;
 
 use crate::config::AgentConfig;
+use crate::discovery::Discovery;
 use crate::peer_client::{PeerClient, known_peers};
 
 /// An empty file beside `peers.json` that allows it to drop entries, and is removed with it.
@@ -24,12 +25,13 @@ pub(crate) struct Survivor {
 /// Returns the leader among the reachable servers of this cluster, or else the one with the most complete log.
 pub(crate) async fn furthest_survivor(
     config: &AgentConfig,
+    discovery: &Discovery,
     peers: &PeerClient,
     configuration: &Configuration,
 ) -> Option<Survivor> {
     let addresses: Vec<String> =
         configuration.all_servers().map(|server| server.address.to_string()).collect();
-    let requests = known_peers::peers(config, &addresses).await.into_iter().map(async |peer| {
+    let requests = known_peers::peers(config, discovery, &addresses).await.into_iter().map(async |peer| {
         // Every release serves this, and a server of another cluster refuses it.
         let body = peers.get_ok(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
         let description: Value = serde_json::from_slice(&body).ok()?;

@@ -18,6 +18,7 @@ use super::identity::IdentityCopy;
 use super::record;
 use super::transfer::SnapshotKind;
 use crate::config::AgentConfig;
+use crate::discovery::Discovery;
 use crate::disk::budget::Budget;
 use crate::disk::evidence;
 use crate::files;
@@ -55,6 +56,7 @@ impl Damage {
 /// Returns the repaired directory and a description of the repair, or the reason why the data was left unchanged.
 pub(crate) async fn run(
     config: &AgentConfig,
+    discovery: &Discovery,
     peers: &PeerClient,
     budget: &Arc<Budget>,
     mut directory: DataDirectory,
@@ -73,8 +75,8 @@ pub(crate) async fn run(
     let (directory, mut sources) = (Arc::new(Mutex::new(directory)), Sources::default());
     let (mut deadline, mut errors) = (Instant::now() + TIMEOUT, BTreeSet::new());
     while Instant::now() < deadline {
-        let candidates = known_peers::peers(config, &[]).await;
-        if candidates.is_empty() && config.join.is_empty() {
+        let candidates = known_peers::peers(config, discovery, &[]).await;
+        if candidates.is_empty() && discovery.is_empty() {
             return Err("it knows no other server to copy the data from: restore a backup".into());
         }
         let known = candidates.iter().filter_map(|peer| peer.id.as_deref().map(ServerId::from));

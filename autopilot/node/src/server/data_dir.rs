@@ -9,6 +9,7 @@ use raft::transport::tls::MutualTls;
 use super::error::StartError;
 use crate::application::Application;
 use crate::config::{AgentConfig, SecurityConfig};
+use crate::discovery::Discovery;
 use crate::disk::volume;
 use crate::security::Security;
 use crate::security::certificates::Certificates;
@@ -18,6 +19,7 @@ pub(super) fn open(
     config: &AgentConfig,
     application: &Application,
     security: SecurityConfig,
+    discovery: &Discovery,
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
     volume::release_reserve_if_full(&config.data_dir);
@@ -38,7 +40,7 @@ pub(super) fn open(
             ServerId::from(uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string())
         }
     };
-    match security.check_server_identity(config.expects_peers()) {
+    match security.check_server_identity(config.expects_peers() || !discovery.is_empty()) {
         // A server with tokens must be able to authenticate to its peers. Earlier releases did not require that, and an
         // upgrade must not stop an existing member, so the error is only logged for one.
         Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),

@@ -79,7 +79,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         ("HTTPAddr", addresses.http.to_string()),
         ("GossipAddr", addresses.gossip.to_string()),
         ("BootstrapExpect", config.bootstrap_expect.to_string()),
-        ("Join", config.join.join(",")),
+        ("Join", without_commands(&config.join)),
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
     if !application.is_builtin_kv_store() {
@@ -146,4 +146,11 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
             (!membership.replica.application.is_builtin_kv_store()).then_some(("application", application)),
         )
         .collect()
+}
+
+/// Lists the entries of `join`. A command may hold credentials.
+fn without_commands(join: &[String]) -> String {
+    let shown =
+        join.iter().map(|entry| crate::discovery::command(entry).map_or(entry.as_str(), |_| "exec=hidden"));
+    shown.collect::<Vec<_>>().join(",")
 }

@@ -33,6 +33,7 @@ use crate::backup::directory::Directory;
 use crate::cluster_client::ClusterClient;
 use crate::config::{ServerConfig, Setup};
 use crate::control::{Control, ControlStore};
+use crate::discovery::{Discovery, JoinFunction};
 use crate::disk::DiskGuard;
 use crate::disk::budget::Budget;
 use crate::formats::Formats;
@@ -59,6 +60,7 @@ const GENERATION_FILE: &str = "generation";
 pub(crate) struct ServerSpec {
     pub(crate) application: Application,
     pub(crate) setup: Setup,
+    pub(crate) join_functions: Vec<JoinFunction>,
     /// The application's own promoter.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
@@ -116,8 +118,12 @@ pub(crate) async fn start<T: Send + 'static>(
         let opened = runtimes.application.spawn_blocking(move || open(&path, &application, progress)).await;
         opened.unwrap_or_else(|panic| Err(panic.into()))
     };
-    let (started, http, state) =
-        runtimes.node.enter(start_replica(&spec, &metrics, &runtimes.raft, open_machine)).await?;
+    let discovery =
+        Discovery::new(&spec.setup.config.join).with_functions(&spec.join_functions, &runtimes.application);
+    let (started, http, state) = runtimes
+        .node
+        .enter(start_replica(&spec, Arc::new(discovery), &metrics, &runtimes.raft, open_machine))
+        .await?;
     let node_runtime = runtimes.node.handle.clone();
     let _entered = node_runtime.enter();
     Ok((assemble(spec, started, metrics, runtimes), http, state))
@@ -187,6 +193,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
 /// Opens the data directory and the ports, and starts Raft and gossip.
 async fn start_replica<T>(
     ServerSpec { application, setup, partition, progress, repair_at_start, .. }: &ServerSpec,
+    discovery: Arc<Discovery>,
     metrics: &Metrics,
     runtime: &OwnedRuntime,
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
@@ -204,7 +211,8 @@ async fn start_replica<T>(
         let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
         repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
     }
-    let (directory, id, security) = data_dir::open(config, application, settings.security.clone())?;
+    let (directory, id, security) =
+        data_dir::open(config, application, settings.security.clone(), &discovery)?;
     let scrubber = directory.scrubber();
     let peers = PeerClient::new(Arc::clone(&security), Arc::clone(partition));
     let address_provider = GossipAddresses::default();
@@ -218,6 +226,7 @@ async fn start_replica<T>(
         transport: Arc::clone(&transport),
         partition: Arc::clone(partition),
         peers: peers.clone(),
+        discovery: Arc::clone(&discovery),
         metrics: metrics.clone(),
         events: events.clone(),
         budget: Arc::clone(&budget),
@@ -234,7 +243,7 @@ async fn start_replica<T>(
         raft.compact_log().await;
     }
     let gossip = gossip.with_partition(Arc::clone(partition));
-    let members = start_gossip(settings, application, &raft, gossip, addresses).await?;
+    let members = start_gossip(settings, application, &raft, gossip, addresses, discovery).await?;
     address_provider.follow(&members);
     let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
     budget.set_server(control.clone(), config.raft.snapshots_retained);
@@ -251,11 +260,8 @@ async fn start_replica<T>(
         budget,
         stopping,
     });
-    Ok((
-        Started { replica, initial_state, security, transport, address_provider, startup_parts },
-        http,
-        state,
-    ))
+    let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };
+    Ok((started, http, state))
 }
 
 async fn bind(
@@ -293,6 +299,7 @@ async fn start_gossip(
     raft: &Raft,
     socket: GossipSocket,
     addresses: Addresses,
+    discovery: Arc<Discovery>,
 ) -> Result<Members, StartError> {
     let mut profile = Profile {
         id: raft.id().to_string(),
@@ -317,7 +324,7 @@ async fn start_gossip(
         generation_file: &generation_file,
         peers_path: Some(&peers_path),
     };
-    let started = Members::start_with_state(socket, profile, &config.join, persisted).await;
+    let started = Members::start_with_state(socket, profile, discovery, persisted).await;
     if started.is_err() {
         raft.shutdown().await;
     }

@@ -12,6 +12,7 @@ use raft::{Executor, Raft, RaftBuilder, ServerId, StateMachine};
 use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
+use crate::discovery::Discovery;
 use crate::disk::budget::Budget;
 use crate::disk::volume;
 use crate::partition::Partition;
@@ -27,6 +28,7 @@ pub(super) struct RaftStart {
     pub(super) transport: Arc<TcpTransport>,
     pub(super) partition: Arc<Partition>,
     pub(super) peers: PeerClient,
+    pub(super) discovery: Arc<Discovery>,
     pub(super) budget: Arc<Budget>,
     pub(super) metrics: Metrics,
     pub(super) events: Events,
@@ -58,8 +60,16 @@ impl RaftStart {
         };
         let described = &damage.text;
         tracing::error!("{described}; asking the cluster for its data");
-        let repaired =
-            rejoin::run(&self.config, &self.peers, &self.budget, directory, &self.id, &damage).await;
+        let repaired = rejoin::run(
+            &self.config,
+            &self.discovery,
+            &self.peers,
+            &self.budget,
+            directory,
+            &self.id,
+            &damage,
+        )
+        .await;
         let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
             damage: described.clone(),
@@ -106,7 +116,8 @@ impl RaftStart {
         if configuration.is_empty() {
             return Ok(directory);
         }
-        match peers_file::furthest_survivor(&self.config, &self.peers, &configuration).await {
+        match peers_file::furthest_survivor(&self.config, &self.discovery, &self.peers, &configuration).await
+        {
             // Without a cluster id, the leader may be a survivor that has been recovered already.
             Some(Survivor { name, leads: true, .. }) if configuration.cluster().is_some() => {
                 Err(StartError::QuorumExists { path, leader: name })

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use autopilot_node::Setup;
 use autopilot_node::process::Args;
+use autopilot_node::testing::support::{discard, wait_until};
 use clap::{Args as _, FromArgMatches};
 use serde_json::json;
 
@@ -65,4 +66,16 @@ async fn flags_override_the_builder_and_keep_its_tokens() {
     assert_eq!(http(&node, "GET /v1/snapshot", b"").await.0, 403);
     node.stop().await;
     assert_eq!(process.join().expect("the process thread exits"), ExitCode::SUCCESS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_function_finds_another_server() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = |name| with_local_ports(counter(), &directory.path().join(name));
+    let first = builder("first").start().await.expect("the node starts");
+    let gossip = first.addresses().gossip;
+    let second = builder("second").join_with(move || async move { Ok(vec![gossip.to_string()]) });
+    let second = second.start().await.expect("the node starts");
+    wait_until("they meet", async || first.members().member(second.id().as_str()).is_some()).await;
+    discard(&[&first, &second]).await;
 }
