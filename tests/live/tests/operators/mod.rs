@@ -1,5 +1,6 @@
-//! Operator workflows: backups, deployment, packaging, dry runs and rolling restarts.
+//! Operator workflows: auto-scaling, backups, deployment, packaging, dry runs and rolling restarts.
 
+mod auto_scaling;
 mod backups;
 mod deployment;
 mod helm;
