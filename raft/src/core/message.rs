@@ -174,8 +174,13 @@ impl ExpectedPeer {
 }
 
 /// Bit flags for extensions to the hashicorp/raft protocol. Other implementations set none.
+///
+/// In a response, the upper 48 bits hold the server's start index plus one, or zero if it reports none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(pub u64);
+
+/// How many bits of [`Features`] are reserved for flags.
+const FLAG_BITS: u32 = 16;
 
 impl Features {
     /// Supports joint consensus.
@@ -203,6 +208,15 @@ impl Features {
     #[must_use]
     pub const fn contains(self, flags: Self) -> bool {
         self.0 & flags.0 == flags.0
+    }
+
+    /// Leaves out an index that does not fit.
+    pub(super) fn with_start_index(self, index: LogIndex) -> Self {
+        Self(self.0 | index.0.saturating_add(1).checked_mul(1 << FLAG_BITS).unwrap_or(0))
+    }
+
+    pub(super) fn start_index(self) -> Option<LogIndex> {
+        (self.0 >> FLAG_BITS).checked_sub(1).map(LogIndex)
     }
 }
 

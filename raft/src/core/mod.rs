@@ -205,6 +205,7 @@ impl RaftCore {
             joint_leader: None,
             freshness: Freshness::default(),
             next_sequence: 1,
+            start_index: durable.max(snapshot_last.index),
             storage_failed: false,
             integrity: Integrity::default(),
             step_down_reason: None,
@@ -287,7 +288,7 @@ impl RaftCore {
         let seed = rand::RngExt::random(&mut self.rng);
         let core = Self::restore(self.me.clone(), &self.config, seed, now, persisted, effects)?;
         // Responses to the old requests may still arrive.
-        *self = Self { next_sequence: self.next_sequence, ..core };
+        *self = Self { next_sequence: self.next_sequence, start_index: self.start_index, ..core };
         self.integrity.restored = self.commit;
         let events = [
             Event::Role { role: self.role(), term: self.term() },
@@ -511,6 +512,7 @@ impl RaftCore {
     /// Removes the uncommitted entries from `index` on.
     fn truncate_from(&mut self, index: LogIndex) {
         self.log.truncate_from(index);
+        self.start_index = self.start_index.min(index.previous());
         self.configurations.truncate_from(index);
         self.writes.mark_entries(index);
         self.writes.pending().truncate_from = Some(index);

@@ -153,6 +153,7 @@ impl RaftCore {
 
     pub(super) fn reset_log(&mut self, base: EntryId) {
         self.log.reset(base);
+        self.start_index = self.start_index.min(base.index);
         self.compaction.reset(base.index);
         self.configurations.truncate_after_reset(base.index);
         self.writes.mark_reset(base.index);

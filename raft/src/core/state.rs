@@ -51,6 +51,8 @@ pub struct RaftCore {
     pub(super) freshness: Freshness,
     /// The sequence number of the next outgoing request, which its response carries too.
     pub(super) next_sequence: u64,
+    /// The last index of the log at the start, lowered when entries from then are replaced.
+    pub(super) start_index: LogIndex,
     pub(super) storage_failed: bool,
     pub(super) integrity: Integrity,
     /// Why this server stepped down, until the driver has taken it.

@@ -71,6 +71,8 @@ pub struct FollowerView {
     pub round_trip: Option<Duration>,
     /// The recent time to acknowledge new entries, minus `round_trip`; `None` until both are measured.
     pub sync_time: Option<Duration>,
+    /// The follower's [start index](RaftCore::start_index), if it has reported one in this term.
+    pub start_index: Option<LogIndex>,
 }
 
 impl RaftCore {
@@ -132,6 +134,13 @@ impl RaftCore {
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.log.last()
+    }
+
+    /// How far the log reached when this server started, not counting entries that were replaced since. Only a restart
+    /// raises it, so it tells a restart from a network fault without a clock or a stored counter.
+    #[must_use]
+    pub const fn start_index(&self) -> LogIndex {
+        self.start_index
     }
 
     /// The last entry known to be durable here.
@@ -259,6 +268,7 @@ impl RaftCore {
                 .is_some_and(|server| progress.incarnation == Some(server.incarnation)),
             requests_in_flight,
             bytes_in_flight,
+            start_index: progress.features.start_index(),
             round_trip,
             sync_time: progress
                 .append_latency

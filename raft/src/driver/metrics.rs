@@ -73,6 +73,8 @@ pub struct Metrics {
     pub conflict: Option<LogIndex>,
     /// The index at which a snapshot from elsewhere last replaced its state; zero if none has since its start.
     pub restored_index: LogIndex,
+    /// How far its log reached when it started. Only a restart raises it.
+    pub start_index: LogIndex,
 }
 
 impl Metrics {
@@ -112,6 +114,8 @@ pub struct PeerMetrics {
     pub round_trip: Option<Duration>,
     /// How much longer than `round_trip` it recently needed to acknowledge new entries; `None` until both are measured.
     pub sync_time: Option<Duration>,
+    /// Its [`Metrics::start_index`]; `None` if it has not responded to this leader, or its version reports none.
+    pub start_index: Option<LogIndex>,
 }
 
 /// The leadership state from this server's point of view.
@@ -204,6 +208,7 @@ pub(super) fn collect_metrics(
                 counted: view.counted,
                 round_trip: view.round_trip,
                 sync_time: view.sync_time,
+                start_index: view.start_index,
                 last_failure: observers.last_failure(&server.id).map(str::to_owned),
             };
             Some((server.id.clone(), peer))
@@ -237,5 +242,6 @@ pub(super) fn collect_metrics(
         superseded_by: core.superseded_by(),
         conflict: core.conflict(),
         restored_index: core.restored_index(),
+        start_index: core.start_index(),
     }
 }
