@@ -116,4 +116,4 @@ pub use raft_types::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex,
     Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
-pub use state_machine::{Checkpoint, Digester, SnapshotWriter, StateMachine};
+pub use state_machine::{Checkpoint, Digester, SnapshotHeader, SnapshotWriter, StateMachine};

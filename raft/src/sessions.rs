@@ -32,12 +32,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use raft_types::{Configuration, LogIndex};
 
 use crate::core::Entry;
-use crate::state_machine::{Checkpoint, Digester, SnapshotWriter, StateMachine, persistence};
+use crate::state_machine::{Checkpoint, Digester, SnapshotHeader, SnapshotWriter, StateMachine, persistence};
 
 #[cfg(feature = "tokio")]
 mod client;
@@ -455,12 +456,33 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         true
     }
 
+    fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
+        Some(Arc::new(HeaderAfterTable(self.inner.snapshot_header()?)))
+    }
+
     fn never_blocks(&self) -> bool {
         self.inner.never_blocks()
     }
 
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
         self.inner.configuration_committed(index, configuration);
+    }
+}
+
+/// The inner state machine's header, which follows the sessions.
+struct HeaderAfterTable(Arc<dyn SnapshotHeader>);
+
+impl SnapshotHeader for HeaderAfterTable {
+    fn load(&self, snapshot: &mut dyn Read) -> io::Result<()> {
+        Table::read(snapshot)?;
+        self.0.load(snapshot)
+    }
+
+    fn replace(&self, backup: &mut dyn Read) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        Table::read(backup)?.write(&mut bytes)?;
+        bytes.extend(self.0.replace(backup)?);
+        Ok(bytes)
     }
 }
 

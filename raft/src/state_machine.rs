@@ -4,6 +4,7 @@ pub(crate) mod persistence;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_types::{Configuration, EntryId, LogIndex};
@@ -112,6 +113,13 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// For a wrapper that begins each snapshot with data about the cluster rather than the application. Called once at
+    /// start, before [`StateMachine::needs_restore`]. `None` by default; a wrapper that adds nothing to snapshots
+    /// forwards it.
+    fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
+        None
+    }
+
     /// Whether applying a command always takes microseconds: no I/O, no contended lock, no long computation. Called
     /// once at start. False by default.
     ///
@@ -162,6 +170,10 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).needs_restore()
     }
 
+    fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
+        (**self).snapshot_header()
+    }
+
     fn never_blocks(&self) -> bool {
         (**self).never_blocks()
     }
@@ -169,6 +181,24 @@ impl StateMachine for Box<dyn StateMachine> {
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
         (**self).configuration_committed(index, configuration);
     }
+}
+
+/// The [first part](StateMachine::snapshot_header) of each snapshot. Like the membership, it is loaded at every start,
+/// and restoring a backup leaves it unchanged.
+pub trait SnapshotHeader: Send + Sync + 'static {
+    /// Loads the header of a snapshot that is not restored, because
+    /// [`Config::restore_on_start`](crate::Config::restore_on_start) is off.
+    ///
+    /// # Errors
+    /// The header cannot be read. The server does not start.
+    fn load(&self, snapshot: &mut dyn io::Read) -> io::Result<()>;
+
+    /// Reads a backup's header, and returns the bytes to store in place of all that it has read. Called on the leader
+    /// that restores the backup, once its whole log is applied.
+    ///
+    /// # Errors
+    /// The header cannot be read. The restore fails and changes nothing.
+    fn replace(&self, backup: &mut dyn io::Read) -> io::Result<Vec<u8>>;
 }
 
 /// Writes the state captured by [`StateMachine::snapshot`].

@@ -92,7 +92,7 @@ impl Actor {
                 self.on_incoming(incoming);
             }
             self.on_commands(&mut command_batch);
-            self.cancel_abandoned_restore();
+            self.advance_restore();
             self.expire_cluster_id_probes();
             self.handle_apply_stall();
             self.step(Input::Tick);

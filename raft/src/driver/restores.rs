@@ -17,6 +17,7 @@ use super::state::Actor;
 use super::state::snapshots::PendingRestore;
 use crate::core::{Input, RequestId, Role, SnapshotMeta};
 use crate::error::RestoreError;
+use crate::state_machine::SnapshotHeader;
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry;
 
@@ -30,8 +31,8 @@ impl Raft {
     ///
     /// `meta` comes from [`Raft::open_snapshot`], in this cluster or another. Only its size is checked and
     /// only its index is used: the snapshot gets the current term and an index above both that index and the
-    /// log, so indexes never decrease. The membership is unchanged. Followers receive the state as a
-    /// snapshot. Resolves with the snapshot's new id once a later entry is committed. Proposals are refused
+    /// log, so indexes never decrease. The membership and any [`SnapshotHeader`] are unchanged. Followers receive the
+    /// state as a snapshot. Resolves with the snapshot's new id once a later entry is committed. Proposals are refused
     /// while it is stored, and pending ones fail with
     /// [`ProposeError::AbortedByRestore`](crate::ProposeError::AbortedByRestore).
     ///
@@ -77,14 +78,32 @@ impl Actor {
         let request = self.add_waiter(Waiter::Restore(reply));
         // The storing job sets this flag to make the snapshot durable, and the actor to cancel it. The first one wins.
         let decided = Arc::new(AtomicBool::new(false));
-        self.pending_restore = Some(PendingRestore { request, last, decided: Arc::clone(&decided) });
+        self.pending_restore =
+            Some(PendingRestore { request, last, decided, waiting: Some((meta, size, state)) });
+        self.store_restore_if_ready();
+    }
+
+    pub(super) fn advance_restore(&mut self) {
+        self.cancel_abandoned_restore();
+        self.store_restore_if_ready();
+    }
+
+    /// A header must include every command that is acknowledged before the restore, so it waits until the log is
+    /// applied. The log does not grow meanwhile.
+    fn store_restore_if_ready(&mut self) {
+        let Some(pending) = &mut self.pending_restore else { return };
+        let header = self.snapshot_header.clone();
+        let is_ready = header.is_none() || self.core.applied_index() >= self.core.last().index;
+        let Some((meta, size, state)) = pending.waiting.take_if(|_| is_ready) else { return };
+        let (request, last) = (pending.request, pending.last);
+        let decided = Arc::clone(&pending.decided);
         let snapshots = Arc::clone(&self.snapshots);
         let reports = self.report_sender.clone();
         let jobs = self.jobs.clone();
         self.jobs.run(async move {
             jobs.inject_delay(Operation::Store).await;
             let since = Instant::now();
-            let store_future = async { store(&*snapshots, &meta, size, state, &decided) };
+            let store_future = async { store(&*snapshots, &meta, size, state, header.as_deref(), &decided) };
             let stored = match catch_panic_async("store", "an external snapshot", store_future).await {
                 Ok(Ok(stored)) => stored,
                 Ok(Err(error)) => RestoreOutcome::Failed(error),
@@ -129,7 +148,7 @@ impl Actor {
     /// Cancels the restore if leadership was lost, or if the caller is gone and the state may never arrive,
     /// so that proposals or the next leader need not wait. Does nothing if the snapshot is about to be
     /// durable, since the result follows shortly.
-    pub(super) fn cancel_abandoned_restore(&mut self) {
+    fn cancel_abandoned_restore(&mut self) {
         let Some(storing) = &self.pending_restore else { return };
         let (request, last) = (storing.request, storing.last);
         let is_awaited =
@@ -174,11 +193,18 @@ fn store(
     meta: &SnapshotMeta,
     size: u64,
     mut state: Box<dyn Read + Send>,
+    header: Option<&dyn SnapshotHeader>,
     decided: &AtomicBool,
 ) -> Result<RestoreOutcome, RestoreError> {
     let mut sink = snapshots.create(meta)?;
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut read = 0;
+    if let Some(header) = header {
+        let mut counted = state.by_ref().take(size);
+        let replaced = header.replace(&mut counted).map_err(RestoreError::State)?;
+        read = size - counted.limit();
+        sink.write_all(&replaced).map_err(RestoreError::Write)?;
+    }
     loop {
         let count = match state.read(&mut chunk) {
             Ok(0) => break,

@@ -1,5 +1,6 @@
 //! Reads the stores at start and decides whether the state machine must be restored.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use raft_types::{EntryId, LogIndex};
@@ -7,8 +8,8 @@ use raft_types::{EntryId, LogIndex};
 use crate::config::Config;
 use crate::core::{EntryKind, Persisted, Prefix, RestoreError};
 use crate::error::StartError;
-use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{Persistence, RestoreFailure};
+use crate::state_machine::{SnapshotHeader, StateMachine};
 use crate::storage::{Evicted, LazyLog, LogStore, Origin, Recovered, SnapshotStore, StorageError};
 use crate::telemetry;
 
@@ -28,6 +29,7 @@ pub(super) struct StorageInfo {
     pub(super) replay: Option<Evicted>,
     /// Whether the store can leave old entries on disk at a restart, so that a long log needs no memory.
     pub(super) loads_log_lazily: bool,
+    pub(super) header: Option<Arc<dyn SnapshotHeader>>,
 }
 
 /// Loads the stores, and restores the state machine from the newest snapshot unless it is known to include it.
@@ -39,7 +41,9 @@ pub(super) fn resume(
 ) -> Result<Resumed, StartError> {
     // Load as many bytes as a running server keeps in memory, trailing entries included.
     let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
-    let (origin, persistence, applied) = prepare_from_intact(&log, snapshots, machine, config)?;
+    let header = machine.snapshot_header();
+    let (origin, persistence, applied) =
+        prepare_from_intact(&log, snapshots, machine, header.as_deref(), config)?;
     let (last, origin_id, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
 
@@ -67,7 +71,7 @@ pub(super) fn resume(
     let persisted =
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
     let replay = replay.filter(|evicted| !evicted.is_exhausted());
-    let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy };
+    let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy, header };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
 }
 
@@ -76,19 +80,20 @@ fn prepare_from_intact(
     log: &LazyLog,
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
+    header: Option<&dyn SnapshotHeader>,
     config: &Config,
 ) -> Result<(Origin, Persistence, LogIndex), StartError> {
     // `RaftCore::restore` checks for a log gap too. Check first, so that a gap neither changes the state machine nor
     // counts as its failure.
     let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
-    let damage = match prepare(log, &origin, snapshots, machine, config.restore_on_start) {
+    let damage = match prepare(log, &origin, snapshots, machine, header, config.restore_on_start) {
         // A store stops listing a snapshot that it has found damaged.
         Err(StartError::Storage(error)) if error.is_damage() && snapshots.latest()? != origin.snapshot => {
             error
         }
         prepared => return prepared.map(|(persistence, applied)| (origin, persistence, applied)),
     };
-    match prepare_from_intact(log, snapshots, machine, config) {
+    match prepare_from_intact(log, snapshots, machine, header, config) {
         // A durable state at index zero need not be empty: an interrupted restore leaves it there too.
         Ok((older, persistence, applied))
             if persistence == Persistence::Memory || applied > LogIndex::ZERO =>
@@ -106,6 +111,7 @@ fn prepare(
     origin: &Origin,
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
+    header: Option<&dyn SnapshotHeader>,
     restore_on_start: bool,
 ) -> Result<(Persistence, LogIndex), StartError> {
     let origin_id = origin.last();
@@ -125,6 +131,9 @@ fn prepare(
     };
     if position.is_some() {
         if let Some(meta) = origin.meta() {
+            if let Some(header) = header.filter(|_| persistence == Persistence::DurableWithoutCheckpoint) {
+                header.load(&mut snapshots.open(meta.last)?.1).map_err(StartError::Restore)?;
+            }
             machine.configuration_committed(meta.configuration_index, &meta.configuration);
         }
     } else if let Some(meta) = origin.to_restore(checkpoint.unwrap_or_default())? {

@@ -33,8 +33,8 @@ use super::resume::StorageInfo;
 use super::shared_lease::LeasePublisher;
 use crate::config::{Config, ReloadableConfig};
 use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId};
-use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::Persistence;
+use crate::state_machine::{SnapshotHeader, StateMachine};
 use crate::storage::{LogStore, SnapshotStore, StorageError};
 use crate::transport::{Responder, Transport};
 
@@ -56,6 +56,7 @@ pub(super) struct Actor {
     pub(super) repair: Repair,
     pub(super) apply: Apply,
     pub(super) persistence: Persistence,
+    pub(super) snapshot_header: Option<Arc<dyn SnapshotHeader>>,
     pub(super) feed: Feed,
     pub(super) capabilities: StorageCapabilities,
     pub(super) snapshot_tasks: SnapshotTasks,
@@ -111,7 +112,7 @@ impl Actor {
     ) -> Result<(Self, Views), StorageError> {
         let reentry_guard = ReentryGuard::new();
         let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
-        let StorageInfo { persistence, replay, loads_log_lazily } = storage;
+        let StorageInfo { persistence, replay, loads_log_lazily, header } = storage;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
@@ -130,6 +131,7 @@ impl Actor {
             repair: Repair::default(),
             apply,
             persistence,
+            snapshot_header: header,
             feed: Feed::new(core.applied_index(), replay),
             capabilities: StorageCapabilities::new(loads_log_lazily, persistence),
             snapshot_tasks: SnapshotTasks::new(now, config.snapshot_interval, seed),

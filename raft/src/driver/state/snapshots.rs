@@ -173,6 +173,8 @@ pub(in crate::driver) struct PendingRestore {
     /// Settles the race between the job that stores the snapshot and the actor, which may cancel it. The snapshot
     /// becomes durable only if the job sets this flag first.
     pub(in crate::driver) decided: Arc<AtomicBool>,
+    /// The metadata to store, the size of the state, and the state, until storing begins.
+    pub(in crate::driver) waiting: Option<(SnapshotMeta, u64, Box<dyn io::Read + Send>)>,
 }
 
 impl PendingRestore {
