@@ -5,10 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::handle::Autopilot;
-use crate::model::{AuditEntry, Event};
+use crate::model::{Actor, AuditEntry, Event};
 
 /// The length at which the reason of an audit entry is truncated.
 const TEXT_CHARS_MAX: usize = 400;
+/// Routine entries displace operators' actions only up to this number.
+const ROUTINE_RESERVED: usize = AuditEntry::KEPT_MAX / 4;
 
 /// The latest changes, and the events not yet delivered to the application. Both are bounded.
 #[derive(Debug, Default)]
@@ -41,10 +43,22 @@ impl EventLog {
         if let Some((end, _)) = entry.text.char_indices().nth(TEXT_CHARS_MAX) {
             entry.text.replace_range(end.., "...");
         }
-        if self.audit_log.len() >= AuditEntry::KEPT_MAX {
-            self.audit_log.pop_front();
-        }
         self.audit_log.push_back(entry);
+        if self.audit_log.len() > AuditEntry::KEPT_MAX {
+            let routine: Vec<usize> = (0..self.audit_log.len()).filter(|at| self.is_routine(*at)).collect();
+            self.audit_log.remove(if routine.len() > ROUTINE_RESERVED { routine[0] } else { 0 });
+        }
+    }
+
+    /// Whether the audit entry at this position is autopilot's own, or one that every rolling restart adds.
+    fn is_routine(&self, position: usize) -> bool {
+        let entry = &self.audit_log[position];
+        let lifts_it = |later: &AuditEntry| later.kind == "undrained" && later.server == entry.server;
+        match entry.kind.as_str() {
+            "released" | "transferring" | "transferred" | "drain-done" | "undrained" => true,
+            "draining" => self.audit_log.range(position..).any(lifts_it),
+            _ => entry.actor == Actor::AUTOPILOT.as_str(),
+        }
     }
 
     pub(super) fn audit_log(&self) -> impl Iterator<Item = AuditEntry> {

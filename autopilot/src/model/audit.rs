@@ -40,7 +40,10 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// How many of the latest entries are stored. They are rewritten at every reconciliation, so the number is small.
+    /// How many entries are stored. They are rewritten at every reconciliation, so the number is small.
+    ///
+    /// The last 48 actions of operators always stay. Autopilot's own entries give way to them, and so do those of a
+    /// rolling restart: stop approvals, leadership transfers and lifted drains.
     pub const KEPT_MAX: usize = 64;
 
     /// Returns how long before `now` it happened.
