@@ -289,7 +289,7 @@ pub mod ledger {
     pub use crate::model::{AuditEntry, Ledger, LedgerError};
     pub use crate::ports::StoredLedger;
     #[cfg(feature = "raft")]
-    pub use crate::raft_application::{LedgerStateMachine, ReplicatedLedger};
+    pub use crate::raft_application::{LedgerStateMachine, ReplicatedLedger, SetTagsError};
 }
 
 /// The Raft configuration, and the results of changing it.

@@ -1,13 +1,7 @@
-//! Keeps the ledger in the replicated state, beside the user's own.
-//!
-//! ```text
-//! record       unix_ms:u64le, then the encoded ledger
-//! log entry    extensions "APLEDGR1", with the record as its data
-//! snapshot     "APLEDGR1" length:u64le record, if there is one; then the user's state
-//! checkpoint   the record under the key "APLEDGR1"
-//! ```
+//! Keeps the ledger and the servers' tags in the replicated state, beside the user's own.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the age of a ledger is real time")]
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,25 +10,135 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::core::Entry;
-use raft::{Checkpoint, Configuration, Digester, LogIndex, Raft, SnapshotWriter, StateMachine};
+use raft::{
+    Checkpoint, Configuration, Digester, LogIndex, ProposeError, Raft, ServerId, SnapshotHeader,
+    SnapshotWriter, StateMachine,
+};
 
-use crate::model::Ledger;
+use super::record::{MARKER, Record};
+use crate::model::{Ledger, Metadata};
 use crate::ports::{ApplicationError, StoredLedger};
 
-const MARKER: &[u8] = b"APLEDGR1";
+/// The limit for the id and the tags of one server, which every snapshot and checkpoint repeats.
+const TAG_BYTES_MAX: usize = 4096;
+const NOT_INSTALLED: &str = "the `LedgerStateMachine` of this ledger was not given to `Raft::builder`";
+
+/// Why a server's tags were not set.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetTagsError {
+    /// The tags are too large. Nothing was changed; a retry fails again.
+    #[error("the server's id and tags have {bytes} bytes; the limit is {TAG_BYTES_MAX}")]
+    TooLarge {
+        /// The total length of the id, the keys and the values.
+        bytes: usize,
+    },
+    /// No server has started with this ledger's state machine. Nothing was changed.
+    #[error("{NOT_INSTALLED}")]
+    NotInstalled,
+    /// The command failed, or its outcome is unknown. A retry on the leader is safe.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
 
 /// The ledger that a [`LedgerStateMachine`] holds, for [`RaftApplication::ledger`](crate::RaftApplication::ledger).
 #[derive(Clone, Debug)]
 pub struct ReplicatedLedger {
-    /// With the time at which this server received it.
-    record: Arc<Mutex<Option<(Bytes, Instant)>>>,
+    replica: Arc<Replica>,
+}
+
+/// This server's copy.
+#[derive(Debug, Default)]
+struct Replica {
+    contents: Mutex<Contents>,
     /// Whether a server has started with the state machine.
-    is_installed: Arc<AtomicBool>,
+    is_installed: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Contents {
+    record: Record,
+    /// When this server received the ledger.
+    received_at: Option<Instant>,
+}
+
+impl Replica {
+    fn record(&self) -> Record {
+        self.contents.lock().record.clone()
+    }
+
+    fn apply(&self, entry: &Entry) {
+        let change = Record::decode(entry.data.clone());
+        let mut contents = self.contents.lock();
+        if !change.ledger.is_empty() {
+            contents.received_at = Some(Instant::now());
+        }
+        contents.record.apply(change);
+    }
+
+    fn reset(&self, record: Record) {
+        let received_at = (!record.ledger.is_empty()).then(Instant::now);
+        *self.contents.lock() = Contents { record, received_at };
+    }
+}
+
+impl SnapshotHeader for Replica {
+    fn load(&self, snapshot: &mut dyn Read) -> io::Result<()> {
+        Record::read_header(snapshot).map(|(record, _)| self.reset(record))
+    }
+
+    fn replace(&self, backup: &mut dyn Read) -> io::Result<Vec<u8>> {
+        let (_, prefix) = Record::read_header(backup)?;
+        let mut bytes = Vec::new();
+        self.record().write_snapshot(&mut bytes, |out| out.write_all(&prefix))?;
+        Ok(bytes)
+    }
 }
 
 impl ReplicatedLedger {
+    /// Replaces a server's replicated tags, which become its [`meta`](crate::KnownServer::meta). Call it on the leader,
+    /// and before [adding the server](crate::Autopilot::add_server), so that the promoter never sees it without them.
+    /// The tags of 512 servers are kept: the members, and those that were removed last.
+    ///
+    /// Upgrade every server first. Release 0.1.2 takes the tags for an unreadable ledger.
+    ///
+    /// # Errors
+    /// See [`SetTagsError`]. Dropping the future does not undo the call.
+    pub async fn set_tags(
+        &self,
+        raft: &Raft,
+        server: impl Into<ServerId>,
+        tags: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Result<(), SetTagsError> {
+        let server = server.into();
+        let tags: BTreeMap<String, String> =
+            tags.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        let bytes =
+            tags.iter().fold(server.as_str().len(), |sum, (key, value)| sum + key.len() + value.len());
+        if bytes > TAG_BYTES_MAX {
+            return Err(SetTagsError::TooLarge { bytes });
+        }
+        if !self.replica.is_installed.load(Ordering::Relaxed) {
+            return Err(SetTagsError::NotInstalled);
+        }
+        let mut change = Record::default();
+        change
+            .tags
+            .extend(raft.current_metrics().configuration.all_servers().map(|it| (it.id.clone(), None)));
+        change.tags.push((server, Some(Arc::new(tags))));
+        raft.propose_with(change.encode(), Bytes::from_static(MARKER)).await?;
+        Ok(())
+    }
+
+    pub(super) fn tags(&self, server: &ServerId) -> Option<Metadata> {
+        self.replica.contents.lock().record.tags.iter().find(|(id, _)| id == server)?.1.clone()
+    }
+
     pub(super) fn load(&self) -> Option<StoredLedger> {
-        let (record, received_at) = self.record.lock().clone()?;
+        let (record, received_at) = {
+            let contents = self.replica.contents.lock();
+            (contents.record.ledger.clone(), contents.received_at?)
+        };
         // Autopilot reports a truncated record as an unreadable ledger.
         let (unix_ms, ledger) = record.split_first_chunk().unwrap_or((&[0; 8], &[]));
         let stored_at =
@@ -44,45 +148,37 @@ impl ReplicatedLedger {
 
     /// Proposals keep their order within a term, and fail in another, so an older ledger never overwrites a newer one.
     pub(super) async fn store(&self, raft: &Raft, ledger: &Ledger) -> Result<(), ApplicationError> {
-        if !self.is_installed.load(Ordering::Relaxed) {
-            return Err("the `LedgerStateMachine` of this ledger was not given to `Raft::builder`".into());
+        if !self.replica.is_installed.load(Ordering::Relaxed) {
+            return Err(NOT_INSTALLED.into());
         }
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
         raft.propose_in_term(ledger.term(), record, Bytes::from_static(MARKER)).await?;
         Ok(())
     }
-
-    fn record(&self) -> Option<Bytes> {
-        self.record.lock().as_ref().map(|(record, _)| record.clone())
-    }
-
-    fn set(&self, record: Option<Bytes>) {
-        *self.record.lock() = record.map(|record| (record, Instant::now()));
-    }
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
 ///
 /// The inner state machine sees only its own commands. Existing data opens unchanged, and snapshots keep their format
-/// until the first ledger is stored.
+/// until the first ledger is stored. `Raft::restore` replaces only the inner state.
+///
+/// Make it the outermost wrapper, or forward [`StateMachine::snapshot_header`] as `SessionStateMachine` does.
 #[derive(Debug)]
 pub struct LedgerStateMachine<S> {
     inner: S,
-    ledger: ReplicatedLedger,
+    replica: Arc<Replica>,
     changed_since_checkpoint: bool,
+    /// Whether the server can load the ledger without a restore. An outer wrapper may hide the header from it.
+    is_header_known: bool,
 }
 
 impl<S: StateMachine> LedgerStateMachine<S> {
     /// Returns the state machine for `Raft::builder`, and a handle to its ledger.
     pub fn new(inner: S) -> (Self, ReplicatedLedger) {
-        let ledger = ReplicatedLedger { record: Arc::default(), is_installed: Arc::default() };
-        (Self { inner, ledger: ledger.clone(), changed_since_checkpoint: false }, ledger)
-    }
-
-    fn set(&mut self, record: Option<Bytes>) {
-        self.ledger.set(record);
-        self.changed_since_checkpoint = true;
+        let replica = Arc::<Replica>::default();
+        let ledger = ReplicatedLedger { replica: Arc::clone(&replica) };
+        (Self { inner, replica, changed_since_checkpoint: false, is_header_known: false }, ledger)
     }
 }
 
@@ -95,7 +191,8 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
         let mut responses = Vec::with_capacity(commands.len());
         for run in commands.chunk_by(|a, b| a.extensions != MARKER && b.extensions != MARKER) {
             if run[0].extensions == MARKER {
-                self.set(Some(run[0].data.clone()));
+                self.replica.apply(&run[0]);
+                self.changed_since_checkpoint = true;
                 responses.push(Bytes::new());
             } else {
                 responses.append(&mut self.inner.try_apply(run)?);
@@ -105,44 +202,39 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
-        self.ledger.is_installed.store(true, Ordering::Relaxed);
+        self.replica.is_installed.store(true, Ordering::Relaxed);
         let mut checkpoint = self.inner.load_checkpoint()?;
-        self.ledger.set(checkpoint.as_mut().and_then(|it| it.records.remove(MARKER)?));
+        let record = checkpoint.as_mut().and_then(|it| it.records.remove(MARKER)?).unwrap_or_default();
+        self.replica.reset(Record::decode(record));
         Ok(checkpoint)
     }
 
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut checkpoint = checkpoint.clone();
         if std::mem::take(&mut self.changed_since_checkpoint) {
-            checkpoint.records.insert(Bytes::from_static(MARKER), self.ledger.record());
+            let record = self.replica.record();
+            checkpoint
+                .records
+                .insert(Bytes::from_static(MARKER), (!record.is_empty()).then(|| record.encode()));
         }
         self.inner.commit_checkpoint(&checkpoint)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (record, inner) = (self.ledger.record(), self.inner.snapshot());
-        Box::new(move |out| {
-            if let Some(record) = record {
-                out.write_all(&[MARKER, &(record.len() as u64).to_le_bytes(), &record].concat())?;
-            }
-            inner(out)
-        })
+        let (record, inner) = (self.replica.record(), self.inner.snapshot());
+        Box::new(move |out| record.write_snapshot(out, inner))
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        let start = read_up_to(state, MARKER.len() as u64)?;
-        if start != MARKER {
-            self.set(None);
-            return self.inner.restore(&mut start.as_slice().chain(state));
-        }
-        let mut length = [0; 8];
-        state.read_exact(&mut length)?;
-        let record = read_up_to(state, u64::from_le_bytes(length))?;
-        if record.len() as u64 != u64::from_le_bytes(length) {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot ends within the ledger"));
-        }
-        self.set(Some(record.into()));
-        self.inner.restore(state)
+        let (record, prefix) = Record::read_header(state)?;
+        self.replica.reset(record);
+        self.changed_since_checkpoint = true;
+        self.inner.restore(&mut prefix.as_slice().chain(state))
+    }
+
+    fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
+        self.is_header_known = true;
+        Some(self.replica.clone())
     }
 
     fn digest(&self) -> Option<Digester> {
@@ -150,7 +242,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn needs_restore(&self) -> bool {
-        true
+        !self.is_header_known || self.inner.needs_restore()
     }
 
     fn never_blocks(&self) -> bool {
@@ -160,11 +252,6 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
         self.inner.configuration_committed(index, configuration);
     }
-}
-
-fn read_up_to(from: &mut dyn Read, length: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    from.take(length).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 #[cfg(test)]
@@ -197,24 +284,28 @@ mod tests {
         }
 
         fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-            read_up_to(state, u64::MAX).map(|bytes| self.state = bytes)
+            self.state.clear();
+            state.read_to_end(&mut self.state).map(drop)
         }
     }
 
-    const SNAPSHOT: &[u8] = b"APLEDGR1\x0e\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0ledgerstate";
+    const SNAPSHOT: &[u8] = b"APLEDGR1\x1a\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0autopilot ledger 1state";
 
     #[test]
     fn snapshots_with_and_without_a_ledger_round_trip() {
         let (mut machine, ledger) = LedgerStateMachine::new(Database::default());
         for snapshot in [SNAPSHOT, b"", b"short", b"longer than the marker"] {
             machine.restore(&mut &*snapshot).unwrap();
-            assert_eq!(ledger.load().map(|it| it.ledger), (snapshot == SNAPSHOT).then(|| b"ledger".to_vec()));
+            assert_eq!(
+                ledger.load().map(|it| it.ledger),
+                (snapshot == SNAPSHOT).then(|| b"autopilot ledger 1".to_vec())
+            );
             assert_eq!(machine.inner.state, if snapshot == SNAPSHOT { b"state" } else { snapshot });
             let mut written = Vec::new();
             machine.snapshot()(&mut written).unwrap();
             assert_eq!(written, snapshot);
         }
-        machine.restore(&mut &SNAPSHOT[..20]).unwrap_err();
+        machine.restore(&mut &SNAPSHOT[..41]).unwrap_err();
     }
 
     #[test]
@@ -224,6 +315,6 @@ mod tests {
         machine.commit_checkpoint(&Checkpoint::default()).unwrap();
         let (mut restarted, ledger) = LedgerStateMachine::new(machine.inner);
         assert_eq!(restarted.load_checkpoint().unwrap(), Some(Checkpoint::default()));
-        assert_eq!(ledger.load().unwrap().ledger, b"ledger");
+        assert_eq!(ledger.load().unwrap().ledger, b"autopilot ledger 1");
     }
 }

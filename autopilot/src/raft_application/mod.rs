@@ -1,6 +1,7 @@
 //! A ready-made application for `raft::Raft`.
 
 mod ledger;
+mod record;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,10 +14,16 @@ use parking_lot::Mutex;
 use raft::{Raft, Role, WeakRaft};
 use raft_types::{Server, ServerId, Term, Time};
 
-pub use self::ledger::{LedgerStateMachine, ReplicatedLedger};
-use crate::model::{Config, KnownServer, Ledger, NodeStatus};
+pub use self::ledger::{LedgerStateMachine, ReplicatedLedger, SetTagsError};
+use crate::model::{Config, KnownServer, Ledger, MemberReport, NodeStatus};
 use crate::ports::{ApplicationError, ApplicationIntegration, StoredLedger};
+use crate::promoter::Promoter;
 
+/// A member's incarnation is its start index plus this. A counter or timestamp that an application passes to
+/// `Autopilot::admit` is not comparable with a log index, so it must stay below, where it lifts no tombstone.
+const INCARNATION_MIN: u64 = 1 << 62;
+
+type Source<T> = Box<dyn Fn() -> T + Send + Sync>;
 type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 
 /// An [`ApplicationIntegration`] for a program without gossip or a registry. The known servers are the members of the
@@ -27,7 +34,9 @@ type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 pub struct RaftApplication {
     raft: WeakRaft,
     dead_after: Duration,
-    config: Config,
+    config: Source<Config>,
+    promoter: Option<Source<Arc<dyn Promoter>>>,
+    reports: Source<BTreeMap<ServerId, MemberReport>>,
     tags: Box<Tags>,
     ledger: Option<ReplicatedLedger>,
     /// When the leader of this term first saw each member. The silence of one that never responds counts from then.
@@ -39,18 +48,49 @@ impl RaftApplication {
     /// timeout if that is longer. The application does not keep the server running.
     #[must_use]
     pub fn new(raft: &Raft, dead_after: Duration) -> Self {
-        let (config, tags) = (Config::default(), Box::new(|_: &ServerId| BTreeMap::new()));
-        Self { raft: raft.downgrade(), dead_after, config, tags, ledger: None, first_seen: Mutex::default() }
+        Self {
+            raft: raft.downgrade(),
+            dead_after,
+            config: Box::new(Config::default),
+            promoter: None,
+            reports: Box::new(BTreeMap::new),
+            tags: Box::new(|_| BTreeMap::new()),
+            ledger: None,
+            first_seen: Mutex::default(),
+        }
     }
 
     /// Sets autopilot's configuration.
     #[must_use]
     pub fn config(self, config: Config) -> Self {
-        Self { config, ..self }
+        self.config_from(move || config.clone())
+    }
+
+    /// Sets the source of autopilot's configuration, to change it at run time. It is called in every round, and should
+    /// give the same result on every server.
+    #[must_use]
+    pub fn config_from(self, config: impl Fn() -> Config + Send + Sync + 'static) -> Self {
+        Self { config: Box::new(config), ..self }
+    }
+
+    /// Like [`RaftApplication::config_from`], for the promoter. It takes the place of the builder's.
+    #[must_use]
+    pub fn promoter_from(self, promoter: impl Fn() -> Arc<dyn Promoter> + Send + Sync + 'static) -> Self {
+        Self { promoter: Some(Box::new(promoter)), ..self }
+    }
+
+    /// Sets the source of the [member reports](ApplicationIntegration::member_reports). It is called in every round, so
+    /// collect them in the background.
+    #[must_use]
+    pub fn reports_from(
+        self,
+        reports: impl Fn() -> BTreeMap<ServerId, MemberReport> + Send + Sync + 'static,
+    ) -> Self {
+        Self { reports: Box::new(reports), ..self }
     }
 
     /// Sets the source of each server's [`meta`](KnownServer::meta), for the promoter. It is called in every round, and
-    /// should give the same results on every server.
+    /// should give the same results on every server. A tag from [`ReplicatedLedger::set_tags`] takes precedence.
     #[must_use]
     pub fn tags<T, K: Into<String>, V: Into<String>>(
         self,
@@ -74,6 +114,14 @@ impl RaftApplication {
         Self { ledger: Some(ledger), ..self }
     }
 
+    fn meta(&self, id: &ServerId) -> BTreeMap<String, String> {
+        let mut meta = (self.tags)(id);
+        if let Some(replicated) = self.ledger.as_ref().and_then(|ledger| ledger.tags(id)) {
+            meta.extend(Arc::unwrap_or_clone(replicated));
+        }
+        meta
+    }
+
     fn raft(&self) -> Result<Raft, ApplicationError> {
         Ok(self.raft.upgrade().ok_or("the server has stopped")?)
     }
@@ -82,7 +130,15 @@ impl RaftApplication {
 #[async_trait]
 impl ApplicationIntegration for RaftApplication {
     async fn config(&self) -> Option<Config> {
-        Some(self.config.clone())
+        Some((self.config)())
+    }
+
+    async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
+        self.promoter.as_ref().map(|source| source())
+    }
+
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        (self.reports)()
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
@@ -93,7 +149,10 @@ impl ApplicationIntegration for RaftApplication {
         let earlier = std::mem::take(&mut *first_seen);
         let known = |Server { id, address, .. }: &Server| {
             let mut server = KnownServer::alive(id.clone(), address.clone());
-            server.meta = Arc::new((self.tags)(id));
+            server.meta = Arc::new(self.meta(id));
+            let reported = metrics.peers.get(id).and_then(|peer| peer.start_index);
+            let start_index = if id == raft.id() { Some(metrics.start_index) } else { reported };
+            server.incarnation = start_index.map(|index| INCARNATION_MIN + index.0);
             if metrics.role == Role::Leader && id != raft.id() {
                 let key = (metrics.term, id.clone());
                 let seen = earlier.get(&key).copied().unwrap_or(now);

@@ -1,0 +1,288 @@
+//! The ready-made application and its state machine through restarts, restores and changes of settings.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::health::MemberReport;
+use autopilot::ledger::{AuditEntry, LedgerStateMachine, ReplicatedLedger, SetTagsError};
+use autopilot::{
+    ApplicationIntegration, Autopilot, Cluster, Config, PromoterExt, RaftApplication, StablePromoter,
+    Supervisor, supervise,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft::core::Entry;
+use raft::sessions::SessionStateMachine;
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::transport::MemoryNetwork;
+use raft::{Configuration, Executor, Operation, Raft, SnapshotWriter, StateMachine};
+
+use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, members};
+use crate::support::servers::Servers;
+use crate::support::{id, poll, sleep_secs, wait_until};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The state is the last command.
+#[derive(Clone, Default)]
+struct Note(Arc<Mutex<Vec<u8>>>);
+
+impl StateMachine for Note {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        commands.iter().map(|it| std::mem::replace(&mut *self.0.lock(), it.data.to_vec()).into()).collect()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let note = self.0.lock().clone();
+        Box::new(move |out| note.chunks(3).try_for_each(|chunk| out.write_all(chunk)))
+    }
+
+    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        self.0.lock().clear();
+        state.read_to_end(&mut self.0.lock()).map(drop)
+    }
+}
+
+struct Member {
+    raft: Raft,
+    note: Note,
+    ledger: ReplicatedLedger,
+    supervisor: Supervisor,
+}
+
+/// Servers that keep their logs and snapshots across a restart.
+#[derive(Default)]
+struct Service {
+    config: raft::Config,
+    has_sessions: bool,
+    network: MemoryNetwork,
+    disks: BTreeMap<String, (MemoryLog, MemorySnapshots)>,
+    running: BTreeMap<String, Member>,
+}
+
+impl Service {
+    async fn with_voters(mut self, count: usize) -> Self {
+        for server in members(count, 0) {
+            self.start(server.id.as_str()).await;
+        }
+        self.running["n1"].raft.bootstrap(Configuration::new(members(count, 0))).await.unwrap();
+        self
+    }
+
+    async fn start(&mut self, id: &str) {
+        let note = Note::default();
+        let (machine, ledger) = LedgerStateMachine::new(note.clone());
+        let builder = match self.has_sessions {
+            true => Raft::builder(id, SessionStateMachine::new(machine)),
+            false => Raft::builder(id, machine),
+        };
+        let (log, snapshots) = self.disks.entry(id.to_owned()).or_default().clone();
+        let builder = builder.config(self.config.clone()).executor(Executor::tasks(|_| Duration::ZERO));
+        let builder =
+            builder.log_store(log).snapshots(snapshots).transport(self.network.transport(address(id)));
+        let raft = builder.start().await.unwrap();
+        let application = RaftApplication::new(&raft, 30 * SECOND).ledger(ledger.clone());
+        let autopilot = autopilot_for(raft.clone(), application).update_interval(SECOND / 2);
+        let supervisor = supervise(raft.leadership(), autopilot);
+        self.running.insert(id.to_owned(), Member { raft, note, ledger, supervisor });
+    }
+
+    async fn restart(&mut self, ids: &[&str]) {
+        for id in ids {
+            self.running[*id].raft.shutdown().await;
+        }
+        for id in ids {
+            self.start(id).await;
+        }
+    }
+
+    /// Waits for a leader that has loaded the ledger and finds all servers healthy.
+    async fn leader(&self) -> (&Member, Autopilot) {
+        let found = poll(async || {
+            let (member, autopilot) =
+                self.running.values().find_map(|it| Some((it, it.supervisor.current()?)))?;
+            (autopilot.overrides().await.is_ok() && autopilot.state().healthy).then_some((member, autopilot))
+        });
+        found.await.expect("a server should lead")
+    }
+
+    async fn approve_stop(&self, server: &str) {
+        assert!(self.leader().await.1.safe_to_stop(server).await.unwrap().safe, "{server}");
+    }
+
+    /// Whether any hold remains after several rounds, long before it would expire.
+    async fn keeps_a_hold(&self) -> bool {
+        self.leader().await;
+        sleep_secs(4).await;
+        !self.leader().await.1.overrides().await.unwrap().leaving.is_empty()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_restart_ends_its_hold() {
+    let mut service = Service::default().with_voters(3).await;
+    for server in ["n2", "n2", "n3"] {
+        service.approve_stop(server).await;
+        service.restart(&[server]).await;
+        assert!(!service.keeps_a_hold().await, "{server}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_outlasts_a_network_fault_and_a_failover() {
+    let mut service = Service::default().with_voters(3).await;
+    service.leader().await.1.cordon("n9", "").await.unwrap();
+    service.restart(&["n3"]).await;
+    sleep_secs(1).await;
+    service.approve_stop("n3").await;
+    service.network.isolate(address("n3"));
+    sleep_secs(3).await;
+    service.network.heal();
+    assert!(service.keeps_a_hold().await);
+
+    service.running["n1"].raft.transfer_leadership(Some(id("n2"))).await.unwrap();
+    assert!(service.keeps_a_hold().await);
+    service.restart(&["n3"]).await;
+    assert!(!service.keeps_a_hold().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_removed_on_request_responds_but_stays_out() {
+    let service = Service::default().with_voters(4).await;
+    let (leader, autopilot) = service.leader().await;
+    autopilot.remove_server("n4").await.unwrap();
+    assert_eq!(leader.raft.downgrade().identify(id("n4"), address("n4").into()).await, Ok(true));
+    autopilot.admit("n4", address("n4"), Some(1_800_000_000_000)).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_keeps_overrides_and_tags_although_all_servers_restart() {
+    for has_sessions in [false, true] {
+        let mut service = Service { has_sessions, ..Service::default() }.with_voters(3).await;
+        let (Member { raft, ledger, .. }, autopilot) = service.leader().await;
+        raft.propose("old").await.unwrap();
+        autopilot.pause(3600 * SECOND, "backup").await.unwrap();
+        let (meta, backup) = raft.open_snapshot(raft.snapshot().await.unwrap().last).await.unwrap();
+        raft.propose("new").await.unwrap();
+        autopilot.resume().await.unwrap();
+        autopilot.cordon("n9", "bad disk").await.unwrap();
+        ledger.set_tags(raft, "n2", [("rack", "b")]).await.unwrap();
+
+        raft.restore(meta, backup).await.unwrap();
+        service.restart(&["n1", "n2", "n3"]).await;
+        let (leader, autopilot) = service.leader().await;
+        let overrides = autopilot.overrides().await.unwrap();
+        assert!(overrides.paused.is_none() && overrides.cordoned.contains_key(&id("n9")), "{overrides:?}");
+        assert_eq!(autopilot.state().servers[&id("n2")].meta["rack"], "b");
+        assert_eq!(*leader.note.0.lock(), b"old");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_waits_for_a_change_that_is_being_applied() {
+    let servers = Servers::start(1, 0).await;
+    let (raft, ledger) = (&servers["n1"].raft, &servers["n1"].ledger);
+    raft.propose("ping").await.unwrap();
+    let (meta, backup) = raft.open_snapshot(raft.snapshot().await.unwrap().last).await.unwrap();
+    servers["n1"].delay(Operation::Apply, 2 * SECOND);
+    let restore = async {
+        sleep_secs(1).await;
+        raft.restore(meta, backup).await.unwrap();
+    };
+    tokio::join!(ledger.set_tags(raft, "n1", [("rack", "a")]), restore).0.unwrap();
+    raft.barrier().await.unwrap();
+    let known = RaftApplication::new(raft, SECOND).ledger(ledger.clone()).known_servers().await.unwrap();
+    assert_eq!(known[0].meta["rack"], "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_ledger_is_loaded_without_restore_on_start() {
+    let config = raft::Config { restore_on_start: false, ..raft::Config::default() };
+    let mut service = Service { config, ..Service::default() }.with_voters(1).await;
+    let (leader, autopilot) = service.leader().await;
+    leader.raft.propose("in the snapshot").await.unwrap();
+    autopilot.cordon("n9", "").await.unwrap();
+    leader.supervisor.stop().await;
+    leader.raft.snapshot().await.unwrap();
+
+    service.restart(&["n1"]).await;
+    let (leader, autopilot) = service.leader().await;
+    assert!(autopilot.overrides().await.unwrap().cordoned.contains_key(&id("n9")));
+    assert_eq!(*leader.note.0.lock(), b"");
+}
+
+#[test]
+fn state_that_begins_like_a_header_is_restored() {
+    let note = Note::default();
+    let (mut machine, _) = LedgerStateMachine::new(note.clone());
+    let header = machine.snapshot_header().unwrap();
+    for text in ["APLEDGR", "APLEDGR1", "APLEDGR1 is the first word of this note, and not its last"] {
+        // Written without the wrapper.
+        machine.restore(&mut text.as_bytes()).unwrap();
+        let mut state = text.as_bytes().to_vec();
+        // The second state is the first snapshot, with its header.
+        for _ in 0..2 {
+            let mut snapshot = Vec::new();
+            machine.snapshot()(&mut snapshot).unwrap();
+            machine.restore(&mut snapshot.as_slice()).unwrap();
+            assert_eq!(*note.0.lock(), state);
+
+            let mut rest = snapshot.as_slice();
+            let replaced = header.replace(&mut rest).unwrap();
+            assert_eq!([&replaced, rest].concat(), snapshot);
+            note.0.lock().clone_from(&snapshot);
+            state = snapshot;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_reports_and_tags_change_at_run_time() {
+    let servers = Servers::start(3, 1).await;
+    let (raft, ledger) = (&servers["n1"].raft, &servers["n1"].ledger);
+    let (config, config_receiver) = tokio::sync::watch::channel(Config::default());
+    let (reports, reports_receiver) = tokio::sync::watch::channel(BTreeMap::new());
+    let application = RaftApplication::new(raft, SECOND)
+        .config_from(move || config_receiver.borrow().clone())
+        .reports_from(move || reports_receiver.borrow().clone())
+        .promoter_from(|| Arc::new(StablePromoter.restrict("spot", |it| it.meta["class"] != "spot")))
+        .tags(|_| [("class", "reserved")]);
+    servers["n1"].supervise(application.ledger(ledger.clone()));
+    let autopilot = servers.wait_for("the cluster is healthy", |state| state.healthy).await;
+
+    config.send_modify(|config| config.server_stabilization_time = SECOND);
+    servers.wait_for("the setting applies", |state| state.server_stabilization_time == SECOND).await;
+
+    let refused = ledger.set_tags(raft, "n4", [("class", "x".repeat(5000))]).await;
+    assert!(matches!(refused, Err(SetTagsError::TooLarge { bytes: 5007 })), "{refused:?}");
+    ledger.set_tags(raft, "n4", [("class", "spot")]).await.unwrap();
+    autopilot.add_server("n4", address("n4")).await.unwrap();
+    sleep_secs(5).await;
+    assert_eq!(autopilot.state().voters.len(), 3);
+    ledger.set_tags(raft, "n4", BTreeMap::<String, String>::new()).await.unwrap();
+    wait_until("n4 votes", async || autopilot.state().voters.len() == 4).await;
+
+    reports.send_replace([(id("n3"), MemberReport::not_ready("hung"))].into());
+    servers.wait_for("n3 is unhealthy", |state| !state.servers[&id("n3")].health.healthy).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolling_restarts_leave_actions_in_the_audit_log() {
+    let (cluster, _, builder) = fakes(3, 2);
+    let mut autopilot = builder.start(TERM).await;
+    autopilot.cordon("n5", "").await.unwrap();
+    autopilot.drain("n5", "").await.unwrap();
+    for _ in 0..AuditEntry::KEPT_MAX / 2 {
+        autopilot.drain("n4", "").await.unwrap();
+        assert!(autopilot.safe_to_stop("n4").await.unwrap().safe);
+        autopilot.undrain("n4").await.unwrap();
+        autopilot = fail_over(&cluster, &builder, &autopilot).await;
+    }
+    let audit = autopilot.inherited_audit();
+    let entries: Vec<_> = audit.iter().map(|it| (it.kind.as_str(), it.server.as_str())).collect();
+    assert_eq!(entries.len(), AuditEntry::KEPT_MAX);
+    assert_eq!(entries[..2], [("cordoned", "n5"), ("draining", "n5")]);
+    assert_eq!(entries.last(), Some(&("undrained", "n4")));
+}
