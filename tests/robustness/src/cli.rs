@@ -27,12 +27,15 @@ pub struct Arguments {
     /// Start no run after this time, such as 1h
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     time: Option<Duration>,
-    /// The number of steps of each run
+    /// The maximum number of steps of a run
     #[arg(long, value_name = "N", default_value_t = 7)]
     steps: u16,
     /// Use only these faults, and only clusters with all of these cluster/ labels
     #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
     only: Vec<String>,
+    /// Skip the seeds whose plan has none of these labels
+    #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
+    with: Vec<String>,
     /// Leave out these faults and clusters
     #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
     without: Vec<String>,
@@ -41,11 +44,11 @@ pub struct Arguments {
     without_known_faults: bool,
     /// Run stored plans instead of seeds
     #[arg(long, value_name = "PLAN", num_args = 1..)]
-    #[arg(conflicts_with_all = ["seeds", "start", "time", "steps", "only", "without", "without_known_faults"])]
+    #[arg(conflicts_with_all = ["seeds", "start", "time", "steps", "only", "with", "without", "without_known_faults"])]
     replay: Vec<PathBuf>,
     /// Plant these defects or all, and count the runs until each is found
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', num_args = 0..)]
-    #[arg(conflicts_with_all = ["time", "binary", "application"])]
+    #[arg(conflicts_with_all = ["time", "binary", "application", "library"])]
     defects: Option<Vec<String>>,
     /// The number of failed runs to shrink [default: 1, or 0 with --replay]
     #[arg(long, value_name = "N")]
@@ -53,7 +56,7 @@ pub struct Arguments {
     /// The number of clusters at a time [default: four per core, at most 16]
     #[arg(long, value_name = "N")]
     jobs: Option<NonZero<usize>>,
-    /// The autopilot binary; without --application, only the agent is tested [default: this checkout's]
+    /// The autopilot binary; other programs are then tested only if named too [default: this checkout's]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
     /// The autopilot binary of the previous release, for upgrades and rollbacks
@@ -62,6 +65,9 @@ pub struct Arguments {
     /// A build of robustness-application [default: this checkout's]
     #[arg(long, value_name = "PATH")]
     application: Option<PathBuf>,
+    /// A build of robustness-library [default: this checkout's]
+    #[arg(long, value_name = "PATH")]
+    library: Option<PathBuf>,
     /// A new or empty directory for the runs [default: a new one in target/robustness]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -110,6 +116,7 @@ impl Arguments {
                 .application
                 .clone()
                 .unwrap_or_else(|| search.with_file_name("robustness-application")),
+            library: self.library.clone().unwrap_or_else(|| search.with_file_name("robustness-library")),
             agent: self.binary.clone().unwrap_or_else(|| search.with_file_name("autopilot")),
             previous: self.previous.clone(),
             porcupine: Some(search.with_file_name("porcupine")).filter(|path| path.exists()),
@@ -133,12 +140,17 @@ impl Arguments {
         let known = include_str!("../known-faults.txt").lines().filter(|_| self.without_known_faults);
         let known =
             known.filter_map(|line| line.split('#').next()?.split_whitespace().next()).map(str::to_owned);
-        let without = self.without.iter().cloned().chain(known).collect();
-        // Otherwise half of the runs would test this checkout instead of that binary.
-        let program =
-            (self.binary.is_some() && self.application.is_none()).then(|| "cluster/agent".to_owned());
-        let only = self.only.iter().cloned().chain(program).collect();
-        let selection = Selection { only, without, has_previous: self.previous.is_some() };
+        // Otherwise most runs would test this checkout instead of that binary.
+        let programs =
+            [("typed", &self.application), ("durable", &self.application), ("library", &self.library)];
+        let unnamed = programs.iter().filter(|(_, path)| self.binary.is_some() && path.is_none());
+        let unnamed = unnamed.map(|(name, _)| format!("cluster/{name}"));
+        let selection = Selection {
+            only: self.only.clone(),
+            with: self.with.clone(),
+            without: self.without.iter().cloned().chain(known).chain(unnamed).collect(),
+            has_previous: self.previous.is_some(),
+        };
         let generator = Generator::new(&selection, self.steps.into())?;
         let (start, time, started) =
             (u64::from(self.start.unwrap_or_else(rand::random)), self.time, Instant::now());
@@ -147,10 +159,9 @@ impl Arguments {
             (None, Some(_)) => defects::RUNS_MAX,
             (None, None) => jobs,
         };
-        let seeds = (start..).take(self.seeds.map_or(count, NonZero::get));
-        let seeds =
-            seeds.take_while(move |seed| *seed == start || time.is_none_or(|time| started.elapsed() < time));
-        Ok(Box::new(seeds.map(move |seed| (format!("seed-{seed}"), generator.plan(seed)))))
+        let runs = 0..self.seeds.map_or(count, NonZero::get);
+        let runs = runs.take_while(move |run| *run == 0 || time.is_none_or(|time| started.elapsed() < time));
+        Ok(Box::new(runs.zip(generator.plans(start)).map(|(_, (seed, plan))| (format!("seed-{seed}"), plan))))
     }
 
     fn stored(&self) -> Result<Plans> {
@@ -174,8 +185,12 @@ impl Arguments {
     }
 
     fn replay_command(&self) -> String {
-        let flags =
-            [("binary", &self.binary), ("previous", &self.previous), ("application", &self.application)];
+        let flags = [
+            ("binary", &self.binary),
+            ("previous", &self.previous),
+            ("application", &self.application),
+            ("library", &self.library),
+        ];
         let flags =
             flags.iter().filter_map(|(flag, path)| Some(format!(" --{flag} {}", quote(path.as_ref()?))));
         format!("tests/robustness/run{} --replay", String::from_iter(flags))

@@ -18,6 +18,8 @@ pub struct Programs {
     pub search: PathBuf,
     /// This package's `robustness-application`.
     pub application: PathBuf,
+    /// This package's `robustness-library`.
+    pub library: PathBuf,
     /// The `autopilot` binary under test.
     pub agent: PathBuf,
     /// That of the previous release.
@@ -69,10 +71,10 @@ impl Launcher {
         run_tool(isolated().args(["sh", "-ec", tools])).context(
             "the search needs namespaces, TUN and loop devices, a C compiler, iproute2, e2fsprogs and xfsprogs",
         )?;
-        for program in [&programs.agent, &programs.application].into_iter().chain(&programs.previous) {
+        let agents = [&programs.agent].into_iter().chain(&programs.previous).map(|it| (it, "force-leave"));
+        let others = [(&programs.application, "--bootstrap-expect"), (&programs.library, "RaftApplication")];
+        for (program, expected) in agents.chain(others) {
             let help = run_tool(Command::new(std::path::absolute(program)?).arg("--help"))?;
-            let expected =
-                if *program == programs.application { "--bootstrap-expect" } else { "force-leave" };
             ensure!(help.contains(expected), "{} is not the expected program", program.display());
         }
         ensure!(
@@ -87,6 +89,7 @@ impl Launcher {
         for (name, source) in [
             ("robustness", Some(&programs.search)),
             ("application", Some(&programs.application)),
+            ("library", Some(&programs.library)),
             ("autopilot", Some(&programs.agent)),
             ("previous", programs.previous.as_ref()),
             ("porcupine", programs.porcupine.as_ref()),

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use autopilot_node::Replicated;
 use serde::{Deserialize, Serialize};
 
 /// The search injects a fault by creating a file of that name in this directory.
@@ -97,14 +96,5 @@ impl State {
         if fs::remove_file(FAULTS.join("reorder")).is_ok() {
             self.meta.sentinel.sort_by(|a, b| b.cmp(a));
         }
-    }
-}
-
-impl Replicated for State {
-    type Command = Command;
-    type Response = bool;
-
-    fn apply(&mut self, command: Command) -> bool {
-        self.execute(command).is_some()
     }
 }

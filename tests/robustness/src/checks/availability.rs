@@ -40,8 +40,7 @@ pub(super) fn check(cluster: &Cluster) {
         let message =
             format!("no write committed for {limit} s, although {names} work and are connected; {error}");
         journal.violation("availability/outage", message);
-    } else if commit > truth.onset.max(truth.gray) + 5.0 && cluster.servers.iter().all(|it| !it.is_stopping())
-    {
+    } else if commit > truth.onset.max(truth.gray) + 5.0 {
         // The voters are the product's choice, so it must not pass by choosing ones that do not work.
         let message =
             format!("writes committed after the last fault began, and then stopped; {}", roles.describe());

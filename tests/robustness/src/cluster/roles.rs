@@ -53,6 +53,10 @@ impl Roles {
         self.among(&self.latest.nonvoters)
     }
 
+    pub(crate) fn is_member(&self, server: usize) -> bool {
+        self.voters().contains(&server) || self.nonvoters().contains(&server)
+    }
+
     /// Returns whether a member no longer exists.
     pub(crate) fn has_destroyed_member(&self) -> bool {
         self.latest.voters.iter().chain(&self.latest.nonvoters).any(|id| self.index(id).is_none())

@@ -19,7 +19,7 @@ use crate::plan::Release;
 const USER: &str = "65534";
 /// As in the package's systemd unit.
 const RESTART_DELAY: Seconds = 2.0;
-/// The time after which the supervisor follows SIGTERM with SIGKILL.
+/// The time after which the supervisor follows SIGTERM with SIGKILL, besides `shutdown_wait`.
 const STOP_TIMEOUT: Seconds = 20.0;
 
 pub(crate) struct Server {
@@ -110,8 +110,8 @@ impl Server {
     }
 
     /// Returns the status of a process that has exited although the run did not stop it.
-    pub(super) fn reap(&mut self, now: Seconds) -> Option<ExitStatus> {
-        if self.stopping_since.is_some_and(|since| now > since + STOP_TIMEOUT) {
+    pub(super) fn reap(&mut self, now: Seconds, shutdown_wait: Seconds) -> Option<ExitStatus> {
+        if self.stopping_since.is_some_and(|since| now > since + shutdown_wait + STOP_TIMEOUT) {
             self.kill();
         }
         let status = self.process.as_mut()?.try_wait().ok()??;

@@ -11,6 +11,7 @@ use live_tests::faults::disk::Disk;
 use live_tests::faults::network::Network;
 use live_tests::faults::run_tool;
 use live_tests::http::Access;
+use serde_json::json;
 
 use super::server::{Server, grant, unprivileged};
 use crate::journal::Seconds;
@@ -19,7 +20,9 @@ use crate::plan::{BackupVolume, Policy, Program, Release, Shape};
 pub(crate) const BACKUP_INTERVAL: Seconds = 5.0;
 pub(crate) const ZONES: usize = 3;
 /// The largest cluster, and one added server.
-pub(crate) const SERVERS_MAX: usize = 8;
+pub(crate) const SERVERS_MAX: usize = 10;
+/// The number of replacements before an address is used again.
+pub(super) const SPARE_HOSTS: usize = 5;
 
 pub(crate) struct Site {
     /// A tmpfs that only this run sees.
@@ -43,8 +46,8 @@ impl Site {
         let source = format!("/proc/{}/fd/{}", std::process::id(), programs.as_raw_fd());
         run_tool(Command::new("mount").args(["--no-canonicalize", "--bind", &source]).arg(root.join("bin")))?;
         let mut site = Self {
-            // One more host for an added server, and one for a replacement.
-            network: Network::create(shape.servers() + 2)?,
+            // One more host for an added server.
+            network: Network::create(shape.servers() + 1 + SPARE_HOSTS)?,
             backup_volume: None,
             access: Access::default(),
             shape: shape.clone(),
@@ -107,20 +110,51 @@ impl Site {
         text
     }
 
-    pub(super) fn server_command(&self, index: usize, host: usize, server: &Server) -> Command {
+    pub(super) fn server_command(
+        &self,
+        index: usize,
+        host: impl Fn(usize) -> usize,
+        server: &Server,
+    ) -> Command {
         let (shape, name) = (&self.shape, &server.name);
-        let mut command = unprivileged(&self.network.namespace(host));
+        let mut command = unprivileged(&self.network.namespace(host(index)));
         match (shape.program, server.release) {
             (Program::Agent, Release::Current) => command.args(["bin/autopilot", "agent"]),
             (Program::Agent, Release::Previous) => command.args(["bin/previous", "agent"]),
             (Program::Typed, _) => command.arg("bin/application"),
             (Program::Durable, _) => command.arg("bin/application").env("DURABLE", "1"),
+            (Program::Library, _) => command.args(["bin/library", "serve"]),
         };
-        command.current_dir(&self.root).arg("--config").arg(server.control.join("agent.toml"));
-        command.args(["--node-name", name, "--bind", &Network::address(host).to_string()]);
+        command.current_dir(&self.root);
+        command.args(["--node-name", name, "--bind", &Network::address(host(index)).to_string()]);
         command.arg("--data-dir").arg(server.data());
-        command.args((0..shape.servers()).map(|peer| format!("--join={}", Network::address(peer))));
+        command.args((0..shape.servers()).map(|peer| format!("--join={}", Network::address(host(peer)))));
         command.args(server.bootstraps.then(|| format!("--bootstrap-expect={}", shape.voters)));
+        if shape.program == Program::Library {
+            self.add_library_flags(&mut command);
+        } else {
+            self.add_node_flags(&mut command, index, server);
+        }
+        command.args(shape.flags.get(name).into_iter().flatten());
+        command
+    }
+
+    fn add_library_flags(&self, command: &mut Command) {
+        let shape = &self.shape;
+        let policies = match shape.policy {
+            Policy::AllVote | Policy::ReadReplicas => json!({}),
+            Policy::TargetVoters => json!({"target": shape.voters}),
+            Policy::Spread => json!({"target": shape.voters, "spread": {"levels": ["zone"]}}),
+            Policy::RedundancyZones => json!({"zones": {"tag": "zone"}}),
+        };
+        command.args([format!("--policies={policies}"), format!("--min-quorum={}", shape.min_quorum)]);
+        command.args(shape.zones.then(|| format!("--zones={ZONES}")));
+    }
+
+    fn add_node_flags(&self, command: &mut Command, index: usize, server: &Server) {
+        let (shape, name) = (&self.shape, &server.name);
+        command.arg("--config").arg(server.control.join("agent.toml"));
+        command.args(shape.shutdown_wait.then(|| format!("--shutdown-wait={}s", shape.shutdown_wait_s())));
         command.args(shape.zones.then(|| format!("--zone=zone-{}", index % ZONES + 1)));
         command.args(
             (shape.policy == Policy::ReadReplicas && index >= shape.voters).then_some("--read-replica"),
@@ -129,8 +163,6 @@ impl Site {
             command.args(["--node-id", name, "--tls-ca=ca.pem"]);
             command.args([format!("--tls-cert={name}.pem"), format!("--tls-key={name}-key.pem")]);
         }
-        command.args(shape.flags.get(name).into_iter().flatten());
-        command
     }
 
     /// Returns a shell in which `autopilot` talks to the server on this host.

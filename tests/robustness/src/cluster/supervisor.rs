@@ -1,5 +1,6 @@
 //! Keeps the servers, their disks and their network in the condition that the current faults describe.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use nix::sys::signal::Signal;
 
 use super::roles::Roles;
 use super::server::{Server, grant};
-use super::site::Site;
+use super::site::{SPARE_HOSTS, Site};
 use super::truth::{Fault, Integrity, ServerTruth, Truth};
 use crate::journal::{Journal, Seconds};
 use crate::label::label;
-use crate::plan::{Action, ApplyFault, BackupFault, DiskFault, ProcessFault, Release, Shape};
+use crate::plan::{Action, Address, ApplyFault, BackupFault, DiskFault, ProcessFault, Release, Shape};
 use crate::workload::{self, Workload};
 
 pub(crate) struct Cluster {
@@ -28,8 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) truth: Truth,
     pub(crate) faults: Vec<Fault>,
     replacements: u32,
-    /// A host of the network that no server uses.
-    spare_host: usize,
+    /// The hosts of the network that no server uses, the longest unused first.
+    spare_hosts: VecDeque<usize>,
 }
 
 impl Cluster {
@@ -50,7 +51,7 @@ impl Cluster {
             truth: Truth::default(),
             faults: Vec::new(),
             replacements: 0,
-            spare_host: shape.servers() + 1,
+            spare_hosts: (shape.servers() + 1..).take(SPARE_HOSTS).collect(),
         };
         cluster.push(first)?;
         (1..shape.voters).try_for_each(|_| cluster.add())?;
@@ -87,11 +88,12 @@ impl Cluster {
         self.apply_faults()
     }
 
-    /// Destroys a server, and sets up an empty one in its zone, at another address.
-    pub(crate) fn replace_elsewhere(&mut self, index: usize) -> Result<()> {
-        let vacated = self.workload.host(index);
-        self.workload.moved.lock().insert(index, self.spare_host);
-        self.spare_host = vacated;
+    /// Destroys a server, and sets up an empty one in its zone.
+    pub(crate) fn replace_at(&mut self, address: Address, index: usize) -> Result<()> {
+        if address == Address::New {
+            self.spare_hosts.push_back(self.workload.host(index));
+            self.workload.moved.lock().insert(index, self.spare_hosts.pop_front().expect("a spare host"));
+        }
         self.replace(index)
     }
 
@@ -255,7 +257,7 @@ impl Cluster {
     pub(crate) fn supervise(&mut self) -> Result<()> {
         let now = self.now();
         for index in self.all() {
-            if let Some(status) = self.servers[index].reap(now) {
+            if let Some(status) = self.servers[index].reap(now, self.shape.shutdown_wait_s().into()) {
                 let server = &self.servers[index];
                 if status.success() {
                     self.journal.note(format_args!("{} stopped", server.name));
@@ -272,7 +274,7 @@ impl Cluster {
             if self.servers[index].is_due(now) && !self.has(index, |fault| fault.action.keeps_down()) {
                 *self.workload.records.lock().starts.entry(index).or_default() += 1;
                 let command =
-                    self.site.server_command(index, self.workload.host(index), &self.servers[index]);
+                    self.site.server_command(index, |it| self.workload.host(it), &self.servers[index]);
                 self.servers[index].start(command, now)?;
             }
             let [paused, little_cpu, few_files] =
@@ -315,6 +317,10 @@ impl Cluster {
     fn update_truth(&mut self) {
         let now = self.now();
         self.truth.observe_links(&self.rules(), now);
+        // A server that waits before it stops becomes a fault only when it exits.
+        if self.servers.iter().any(Server::is_stopping) {
+            (self.truth.onset, self.truth.changed) = (now, now);
+        }
         for fault in &self.faults {
             self.truth.faulty = now;
             if !fault.action.keeps_down() {

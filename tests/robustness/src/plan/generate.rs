@@ -14,13 +14,15 @@ use rand::{RngExt, SeedableRng};
 use super::Plan;
 use super::shape::{Age, BackupVolume, Policy, Program, Release, Shape};
 use super::step::{
-    Action, ApplyFault, BackupFault, Command, Damage, DiskFault, Links, Load, MachineChange, Manner, Moment,
-    ProcessFault, Routine, Step, Target, Unit,
+    Absence, Action, Address, ApplyFault, BackupFault, Command, Damage, Departure, DiskFault, Links, Load,
+    MachineChange, Manner, Moment, ProcessFault, Routine, Step, Target, Unit,
 };
 use crate::label::{matches, prefix};
 
 /// Longer than any time that the manual promises for a recovery.
 const LASTING_S: u32 = 75;
+/// The number of plans among which a label of [`Selection::with`] must occur.
+const SAMPLE: u64 = 500;
 /// Most go to the leader or to a majority, because a cluster hardly notices a fault of one follower.
 const TARGETS: [(Target, u32); 10] = {
     use Target::{All, Follower, Followers, Leader, Majority, Minority, Nonvoter, Other, Same, Zone};
@@ -43,6 +45,8 @@ const TARGETS: [(Target, u32); 10] = {
 pub struct Selection {
     /// Every cluster has all of the `cluster/` labels, and every step one of the others, if there are any.
     pub only: Vec<String>,
+    /// Seeds are skipped unless their cluster or a step has one of these, if there are any.
+    pub with: Vec<String>,
     /// No cluster or step has one of these.
     pub without: Vec<String>,
     /// Whether a previous release is available.
@@ -64,7 +68,7 @@ impl Generator {
     /// If a prefix matches no label, or no plan could have it.
     pub fn new(selection: &Selection, steps: usize) -> Result<Self> {
         let known = Self::labels();
-        for prefix in selection.only.iter().chain(&selection.without) {
+        for prefix in selection.only.iter().chain(&selection.with).chain(&selection.without) {
             ensure!(
                 known.iter().any(|label| matches(label, prefix)),
                 "unknown label {prefix:?}; see --labels"
@@ -93,6 +97,12 @@ impl Generator {
             let applies = actions.iter().any(|action| shapes.iter().any(|shape| action.applies_to(shape)));
             ensure!(applies, "{prefix} applies to none of the selected clusters{hint}");
         }
+        for prefix in &selection.with {
+            ensure!(
+                (0..SAMPLE).any(|seed| generator.plan(seed).has(prefix)),
+                "none of {SAMPLE} selected plans has {prefix}; for a rare label, use --only"
+            );
+        }
         Ok(generator)
     }
 
@@ -104,9 +114,15 @@ impl Generator {
         shapes.flat_map(|shape| shape.labels()).chain(all_actions().into_iter().map(Action::label)).collect()
     }
 
-    /// Returns the plan of a seed.
-    #[must_use]
-    pub fn plan(&self, seed: u64) -> Plan {
+    /// Returns the selected seeds from `start` on, with their plans.
+    pub fn plans(self, start: u64) -> impl Iterator<Item = (u64, Plan)> {
+        (start..).filter_map(move |seed| {
+            let (plan, with) = (self.plan(seed), &self.selection.with);
+            (with.is_empty() || with.iter().any(|prefix| plan.has(prefix))).then_some((seed, plan))
+        })
+    }
+
+    fn plan(&self, seed: u64) -> Plan {
         let random = &mut Random::seed_from_u64(seed);
         // The constructor has seen such a cluster.
         let cluster = loop {
@@ -116,6 +132,10 @@ impl Generator {
         };
         let mut actions = self.actions.clone();
         actions.retain(|action| action.applies_to(&cluster));
+        if cluster.program == Program::Library {
+            // Without gossip, a server's return depends on autopilot alone, so absences count twice.
+            actions.extend(actions.clone().into_iter().filter(|it| matches(&it.label(), "routine/absence")));
+        }
         let mut steps = routines(&actions, random);
         let (mut classes, mut unused) = (Vec::new(), actions.clone());
         unused.retain(|action| is_fault(action) && !is_routine(action));
@@ -143,7 +163,8 @@ impl Generator {
         let labels = shape.labels();
         let has = |prefix: &String| labels.iter().any(|label| matches(label, prefix));
         shape.validate().is_ok()
-            // Larger states would starve the other runs.
+            // Larger clusters and states would starve the other runs.
+            && (shape.servers() <= 7 || (shape.state_mb == 0 && shape.age != Age::Compacted))
             && (shape.state_mb < 100 || (shape.servers() == 3 && shape.program == Program::Agent && shape.backups.is_none()))
             && (shape.sync_ms + shape.round_trip_ms == 0 || (shape.state_mb == 0 && shape.age != Age::Compacted))
             && self.selection.only.iter().filter(|prefix| matches(prefix, "cluster")).all(has)
@@ -161,7 +182,7 @@ const fn is_routine(action: &Action) -> bool {
 }
 
 /// Draws the first steps: routines, half of which begin during or just after a short failure. They precede the other
-/// faults, after which a refusal could be right, and are too few to spend the removal budget.
+/// faults, after which a refusal could be right.
 fn routines(actions: &[Action], random: &mut Random) -> Vec<Step> {
     let routines = Vec::from_iter(actions.iter().copied().filter(is_routine));
     let failures = [
@@ -217,25 +238,36 @@ fn any_group(actions: &[Action], parts: usize, random: &mut Random) -> Vec<Actio
 
 fn shape(random: &mut Random, has_previous: bool) -> Shape {
     use Policy::{AllVote, ReadReplicas, RedundancyZones, Spread, TargetVoters};
-    let program = weighted(&[(Program::Agent, 2), (Program::Typed, 1), (Program::Durable, 1)], random);
-    let is_agent = program == Program::Agent;
+    let program = weighted(
+        &[(Program::Agent, 2), (Program::Typed, 1), (Program::Durable, 1), (Program::Library, 1)],
+        random,
+    );
+    let (is_agent, is_node) = (program == Program::Agent, program != Program::Library);
     let nonvoters = weighted(&[(0, 5), (1, 5), (2, 1), (3, 1)], random);
     let policy = weighted(&[(TargetVoters, 3), (Spread, 1), (RedundancyZones, 2), (ReadReplicas, 1)], random);
     let backups = (pick(&[BackupVolume::Shared, BackupVolume::DataDisk], random), pick(&[3, 30], random));
     let release = pick(&[Release::Current, Release::Previous], random);
+    let release = (random.random_ratio(1, 3) && is_agent && has_previous).then_some(release);
+    let ages: &[Age] = if is_node {
+        &[Age::Fresh, Age::Snapshotted, Age::Restored, Age::Compacted]
+    } else {
+        &[Age::Fresh, Age::Fresh, Age::Compacted]
+    };
     Shape {
         program,
-        voters: weighted(&[(3, 12), (4, 1), (5, 4), (7, 1)], random),
+        voters: weighted(&[(3, 12), (4, 1), (5, 4), (7, 1), (9, 1)], random),
         nonvoters,
         policy: if nonvoters == 0 { AllVote } else { policy },
+        min_quorum: if random.random_ratio(1, 4) && release.is_none() { 3 } else { 0 },
+        shutdown_wait: random.random() && is_node && release.is_none(),
         zones: random.random(),
-        tls: random.random_ratio(1, 3),
-        tokens: random.random_ratio(1, 3),
-        backups: random.random_ratio(1, 3).then_some(backups),
+        tls: random.random_ratio(1, 3) && is_node,
+        tokens: random.random_ratio(1, 3) && is_node,
+        backups: (random.random_ratio(1, 3) && is_node).then_some(backups),
         locks: random.random() && is_agent,
         state_mb: weighted(&[(0, 15), (8, 2), (40, 1), (200, 2)], random),
-        age: pick(&[Age::Fresh, Age::Snapshotted, Age::Restored, Age::Compacted], random),
-        release: (random.random_ratio(1, 3) && is_agent && has_previous).then_some(release),
+        age: pick(ages, random),
+        release,
         sync_ms: weighted(&[(0, 14), (150, 1), (600, 1)], random),
         round_trip_ms: weighted(&[(0, 14), (80, 1), (250, 1)], random),
         flags: BTreeMap::new(),
@@ -281,9 +313,13 @@ fn follow_up(fault: &mut Step, actions: &[Action], random: &mut Random) -> Optio
 fn all_actions() -> Vec<Action> {
     use {Command::*, Damage::*, Links::*, MachineChange::*, Manner::*};
     let mut all = Vec::new();
+    // Few clusters allow a refresh or a scale-in, so those weigh more.
     for (routine, weight) in [
         (Routine::Replace, 3), (Routine::ForceLeave, 1), (Routine::Leave, 1),
-        (Routine::Drain, 3), (Routine::SafeToStop, 2), (Routine::RollingRestart, 2),
+        (Routine::Drain, 3), (Routine::SafeToStop, 2), (Routine::RollingRestart, 2), (Routine::ReuseAddress, 2),
+        (Routine::Refresh(Address::Same), 4), (Routine::Refresh(Address::New), 3),
+        (Routine::ScaleIn(Departure::Stop), 12), (Routine::ScaleIn(Departure::Leave), 2),
+        (Routine::Absence(Absence::Reboot), 1), (Routine::Absence(Absence::Partition), 1), (Routine::Absence(Absence::Drained), 1),
     ] {
         all.extend(std::iter::repeat_n(Action::Routine(routine), weight));
     }
@@ -325,7 +361,10 @@ mod tests {
 
     fn generator(only: &[&str], without: &[&str]) -> Result<Generator> {
         let owned = |labels: &[&str]| labels.iter().map(|label| (*label).to_owned()).collect();
-        Generator::new(&Selection { only: owned(only), without: owned(without), has_previous: true }, 6)
+        Generator::new(
+            &Selection { only: owned(only), with: Vec::new(), without: owned(without), has_previous: true },
+            6,
+        )
     }
 
     #[test]
@@ -351,27 +390,38 @@ mod tests {
     }
 
     #[test]
+    fn with_skips_seeds_and_keeps_their_plans() {
+        let with = vec!["routine/scale-in".to_owned(), "cluster/library".to_owned()];
+        let selection = Selection { with, has_previous: true, ..Selection::default() };
+        let expected = generator(&[], &[]).unwrap().plans(0).filter(|(_, plan)| {
+            plan.cluster.program == Program::Library
+                || plan.steps.iter().any(|step| matches!(step.action, Action::Routine(Routine::ScaleIn(_))))
+        });
+        assert!(Generator::new(&selection, 6).unwrap().plans(0).take(12).eq(expected.take(12)));
+        assert!(Generator::new(&Selection { only: vec!["disk".to_owned()], ..selection }, 6).is_err());
+    }
+
+    #[test]
     fn most_plans_replace_or_maintain_a_voter_and_have_other_faults_too() {
         let generator = generator(&[], &[]).unwrap();
-        let plans = Vec::from_iter((0..200).map(|seed| generator.plan(seed)).map(|plan| {
-            let steps = plan.steps.iter().map(|step| step.action.label());
-            Vec::from_iter(steps.chain(plan.cluster.labels()))
-        }));
+        let plans = Vec::from_iter((0..1000).map(|seed| generator.plan(seed)));
         let percent = |labels: &[&str]| {
-            let has_all = |all: &&Vec<String>| {
-                labels.iter().all(|prefix| all.iter().any(|label| matches(label, prefix)))
-            };
-            100 * plans.iter().filter(has_all).count() / plans.len()
+            let has_all = |plan: &&Plan| labels.iter().all(|prefix| plan.has(prefix));
+            (100 * plans.iter().filter(has_all).count() + plans.len() / 2) / plans.len()
         };
         for (labels, least) in [
             (&["routine"][..], 80),
-            (&["routine/replace"], 25),
-            (&["routine/drain"], 25),
-            (&["routine/safe-to-stop"], 15),
-            (&["routine/rolling-restart"], 15),
-            (&["routine/leave"], 7),
-            (&["routine/force-leave"], 7),
-            (&["routine/replace", "cluster/all-vote"], 10),
+            (&["routine/replace"], 18),
+            (&["routine/drain"], 14),
+            (&["routine/safe-to-stop"], 12),
+            (&["routine/rolling-restart"], 8),
+            (&["routine/leave"], 3),
+            (&["routine/force-leave"], 3),
+            (&["routine/refresh"], 7),
+            (&["routine/scale-in"], 5),
+            (&["routine/reuse-address", "cluster/min-quorum"], 2),
+            (&["routine/absence", "cluster/library"], 6),
+            (&["routine/replace", "cluster/all-vote"], 8),
             (&["routine/replace", "cluster/target-voters"], 1),
             (&["routine/replace", "cluster/spread"], 1),
             (&["routine/replace", "cluster/redundancy-zones"], 1),

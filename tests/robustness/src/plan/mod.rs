@@ -7,6 +7,7 @@ mod step;
 use live_tests::faults::network::Effect;
 use serde::{Deserialize, Serialize};
 
+use crate::label::matches;
 pub use generate::{Generator, Selection};
 pub use shape::*;
 pub use step::*;
@@ -43,6 +44,12 @@ impl Plan {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the cluster or a step has a label with this prefix.
+    fn has(&self, prefix: &str) -> bool {
+        let steps = self.steps.iter().map(|step| step.action.label());
+        steps.chain(self.cluster.labels()).any(|label| matches(&label, prefix))
     }
 
     /// Returns JSON with one step per line.

@@ -15,6 +15,9 @@ pub struct Shape {
     pub voters: usize,
     pub nonvoters: usize,
     pub policy: Policy,
+    pub min_quorum: usize,
+    /// Whether a server that gets SIGTERM waits until it is safe to stop.
+    pub shutdown_wait: bool,
     /// Whether the servers are assigned to three zones in turn.
     pub zones: bool,
     /// TLS, with gossip encryption.
@@ -47,6 +50,8 @@ pub enum Program {
     Typed,
     /// An application with its state on disk.
     Durable,
+    /// Plain `raft` with `RaftApplication`, without the node.
+    Library,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,10 +100,15 @@ impl Shape {
         self.voters + self.nonvoters
     }
 
+    /// Returns the setting `shutdown_wait`: the manual's 30 s, and time for the syncs and round trips of the changes.
+    pub(crate) const fn shutdown_wait_s(&self) -> u32 {
+        if self.shutdown_wait { 30 + (self.sync_ms + self.round_trip_ms) / 10 } else { 0 }
+    }
+
     pub(crate) fn validate(&self) -> anyhow::Result<()> {
         ensure!(
-            self.voters >= 3 && self.servers() <= 7,
-            "a cluster has 3 to 7 servers, and at least 3 voters"
+            self.voters >= 3 && self.servers() <= 9,
+            "a cluster has 3 to 9 servers, and at least 3 voters"
         );
         ensure!(self.program == Program::Agent || !self.locks, "only the agent has locks");
         ensure!(
@@ -108,6 +118,17 @@ impl Shape {
         ensure!(
             self.release.is_none() || self.backups.is_none(),
             "a previous release may lack scheduled backups"
+        );
+        ensure!(self.min_quorum <= self.voters, "min_quorum exceeds the voters");
+        let needs_node = self.tls
+            || self.tokens
+            || self.shutdown_wait
+            || self.backups.is_some()
+            || self.policy == Policy::ReadReplicas
+            || matches!(self.age, Age::Snapshotted | Age::Restored);
+        ensure!(
+            self.program != Program::Library || !needs_node,
+            "the library program has no TLS, tokens, shutdown_wait, backups, requested snapshots or read replicas"
         );
         let fits = match self.policy {
             Policy::AllVote => self.nonvoters == 0,
@@ -127,6 +148,8 @@ impl Shape {
         labels.extend(self.release.map(|release| format!("release/{}", label(&release))));
         let features = [
             (self.nonvoters > 0, "nonvoters"),
+            (self.min_quorum > 0, "min-quorum"),
+            (self.shutdown_wait, "shutdown-wait"),
             (self.zones, "zones"),
             (self.tls, "tls"),
             (self.tokens, "tokens"),

@@ -5,7 +5,7 @@ use std::fmt;
 use live_tests::faults::network::{Effect, Port};
 use serde::{Deserialize, Serialize};
 
-use super::shape::{BackupVolume, Program, Shape};
+use super::shape::{BackupVolume, Program, Release, Shape};
 use crate::label::label;
 
 /// One action on some servers. Faults overlap when a step begins before the previous one ends.
@@ -89,6 +89,40 @@ pub enum Routine {
     /// Reboots together all voters that `safe-to-stop` approves.
     SafeToStop,
     RollingRestart,
+    /// Destroys a server, and starts one with a new id at its address.
+    ReuseAddress,
+    /// Replaces all servers in turn, each after SIGTERM.
+    Refresh(Address),
+    /// Takes away all servers but three at once, and then starts as many new ones.
+    ScaleIn(Departure),
+    /// Keeps a server away for longer than its grace period. It returns with its data.
+    Absence(Absence),
+}
+
+/// Where a replacement starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Address {
+    Same,
+    New,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Departure {
+    /// SIGTERM, with `shutdown_wait`.
+    Stop,
+    Leave,
+}
+
+/// Half of the reboots and partitions also affect all non-voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Absence {
+    Reboot,
+    Partition,
+    /// A reboot after a drain and an approved stop.
+    Drained,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +273,27 @@ pub enum Unit {
     Zones,
 }
 
+impl Routine {
+    fn applies_to(self, shape: &Shape) -> bool {
+        match self {
+            // The previous release may fail these.
+            Self::ReuseAddress | Self::Refresh(_) | Self::ScaleIn(_) | Self::Absence(_)
+                if shape.release == Some(Release::Previous) =>
+            {
+                false
+            }
+            Self::Drain | Self::Absence(Absence::Drained) => shape.min_quorum < shape.voters,
+            Self::Refresh(_) => shape.shutdown_wait,
+            Self::ScaleIn(departure) => {
+                shape.servers() >= 5 && (shape.shutdown_wait || departure == Departure::Leave)
+            }
+            // None of three voters is removed.
+            Self::Absence(_) => shape.servers() > 3,
+            _ => true,
+        }
+    }
+}
+
 impl Action {
     pub(crate) fn label(self) -> String {
         match self {
@@ -249,6 +304,8 @@ impl Action {
 
     pub(crate) fn applies_to(self, shape: &Shape) -> bool {
         match self {
+            _ if shape.program == Program::Library && !self.applies_to_library() => false,
+            Self::Routine(routine) => routine.applies_to(shape),
             Self::Apply(_) => shape.program != Program::Agent,
             Self::Backup(BackupFault::VolumeFull) => {
                 matches!(shape.backups, Some((BackupVolume::Shared, _)))
@@ -258,6 +315,23 @@ impl Action {
             Self::Tolerance(Unit::Zones) => shape.zones,
             _ => true,
         }
+    }
+
+    /// The other actions need the node's commands, repairs, recovery or member reports.
+    const fn applies_to_library(self) -> bool {
+        use ProcessFault::{Clock, Kill, LittleCpu, Pause};
+        use Routine::{Absence, Drain, Replace, ReuseAddress, SafeToStop};
+        matches!(
+            self,
+            Self::Routine(Replace | ReuseAddress | Drain | SafeToStop | Absence(_))
+                | Self::Process(Kill | Pause | LittleCpu | Clock(_))
+                | Self::Network(_, None, Links::Inbound | Links::Outbound | Links::Both)
+                | Self::Disk(DiskFault::Slow(_) | DiskFault::Hung | DiskFault::PowerCut)
+                | Self::Machine(MachineChange::Add)
+                | Self::Tolerance(Unit::Servers)
+                | Self::Settle
+                | Self::End
+        )
     }
 
     /// Whether the action is a condition that holds for the duration of its step.

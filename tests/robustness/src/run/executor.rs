@@ -169,9 +169,14 @@ impl Executor {
     ) -> Result<T> {
         self.inject(action, servers, Seconds::INFINITY)?;
         let result = body(self)?;
-        let position = self.cluster.faults.iter().rposition(|fault| fault.until.is_infinite());
-        self.cluster.end(position.expect("an endless fault has not ended"))?;
+        self.end_endless_fault()?;
         Ok(result)
+    }
+
+    /// Ends the latest fault that has no duration.
+    pub(super) fn end_endless_fault(&mut self) -> Result<()> {
+        let position = self.cluster.faults.iter().rposition(|fault| fault.until.is_infinite());
+        self.cluster.end(position.expect("an endless fault has not ended"))
     }
 
     /// Stops servers gracefully, and runs `body` before they start again.
@@ -182,7 +187,8 @@ impl Executor {
     ) -> Result<T> {
         self.journal.note(format_args!("stopping {}", self.cluster.names(servers)));
         self.during(Action::Process(ProcessFault::Stop), servers, |run| {
-            run.wait_until(RECOVERY, |run| {
+            // The supervisor kills a server that does not stop.
+            run.wait_until(Seconds::INFINITY, |run| {
                 servers.iter().all(|it| run.cluster.servers[*it].pid().is_none())
             })?;
             body(run)

@@ -5,6 +5,7 @@ mod commands;
 mod damage;
 mod ending;
 mod executor;
+mod fleet;
 mod operator;
 mod routines;
 mod setup;

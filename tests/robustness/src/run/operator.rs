@@ -14,7 +14,7 @@ use crate::checks::history::list_set;
 use crate::cluster::{Fault, Forfeit};
 use crate::journal::Seconds;
 use crate::label::label;
-use crate::plan::{Action, Command, Manner, Policy, ProcessFault, Shape};
+use crate::plan::{Action, Command, Manner, Policy, ProcessFault, Program, Shape};
 
 pub(super) const SAVE: &str = "autopilot snapshot save backup.snap";
 pub(super) const SAVE_LOCAL: &str = "autopilot snapshot save --stale local.snap";
@@ -27,7 +27,7 @@ const AUTOPILOT: &str = "autopilot operator autopilot";
 pub(super) fn set_policy(shape: &Shape) -> String {
     let has = |policy| shape.policy == policy;
     let configuration = json!({
-        "MinQuorum": 0,
+        "MinQuorum": shape.min_quorum,
         "CleanupDeadServers": true,
         "LastContactThreshold": "200ms",
         "ServerStabilizationTime": "10s",
@@ -69,6 +69,9 @@ impl Executor {
             ]
         };
         match command {
+            _ if self.cluster.shape.program == Program::Library => {
+                format!("library request {} {id}", label(&command))
+            }
             Command::TransferLeader => format!("autopilot operator raft transfer-leader --id {id}"),
             Command::RemovePeer => format!("autopilot operator raft remove-peer --id {id}"),
             Command::Readmit

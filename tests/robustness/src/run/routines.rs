@@ -12,7 +12,7 @@ use crate::checks::healing;
 use crate::cluster::{Cluster, Integrity};
 use crate::journal::Seconds;
 use crate::label::label;
-use crate::plan::{Action, Command, MachineChange, Policy, Routine};
+use crate::plan::{Action, Address, Command, MachineChange, Policy, Program, Routine};
 
 /// The stabilization time, a reconcile interval, and a few updates.
 const PROMOTION: Seconds = 26.0;
@@ -30,7 +30,9 @@ impl Executor {
             return Ok(false);
         }
         match routine {
-            Routine::Replace | Routine::ForceLeave => self.replace_for_good(routine, server, random)?,
+            Routine::Replace | Routine::ForceLeave | Routine::ReuseAddress => {
+                self.replace_for_good(routine, server, random)?
+            }
             Routine::Leave if self.succeeds(Command::Leave, server, random)? => {
                 self.replace_for_good(routine, server, random)?;
             }
@@ -38,6 +40,9 @@ impl Executor {
             Routine::Drain => self.drain(server, random)?,
             Routine::SafeToStop => self.reboot_approved(random)?,
             Routine::RollingRestart => self.restart_in_turn(server, random)?,
+            Routine::Refresh(address) => self.refresh(address, server, random)?,
+            Routine::ScaleIn(departure) => self.scale_in(departure, server, random)?,
+            Routine::Absence(absence) => self.absence(absence, server, random)?,
         }
         self.expect("healing", "healing/not-healthy", 2.0 * RECOVERY, |run| {
             Ok(healing::deficiency(&run.cluster).map_or(Ok(()), Err))
@@ -46,7 +51,7 @@ impl Executor {
     }
 
     /// Returns whether an attempt succeeded within `limit` after the current faults. Otherwise that is a violation.
-    fn expect(
+    pub(super) fn expect(
         &mut self,
         check: &str,
         code: &str,
@@ -58,7 +63,7 @@ impl Executor {
         Ok(self.record(check, code, result).is_some())
     }
 
-    fn expect_command(
+    pub(super) fn expect_command(
         &mut self,
         attempt: impl FnMut(&mut Self) -> Result<Result<(), String>>,
     ) -> Result<bool> {
@@ -71,7 +76,12 @@ impl Executor {
     }
 
     /// Repeats a command about a server until it succeeds.
-    fn succeeds(&mut self, command: Command, server: usize, random: &mut impl Rng) -> Result<bool> {
+    pub(super) fn succeeds(
+        &mut self,
+        command: Command,
+        server: usize,
+        random: &mut impl Rng,
+    ) -> Result<bool> {
         let script = self.script(command, false, server, random);
         self.expect_command(|run| {
             let via = if command == Command::Leave { server } else { run.cluster.serving() };
@@ -79,7 +89,7 @@ impl Executor {
         })
     }
 
-    /// A standby must take the vote before the new server starts. Without one, the new server must.
+    /// A standby must take the vote before a server starts at a new address. Otherwise the new server may.
     fn replace_for_good(&mut self, routine: Routine, server: usize, random: &mut impl Rng) -> Result<()> {
         let force_leave = self.script(Command::ForceLeave, false, server, random);
         let delay = *[1.0, 5.0, 20.0].choose(random).expect("a delay");
@@ -88,16 +98,21 @@ impl Executor {
         if routine != Routine::Leave {
             self.put_writes_in_flight(&[server])?;
         }
-        self.cluster.replace_elsewhere(server)?;
+        let address = if routine == Routine::ReuseAddress { Address::Same } else { Address::New };
+        self.cluster.replace_at(address, server)?;
         self.during(Action::Machine(MachineChange::Replace), &[server], |run| {
             if routine == Routine::ForceLeave {
                 run.expect_command(|run| {
                     run.run_command(Command::ForceLeave, run.cluster.serving(), &force_leave)
                 })?;
             }
-            if has_standby { run.expect_replacement() } else { run.wait(delay) }
+            if has_standby && address == Address::New { run.expect_replacement() } else { run.wait(delay) }
         })?;
         self.expect_replacement()?;
+        self.expect_removal()
+    }
+
+    pub(super) fn expect_removal(&mut self) -> Result<()> {
         self.expect("removal", "healing/dead-server-kept", RECOVERY, |run| {
             let roles = &run.cluster.roles;
             let message = format!("a destroyed server is still a member; {}", roles.describe());
@@ -106,10 +121,13 @@ impl Executor {
         Ok(())
     }
 
+    /// A new server must first receive the state.
+    pub(super) fn join_limit(&self) -> Seconds {
+        RECOVERY + self.cluster.shape.state_mb as f64 / 4.0
+    }
+
     fn expect_replacement(&mut self) -> Result<()> {
-        // A new server must first receive the state.
-        let limit = RECOVERY + self.cluster.shape.state_mb as f64 / 4.0;
-        self.expect("replacement", "healing/voter-not-replaced", limit, |run| {
+        self.expect("replacement", "healing/voter-not-replaced", self.join_limit(), |run| {
             let Cluster { roles, shape, .. } = &run.cluster;
             let message = format!("no server has taken the vote of a destroyed one; {}", roles.describe());
             Ok(if roles.voters().len() < shape.voters { Err(message) } else { Ok(()) })
@@ -121,16 +139,22 @@ impl Executor {
         if self.succeeds(Command::Drain, server, random)? && self.stays_without_vote(server, 0.0)? {
             self.expect_to_survive(&[server], "drain")?;
             // The next leader must know of the drain too.
-            let transfer = "autopilot operator raft transfer-leader";
+            let transfer = match self.cluster.shape.program {
+                Program::Library => "library request transfer-leader",
+                _ => "autopilot operator raft transfer-leader",
+            };
             self.expect_command(|run| {
                 run.run_command(Command::TransferLeader, run.cluster.serving(), transfer)
             })?;
-            // Autopilot has no reason to promote it once a standby has its vote.
-            if self.cluster.roles.voters().len() < self.cluster.shape.voters {
-                self.stays_without_vote(server, PROMOTION)?;
-            }
+            self.expect_drain_to_last(server)?;
         }
         self.succeeds(Command::Uncordon, server, random).map(drop)
+    }
+
+    pub(super) fn expect_drain_to_last(&mut self, server: usize) -> Result<()> {
+        // Autopilot has no reason to promote it once a standby has its vote.
+        let is_needed = self.cluster.roles.voters().len() < self.cluster.shape.voters;
+        self.stays_without_vote(server, if is_needed { PROMOTION } else { 0.0 }).map(drop)
     }
 
     fn stays_without_vote(&mut self, server: usize, time: Seconds) -> Result<bool> {

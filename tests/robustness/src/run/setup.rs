@@ -8,7 +8,7 @@ use super::executor::Executor;
 use super::operator::{RESTORE, SAVE, SAVE_LOCAL, set_policy};
 use crate::checks::Monitors;
 use crate::cluster::Forfeit;
-use crate::plan::{Action, Age, Command, Damage, Plan, Policy};
+use crate::plan::{Action, Age, Command, Damage, Plan, Policy, Program};
 use crate::workload::{self, bulk};
 
 impl Executor {
@@ -17,7 +17,7 @@ impl Executor {
         self.journal.note(shape.labels().join(" ").replace("cluster/", ""));
         shape.labels().into_iter().for_each(|label| self.journal.count(label));
         self.wait_until_whole()?.map_err(Error::msg).context("the bootstrap failed")?;
-        if shape.policy != Policy::AllVote {
+        if shape.program != Program::Library && (shape.policy != Policy::AllVote || shape.min_quorum > 0) {
             self.insist(None, &set_policy(shape))?.map_err(Error::msg)?;
         }
         (0..shape.nonvoters).try_for_each(|_| self.cluster.add())?;

@@ -196,8 +196,11 @@ impl Executor {
 
     /// Waits until the faults, clients and commands of the steps so far have ended.
     pub(super) fn wait_for_steps(&mut self) -> Result<()> {
-        let has_ended =
-            |run: &Self| run.cluster.faults.is_empty() && run.clients.iter().all(|it| it.is_finished());
+        let has_ended = |run: &Self| {
+            run.cluster.faults.is_empty()
+                && !run.cluster.servers.iter().any(|it| it.is_stopping())
+                && run.clients.iter().all(|it| it.is_finished())
+        };
         self.wait_until(Seconds::INFINITY, has_ended)?;
         // Every command has a timeout of its own.
         if !self.wait_until(15.0 * RECOVERY, |run| run.commands.running().is_empty())? {

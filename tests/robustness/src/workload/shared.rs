@@ -117,7 +117,15 @@ impl Workload {
     }
 
     pub(crate) fn url(&self, server: usize, path: &str) -> String {
-        format!("{}://{}:8500/v1/{path}", if self.shape.tls { "https" } else { "http" }, self.address(server))
+        format!("{}/v1/{path}", self.origin(server))
+    }
+
+    fn origin(&self, server: usize) -> String {
+        format!("{}://{}:8500", if self.shape.tls { "https" } else { "http" }, self.address(server))
+    }
+
+    pub(crate) fn readiness(&self, server: usize) -> Result<(), String> {
+        self.impatient.request("GET", &format!("{}/readyz", self.origin(server)), b"")?.ok().map(drop)
     }
 
     pub(crate) fn request(

@@ -14,6 +14,7 @@ fn run(name: &str, cluster: &Value, steps: &[Value], expected: Option<&str>) -> 
     let programs = Programs {
         search: env!("CARGO_BIN_EXE_robustness").into(),
         application: env!("CARGO_BIN_EXE_robustness-application").into(),
+        library: env!("CARGO_BIN_EXE_robustness-library").into(),
         agent: live_tests::agent::binary().into(),
         previous: None,
         porcupine: Some(crate::porcupine::PROGRAM.clone()),
