@@ -11,6 +11,9 @@ pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
 /// Ineligible servers keep their votes, because too few others can take them.
 /// Remedy: add eligible servers, relax the rule, or `drain` these voters.
 pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";
+/// A server was removed for silence, and the engine cannot readmit it.
+/// Remedy: if it returns, add it again; otherwise replace it.
+pub(crate) const NOT_READMITTED: &str = "not-readmitted";
 /// This server is a follower, and does not measure health.
 /// Remedy: ask the leader.
 pub(crate) const HEALTH_UNKNOWN: &str = "health-unknown";

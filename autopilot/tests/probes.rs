@@ -15,7 +15,7 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::support::fakes::{TERM, alive, autopilot_for, fakes};
+use crate::support::fakes::{TERM, alive, autopilot_for, fakes, kill};
 use crate::support::{finding_codes, sleep_secs};
 
 const HUNG: Duration = Duration::from_secs(1_000_000);
@@ -275,4 +275,30 @@ async fn grace_period_starts_at_last_sign_of_liveness() {
     assert_eq!(engine.inner.ids().len(), 4, "n4 was partitioned long ago, but failed only recently");
     sleep_secs(20).await;
     assert_eq!(engine.inner.ids().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_waits_for_its_probe_under_the_reference_rules() {
+    let (engine, application, autopilot) = start(0).await;
+    application.set_config(Some(Config::reference()));
+    engine.set_disk_latency("n2", HUNG);
+    autopilot.drain("n3", "").await.unwrap();
+    sleep_secs(30).await;
+    assert_eq!(engine.inner.voters().len(), 3);
+    engine.set_disk_latency("n2", Duration::ZERO);
+    sleep_secs(30).await;
+    assert_eq!(engine.inner.voters().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn engine_that_cannot_readmit_reports_it() {
+    let (engine, application, autopilot) = start(1).await;
+    engine.set_disk_latency("n4", HUNG);
+    kill(&engine.inner, &application, "n4");
+    sleep_secs(60).await;
+    application.know(alive("n4"));
+    sleep_secs(6).await;
+    assert_eq!(finding_codes(&autopilot), ["not-readmitted"]);
+    autopilot.admit("n4", alive("n4").address, None).await.unwrap();
+    assert!(finding_codes(&autopilot).is_empty());
 }

@@ -318,3 +318,14 @@ fn promoter_memory_has_its_own_field_and_is_exchanged_with_release_0_1_1() {
         );
     }
 }
+
+#[test]
+fn broken_links_of_nonvoters_do_not_prevent_a_replacement() {
+    let others = ["n5", "n6", "n7", "n8"];
+    let situation = others.iter().fold(healthy(3, 5).failed("n3"), |it, other| it.cordoned(other));
+    let mut leader = others.iter().fold(Leader::of(situation), |it, other| it.link(other, "n4", None));
+    leader.reports.remove(&id("n3"));
+    let outcome = leader.after(10, &StablePromoter);
+    assert_eq!(outcome.step(), swap_failed("n3", "n4"));
+    assert_eq!(outcome.findings(), ["broken-link"; 4]);
+}

@@ -81,7 +81,7 @@ fn conformance_rejects_a_promoter_that_counts_dead_voters() {
 }
 
 #[test]
-#[should_panic = "leaves a failure tolerance of 0 instead of 1"]
+#[should_panic = "would leave fewer than three"]
 fn conformance_rejects_a_promoter_that_shrinks_after_a_failure() {
     let mut cluster = stable(5, 0).config(|config| config.cleanup_dead_servers = false);
     cluster = cluster.meta("n5", "critical", "yes");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use autopilot::health::NodeType;
 use autopilot::membership::DeadClass;
-use autopilot::promoter::{DeadServers, Description, SettingsError, updated_settings};
+use autopilot::promoter::{DeadServers, Description, Requirements, SettingsError, updated_settings};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::description::Describer;
 use crate::desired_voters::{is_read_replica, never_votes};
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
-use crate::{Policies, changes, progress, warnings};
+use crate::{Policies, ReadReplicas, changes, progress, warnings};
 
 impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
@@ -93,6 +93,15 @@ impl Promoter for Policies {
         // Without zones, use the top level of the spread policy's hierarchy of domains.
         let largest = || tag(server, self.spread.as_ref()?.levels.first()?);
         self.zones.as_ref().and_then(|zones| zones.zone(server)).or_else(largest)
+    }
+
+    fn requirements(&self) -> Requirements {
+        let mut required = Requirements::default();
+        required.voters = self.target.map(|target| target | 1);
+        required.tags.extend(self.zones.as_ref().map(|zones| zones.tag.clone()));
+        required.tags.extend(self.spread.as_ref().and_then(|spread| spread.levels.first().cloned()));
+        required.tags.extend(self.read_replicas.then(|| ReadReplicas::META_KEY.to_owned()));
+        required
     }
 
     fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use autopilot::health::{NodeType, server_order};
-use autopilot::promoter::{Description, SettingsError};
+use autopilot::promoter::{Description, Requirements, SettingsError};
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, StablePromoter, State};
 
 use crate::view::View;
@@ -87,6 +87,10 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
             return NodeType::READ_REPLICA;
         }
         self.inner.node_type(server, state)
+    }
+
+    fn requirements(&self) -> Requirements {
+        self.inner.requirements().with_tag(ReadReplicas::META_KEY)
     }
 
     fn wrapped(&self) -> Option<&dyn Promoter> {

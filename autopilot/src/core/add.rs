@@ -75,7 +75,7 @@ pub fn plan_add(
 }
 
 /// Checks, in order, the removals that [`plan_add`] requires: after each, the healthy voters must form a quorum,
-/// and no voter may be removed below `min_quorum`.
+/// and no running voter may be removed below `min_quorum`.
 ///
 /// If the addition `is_automatic`, a member that still responds to the leader is not evicted either: the
 /// response proves that it owns the address.

@@ -32,6 +32,17 @@ pub struct Evidence {
     pub(crate) transfers: Vec<Time>,
     #[serde(skip_serializing_if = "MemoryEntries::is_empty")]
     pub(crate) promoter_memory: MemoryEntries,
+    /// The absent members that voted until they stopped or were drained.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) voted: BTreeSet<ServerId>,
+    /// The absent members in whose place another server has joined.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) replaced: BTreeSet<ServerId>,
+    /// A potential voter that was removed for silence, and has not been replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost: Option<ServerId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) voters_max: Option<usize>,
 }
 
 /// The members' latest reports.
@@ -60,6 +71,19 @@ impl Evidence {
     #[must_use]
     pub fn is_lasting_outlier(&self, id: &ServerId) -> bool {
         self.latencies.get(id).is_some_and(|it| it.outlier_for >= Some(OUTLIER_GRACE))
+    }
+
+    /// Returns whether a dead non-voter has handed on its vote, or another server has joined in its place.
+    #[must_use]
+    pub fn is_replaced(&self, id: &ServerId) -> bool {
+        self.voted.contains(id) || self.replaced.contains(id)
+    }
+
+    /// Returns how many voters the wanted size allows for, if that is less than the stable size. The others are surplus,
+    /// and need no replacement when they fail.
+    #[must_use]
+    pub const fn voters_max(&self) -> Option<usize> {
+        self.voters_max
     }
 
     /// Counts the other voters that reach this member (`alive`), and those whose link to it is broken (`dead`). The links

@@ -2,10 +2,11 @@
 
 use raft_types::{ServerAddress, ServerId};
 
+use super::departure::{Departure, make_room, may_vote};
 use super::evidence::Evidence;
 use super::inputs::Inputs;
 use super::safety::Safety;
-use crate::model::{NodeStatus, Reason, ServerState, State, candidate_order};
+use crate::model::{NodeStatus, Reason, ServerState, State, Step};
 
 /// The next action for a server that wants to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub enum Leave {
 /// Checks a server's request to leave. The remaining healthy voters must form a quorum of the new configuration;
 /// voters that failed their latest health check or were approved to stop do not count. A non-voter only needs the
 /// cluster to have a quorum. If the departure would leave an even number of voters or fewer than three, a standby is
-/// promoted first.
+/// promoted first. If the server is needed, [`make_room`] may have further steps.
 ///
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
@@ -40,22 +41,17 @@ pub fn plan_leave(inputs: &Inputs, evidence: &Evidence, state: &State, server: &
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, evidence, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
-    let is_eligible =
-        |other: &&ServerState| may_vote(inputs, other) && safety.check_early_promotion(other).is_ok();
-    let standby = others().filter(is_eligible).min_by(|a, b| candidate_order(a, b));
-    let replace =
-        standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
-    let Err(reason) = safety.check_leave(leaving) else {
-        let remaining = state.voters.len().saturating_sub(1);
-        let needs_replacement = leaving.is_healthy_voter() && (remaining < 3 || remaining.is_multiple_of(2));
-        return replace.filter(|_| needs_replacement).unwrap_or(Leave::Free);
-    };
+    let room = make_room(inputs, evidence, state, server, Departure::Removal).map(|planned| planned.step);
+    if let Some(Step::Promote { id, address }) = room {
+        return Leave::Replace { id, address };
+    }
+    let Err(reason) = safety.check_leave(leaving) else { return Leave::Free };
     let join_pending = has_pending_join(inputs, state);
     if !join_pending && leaving.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
         return Leave::Last;
     }
     let soon = join_pending || others().any(|other| may_unblock_soon(inputs, other));
-    replace.unwrap_or(Leave::Needed { reason, soon })
+    Leave::Needed { reason, soon }
 }
 
 const fn is_available(server: &ServerState) -> bool {
@@ -68,18 +64,8 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
             && state.server(&known.id).is_none()
-            && !tombstones.get(&known.id).is_some_and(|tombstone| tombstone.applies_to(known.incarnation))
+            && !tombstones.get(&known.id).is_some_and(|tombstone| tombstone.refuses(known.incarnation, false))
     })
-}
-
-/// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
-fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
-        let reason = &blocked.reason;
-        matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
-            || matches!(reason, Reason::Ineligible { .. } | Reason::IsStaging)
-    });
-    !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }
 
 /// Returns whether the server may soon stop blocking another one's leave, by counting towards the quorum or by leaving.

@@ -12,7 +12,7 @@ use super::inputs::Inputs;
 use super::{flaps, limits, progress, released_memory};
 use crate::model::{
     AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
-    MemoryEntries, Override, Overrides, ServerHistory, State, StoredHistory,
+    MemoryEntries, Override, Overrides, Roster, ServerHistory, State, StoredHistory,
 };
 use raft_types::{ServerId, Time};
 
@@ -75,7 +75,13 @@ impl Ledger {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
-            stored: StoredHistory { history, audit: Vec::new(), transfers: Vec::new(), promoter },
+            stored: StoredHistory {
+                history,
+                audit: Vec::new(),
+                transfers: Vec::new(),
+                promoter,
+                roster: Roster::default(),
+            },
             overrides,
             local: ExportInfo { exported_at: now, ..ExportInfo::default() },
         }
@@ -112,6 +118,19 @@ impl Ledger {
         }
     }
 
+    pub(super) fn with_roster(mut self, roster: &Roster) -> Self {
+        self.stored.roster = roster.clone();
+        self.stored.roster.0.values_mut().for_each(|entry| entry.may_be_removed = false);
+        self.stored.roster.times_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    pub(super) fn roster(&self, now: Time, age: Duration) -> Roster {
+        let mut roster = self.stored.roster.clone();
+        roster.times_mut().for_each(|at| shift(at, ORIGIN + age, now));
+        roster
+    }
+
     pub(super) fn with_transfers(mut self, times: &[Time]) -> Self {
         self.stored.transfers = times.to_vec();
         self.stored.transfers.iter_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
@@ -136,6 +155,7 @@ impl Ledger {
                 it.configuration_index,
                 it.stored.history.stable_size,
                 it.stored.history.tombstones.len(),
+                it.stored.roster.0.values().map(|entry| entry.slot).collect::<Vec<_>>(),
             )
         };
         // The times in a ledger are relative to its export.

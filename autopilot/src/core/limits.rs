@@ -1,7 +1,7 @@
 //! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
-//! `min_quorum` applies to every demotion and removal of a voter. In addition, the stable size is the floor for
-//! removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
+//! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced. The stable size
+//! is a further floor for removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
 //! stable size is unchanged. It drops when an operator, the promotion policy or a graceful leave reduces the number of
 //! voters.
 //!
@@ -28,7 +28,7 @@ pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
     if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
 }
 
-pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
+pub(super) fn stable_size(inputs: &Inputs, evidence: &Evidence, state: &State) -> Option<usize> {
     let previous = inputs.history().stable_size;
     if !inputs.view.is_leader {
         return previous;
@@ -40,6 +40,8 @@ pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
         false => 0,
     };
     let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
+    let limit = evidence.voters_max.map_or(usize::MAX, |max| max.max(state.healthy_voters_count()));
+    let reduced = reduced.map(|size| size.min(limit));
     let mut all = state.servers.values().filter(|server| server.is_voter());
     match voters > 0 && all.all(|voter| voter.is_stable(inputs.now)) {
         true => Some(reduced.unwrap_or_default().max(voters)),
@@ -75,7 +77,7 @@ pub(super) fn check_voter_floor(config: &Config, state: &State) -> Result<(), Re
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.
-fn is_replaced(state: &State, server: &ServerState) -> bool {
+pub(super) fn is_replaced(state: &State, server: &ServerState) -> bool {
     server.is_voter()
         && !server.health.healthy
         && state.stable_size.is_some_and(|size| state.voters.len() > size)

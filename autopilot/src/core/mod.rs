@@ -11,7 +11,9 @@
 //! [`Conditions`] for alarms, and confirms the step with a [`Probe`]. The driver carries those operations out.
 
 mod add;
+mod capacity;
 mod conditions;
+mod departure;
 mod drain;
 mod dry_run;
 mod events;
@@ -27,6 +29,7 @@ mod impaired;
 mod inputs;
 mod leave;
 mod ledger;
+mod life_cycle;
 mod limits;
 mod low_tolerance;
 mod measurements;
@@ -59,6 +62,7 @@ mod what_if;
 
 pub use add::{AddPlan, AddRefusal, check_evictions, plan_add};
 pub use conditions::Conditions;
+pub use departure::{Departure, make_room};
 pub use dry_run::{DryRunPlan, Preview, ProposedStep};
 pub use evidence::Evidence;
 pub use explain::{Explanation, Fact, Topic, explain};

@@ -110,6 +110,10 @@ impl<'a> Policy<'a> {
         self.call(|promoter| promoter.may_vote(server)) == Some(false)
     }
 
+    pub(super) fn required_voters(&mut self) -> Option<usize> {
+        self.call(|promoter| promoter.requirements())?.voters
+    }
+
     pub(super) fn leader_rank(&mut self, input: &PromoterInput<'_>, voter: &ServerState) -> i32 {
         self.call(|promoter| promoter.leader_rank(input, voter)).unwrap_or(0)
     }

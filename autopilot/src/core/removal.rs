@@ -13,7 +13,8 @@ use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
 use crate::model::{
-    Action, Config, DeadClass, NodeStatus, Reason, ServerHistory, ServerState, State, Step, Witnesses,
+    Action, Config, DeadClass, HealthReason, NodeStatus, Reason, ServerHistory, ServerState, State, Step,
+    Witnesses,
 };
 use crate::promoter::{DeadServers, PromoterInput};
 
@@ -21,8 +22,9 @@ use crate::promoter::{DeadServers, PromoterInput};
 #[derive(Clone, Debug)]
 pub(super) struct Removal {
     pub(super) candidate: Candidate,
-    /// The kind of dead server and the reason for its removal, if another server may replace it in one atomic change.
-    pub(super) replaceable: Option<(DeadClass, Reason)>,
+    /// Set if another server may replace it in one atomic change: the kind of dead server, unless it is to stay a
+    /// member, and the reason.
+    pub(super) replaceable: Option<(Option<DeadClass>, Reason)>,
 }
 
 /// Returns the stale and the failed members. Members with unknown status are in neither class.
@@ -67,6 +69,11 @@ pub(super) fn removals(
         removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
+    let unreported = state.servers.values().filter(|it| {
+        let is_silent = it.health.failed_checks().any(HealthReason::is_unresponsive);
+        inputs.mode == Mode::Prune && it.node_status == NodeStatus::Alive && is_silent && !is_dead(&it.id)
+    });
+    removals.extend(unreported.map(|server| refused(&server.id, Reason::ReportedAlive)));
     for id in context.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
         removals.push(refused(
             id,
@@ -101,9 +108,13 @@ fn evaluate(
     let is_requested = inputs.mode == Mode::Prune;
     // A requested removal or a graceful leave needs no grace period. A test write later confirms that the server no
     // longer replicates.
-    let skips_grace = is_requested || left_gracefully(server);
-    let may_remove =
-        may_remove(inputs, context, server, policy).and_then(|()| check_not_replicating(inputs, server));
+    let skips_grace = is_requested || server.has_left();
+    // A hold protects membership, not the vote.
+    let hold = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).filter(|_| !server.has_left());
+    let is_demotion = hold.is_some() && server.is_voter() && inputs.capabilities.demotion && !is_requested;
+    let may_remove = may_remove(inputs, context, server, policy)
+        .and(hold.filter(|_| !is_demotion).map_or(Ok(()), |left| Err(Reason::Leaving { left })))
+        .and_then(|()| check_not_replicating(inputs, server));
     let count_check = safety.check_removal(server).and_then(|()| match skips_grace || !server.is_voter() {
         true => Ok(()),
         false => limits::check_voter_floor(input.config, input.state),
@@ -112,9 +123,10 @@ fn evaluate(
         true => Ok(()),
         false => check_not_joining(inputs, server)
             .and_then(|()| require_witness_confirmation(inputs, input.config, server))
-            .and_then(|()| check_grace_period(inputs, input, server, policy)),
+            .and_then(|()| check_grace_period(inputs, input, safety.evidence, server, policy)),
     };
-    let timing_check = confirmed_dead.clone().and_then(|()| match is_requested {
+    let is_replaced = !server.is_voter() && safety.evidence.is_replaced(&server.id);
+    let timing_check = confirmed_dead.clone().and_then(|()| match is_requested || is_replaced {
         true => Ok(()),
         false => limits::check_removal_rate(inputs, input.config, input.state, server),
     });
@@ -122,11 +134,14 @@ fn evaluate(
         Some(known) => Reason::Failed { status: known.node_status },
         None => Reason::Stale,
     };
-    let replaceable =
-        (server.is_voter() && may_remove.is_ok() && confirmed_dead.is_ok()).then(|| (class, cause.clone()));
-    let step = Step::Remove { id: server.id.clone(), class };
+    let replaceable = (server.is_voter() && may_remove.is_ok() && confirmed_dead.is_ok())
+        .then(|| ((!is_demotion).then_some(class), cause.clone()));
+    let (action, step) = match is_demotion {
+        true => (Action::Demote, Step::Demote { id: server.id.clone() }),
+        false => (Action::Remove, Step::Remove { id: server.id.clone(), class }),
+    };
     let result = may_remove.and(count_check).and(timing_check).map(|()| (step, cause));
-    let candidate = Candidate { server: server.id.clone(), action: Action::Remove, result };
+    let candidate = Candidate { server: server.id.clone(), action, result };
     Removal { candidate, replaceable }
 }
 
@@ -147,14 +162,10 @@ pub(super) fn check_vote_loss(
 /// Checks that enough witnesses confirm the failure. They are only asked about a server that the application does not
 /// report as alive: they would report a server that is merely lagging as alive.
 pub(super) fn check_witnesses(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
-    match server.node_status == NodeStatus::Alive || left_gracefully(server) {
+    match server.node_status == NodeStatus::Alive || server.has_left() {
         true => Ok(()),
         false => require_witness_confirmation(inputs, config, server),
     }
-}
-
-fn left_gracefully(server: &ServerState) -> bool {
-    server.known && server.node_status == NodeStatus::Left
 }
 
 fn may_remove(
@@ -177,11 +188,6 @@ fn may_remove(
     };
     if let Some(text) = vetoes.get(&server.id) {
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
-    }
-    // A request skips the grace period, which otherwise covers a restart.
-    let hold = inputs.overrides().stop_hold_remaining(&server.id, inputs.now);
-    if let Some(left) = hold.filter(|_| inputs.mode == Mode::Prune && !left_gracefully(server)) {
-        return Err(Reason::Leaving { left });
     }
     // Downtime is expected during maintenance.
     inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
@@ -220,6 +226,7 @@ fn require_witness_confirmation(
 fn check_grace_period(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
+    evidence: &Evidence,
     server: &ServerState,
     policy: &mut Policy<'_>,
 ) -> Result<(), Reason> {
@@ -229,7 +236,10 @@ fn check_grace_period(
         false if removal.replica_after.is_some() && !policy.may_vote(server) => removal.replica_after,
         false => removal.nonvoter_after,
     };
-    let required = after.unwrap_or_else(|| input.stabilization());
+    let mut required = after.unwrap_or_else(|| input.stabilization());
+    if evidence.voted.contains(&server.id) {
+        required = required.max(removal.voter_after.unwrap_or_else(|| input.stabilization()));
+    }
     let time_since_contact = time_since_contact(inputs, server);
     if server.node_status == NodeStatus::Alive
         || time_since_contact <= input.config.contact_limit(server.latency())

@@ -111,7 +111,7 @@ pub(super) fn keep_flap_counts(
     servers: &mut BTreeMap<ServerId, ServerHistory>,
 ) {
     let before = inputs.history();
-    let removed = before.tombstones.values().filter(|tombstone| tombstone.is_for_unresponsive());
+    let removed = before.tombstones.values().filter(|tombstone| tombstone.is_reversible());
     for id in removed.map(|tombstone| &tombstone.id).filter(|id| state.server(id).is_none()) {
         if let Some(ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
             let (flaps, flaps_at, flapping) = (*flaps, *flaps_at, *flapping);

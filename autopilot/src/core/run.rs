@@ -1,6 +1,8 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
 
+mod roster;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,8 +18,8 @@ use super::stop_holds::StopHolds;
 use super::{faulty_leader, limits, progress, returning};
 use crate::model::{
     Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
-    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Plan, Reason,
-    ServerState, ServerStats, State, Step, Witnesses,
+    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Phase, Plan, Reason,
+    Roster, ServerState, ServerStats, State, Step, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -53,7 +55,7 @@ pub enum Trigger {
 /// The state that one autopilot run carries between rounds.
 ///
 /// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and
-/// call [`Round::decide`] with [`Run::observe`]. Pass the round to [`Run::decided`]. After a
+/// call [`Round::decide`] with [`Run::observe`]. Pass the round to [`Run::track`] and [`Run::decided`]. After a
 /// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
 #[derive(Clone, Debug)]
@@ -86,6 +88,9 @@ pub struct Run {
     /// Whether the last of those is this leader's own attempt.
     is_transferring: bool,
     pub(crate) promoter_memory: MemoryEntries,
+    pub(crate) roster: Roster,
+    /// The position in the rotation of calls to removed servers.
+    calls: usize,
 }
 
 /// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
@@ -140,6 +145,8 @@ impl Run {
             transfers: Vec::new(),
             is_transferring: false,
             promoter_memory: MemoryEntries::default(),
+            roster: Roster::default(),
+            calls: 0,
         }
     }
 
@@ -283,8 +290,12 @@ impl Run {
         self.ledger_stored_at = at;
     }
 
-    pub(super) fn has_standby_missing_from_ledger(&self, state: &State) -> bool {
-        self.may_write && self.has_new_standby(state, self.ledger_stored_at)
+    /// Returns whether a standby has become stable, or a server silent, since the ledger was stored.
+    pub(super) fn is_ledger_outdated(&self, state: &State) -> bool {
+        let stored_at = self.ledger_stored_at;
+        let has_new_silence =
+            self.roster.0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
+        self.may_write && (has_new_silence || self.has_new_standby(state, stored_at))
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
@@ -369,6 +380,7 @@ impl Run {
         Ledger::export(state, &self.memory, overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
+            .with_roster(&self.roster)
     }
 
     /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
@@ -396,6 +408,10 @@ impl Run {
         (self.transfers, self.promoter_memory) = (ledger.transfers(inputs.now, *age.start()), memory);
         evidence.transfers.clone_from(&self.transfers);
         evidence.promoter_memory.clone_from(&self.promoter_memory);
+        // Its times are compared with those of the tombstones, which age only if the health history is rejected.
+        let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
+        self.roster = ledger.roster(inputs.now, elapsed).inherited();
+        self.roster.inform(evidence, inputs.history().stable_size);
         Ok(takeover.refused)
     }
 
@@ -446,11 +462,12 @@ impl Run {
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let (known, config) = (self.known.clone(), self.config.clone().unwrap_or_default());
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
-        let evidence = Evidence {
+        let mut evidence = Evidence {
             transfers: self.transfers.clone(),
             promoter_memory: self.promoter_memory.clone(),
             ..evidence
         };
+        self.roster.inform(&mut evidence, self.memory.stable_size);
         let is_alive =
             |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
         let members =
@@ -520,7 +537,13 @@ impl Run {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
             _ => {}
         }
-        self.memory.performed(step, details);
+        // The reason for a swap does not show that the outgoing server has left, and must stay out.
+        let status =
+            step.demoted_or_removed().and_then(|id| self.known.servers.get(id)).map(|it| it.node_status);
+        let left = Reason::Failed { status: NodeStatus::Left };
+        let has_left = matches!(step, Step::Swap { .. }) && status == Some(NodeStatus::Left);
+        self.memory
+            .performed(step, &Performed { why: if has_left { &left } else { details.why }, ..*details });
     }
 
     /// Records a requested removal, and whether the server was a voter.

@@ -8,7 +8,8 @@
 //!   Otherwise they could not be replaced;
 //! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
 //! * the leader is never demoted, and the module `removal` ensures that it is never removed;
-//! * no demotion or removal leaves fewer than `min_quorum` voters;
+//! * no demotion or removal leaves fewer than `min_quorum` voters, unless the voter is down, and is replaced or makes
+//!   room for a departure;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
 //!   or is needed after rejoining (see `returning`);
 //! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
@@ -130,7 +131,13 @@ impl<'a> Safety<'a> {
 
     /// Checks whether the dead member, which is not the leader, may be removed.
     pub(super) fn check_removal(&self, server: &ServerState) -> Result<(), Reason> {
-        if server.is_voter() { self.check_vote_loss(server) } else { self.quorum_before() }
+        match server.is_voter() {
+            true if self.config.removal.swap && limits::is_replaced(self.state, server) => {
+                self.check_quorum_without(server)
+            }
+            true => self.check_vote_loss(server),
+            false => self.quorum_before(),
+        }
     }
 
     /// Checks whether `incoming` may replace the voter `outgoing` in a single step.
@@ -179,7 +186,7 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        self.check_vote_loss(server)?;
+        if server.is_down() { self.check_quorum_without(server) } else { self.check_vote_loss(server) }?;
         self.voters = self.voters.saturating_sub(1);
         self.replicating_voters -= usize::from(server.health.healthy || server.is_unready_voter());
         self.unready_voters = self.unready_voters.saturating_sub(usize::from(server.is_unready_voter()));
@@ -199,16 +206,21 @@ impl<'a> Safety<'a> {
         (all, all.saturating_sub(usize::from(counts)))
     }
 
-    fn counted_without(&self, outgoing: &ServerState) -> usize {
+    pub(super) fn counted_without(&self, outgoing: &ServerState) -> usize {
         self.counted(outgoing).1
     }
 
     fn check_vote_loss(&self, server: &ServerState) -> Result<(), Reason> {
+        self.check_quorum_without(server)?;
+        limits::min_quorum(self.config, self.voters.saturating_sub(1))
+    }
+
+    /// Checks that there is a connected quorum both with this voter and without it.
+    pub(super) fn check_quorum_without(&self, server: &ServerState) -> Result<(), Reason> {
         let ((before, after), remaining) = (self.counted(server), self.voters.saturating_sub(1));
         self.naming_holds(server, |held| {
             self.quorum(before + held).and(quorum_after(remaining, after + held))
         })?;
-        limits::min_quorum(self.config, remaining)?;
         self.check_tolerance(None, Some(server))
     }
 

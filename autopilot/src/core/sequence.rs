@@ -201,8 +201,7 @@ impl Sequence {
                 (Stage::End, performed.then_some(Operation::StoreLedger))
             }
             Stage::Store => {
-                // The next leader must also learn of any non-voter that has become ready for promotion.
-                let due = self.mode != Mode::Watch || run.has_standby_missing_from_ledger(state);
+                let due = self.mode != Mode::Watch || run.is_ledger_outdated(state);
                 (Stage::FinishJointChange, due.then_some(Operation::StoreLedger))
             }
             Stage::FinishJointChange => {

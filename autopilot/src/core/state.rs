@@ -64,7 +64,7 @@ pub(super) fn build_state(
         ..State::default()
     };
     summarise(&mut state, evidence);
-    let observed = limits::stable_size(inputs, &state);
+    let observed = limits::stable_size(inputs, evidence, &state);
     state.stable_size = inputs.history().stable_size;
     state.set_promoter_memory(&evidence.promoter_memory);
     let eligible = mark_blocked(inputs, config, &mut state, policy);

@@ -90,11 +90,11 @@ fn unhealthy<'a>(
         })
 }
 
-/// Dead voters are removed rather than demoted: every server that remains a member must have advertised support for
-/// atomic changes, which a dead one cannot do.
+/// Dead voters without a hold are removed rather than demoted: every server that remains a member must have advertised
+/// support for atomic changes, which a dead one cannot do.
 fn dead(removals: &[Removal]) -> impl Iterator<Item = Outgoing<'_>> {
     removals.iter().filter_map(|removal| {
         let (class, why) = removal.replaceable.as_ref()?;
-        Some(Outgoing { id: &removal.candidate.server, why: why.to_string(), class: Some(*class) })
+        Some(Outgoing { id: &removal.candidate.server, why: why.to_string(), class: *class })
     })
 }

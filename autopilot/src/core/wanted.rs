@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use raft_types::ServerId;
 
+use super::limits::VOTERS_KEPT;
 use super::policy::Policy;
 use super::safety::Safety;
 use super::what_if;
@@ -25,6 +26,8 @@ pub(super) struct WantedVoters {
     floor: usize,
     /// Whether the promoter asks for more voters than there are.
     grows: bool,
+    /// A failed server that may be why the promoter proposes fewer than three voters.
+    failed: Option<ServerId>,
 }
 
 impl WantedVoters {
@@ -36,7 +39,13 @@ impl WantedVoters {
     ) -> Self {
         let (state, changes) = (input.state, policy.changes(input));
         let voters = state.voters.len();
-        let mut this = Self { changes, limited: BTreeSet::new(), floor: voters, grows: false };
+        let shrinks =
+            changes.demotions.iter().any(|it| state.server(&it.server).is_some_and(is_kept_after_failure));
+        // Such a proposal keeps three, because its demotions wait for its promotions.
+        let is_healthy = |id: &&&ServerId| state.servers[**id].health.healthy;
+        let keeps_three = || voters_after(state, &changes).iter().filter(is_healthy).count() >= VOTERS_KEPT;
+        let failed = (shrinks && !keeps_three()).then(|| unrepaired_failure(input, safety, policy)).flatten();
+        let mut this = Self { changes, limited: BTreeSet::new(), floor: voters, grows: false, failed };
         if !can_demote || (this.changes.demotions.is_empty() && state.healthy_voters_count() == voters) {
             return this;
         }
@@ -112,15 +121,23 @@ impl WantedVoters {
         }
     }
 
-    /// Checks that the demotion of an ineligible voter leaves the cluster as strong as the promoter asks for.
+    /// Checks that the demotion of an ineligible voter leaves the cluster as strong as the promoter asks for, and that no
+    /// failure costs it a further voter below three.
     pub(super) fn check_floor(&self, state: &State, voter: &ServerState) -> Result<(), Reason> {
         let counted = if voter.health.healthy { state.healthy_voters_count() } else { state.voters.len() };
         let demotion = self.changes.demotions.iter().find(|it| it.server == voter.id);
+        let is_kept = is_kept_after_failure(voter)
+            || (voter.is_voter() && !voter.health.healthy && self.changes.promotions.is_empty());
         match demotion.filter(|_| self.limited.contains(&voter.id) && counted <= self.floor) {
             Some(demotion) => {
                 Err(Reason::TooFewEligible { voters: self.floor, rule: demotion.reason.clone() })
             }
-            None => Ok(()),
+            None => match &self.failed {
+                Some(server) if is_kept && counted <= VOTERS_KEPT => {
+                    Err(Reason::AwaitsRepair { server: server.clone() })
+                }
+                _ => Ok(()),
+            },
         }
     }
 
@@ -144,6 +161,29 @@ impl WantedVoters {
     pub(super) fn goes_first(&self, state: &State, id: &ServerId) -> bool {
         self.grows && self.limited.contains(id) && self.check_floor(state, &state.servers[id]).is_ok()
     }
+}
+
+fn is_kept_after_failure(server: &ServerState) -> bool {
+    server.is_healthy_voter() && !server.is_permanent_nonvoter()
+}
+
+/// Returns a potential voter that is unhealthy, not yet stable, or removed and not replaced. There is none if the
+/// promoter is configured to have fewer than three voters anyway.
+fn unrepaired_failure(
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    policy: &mut Policy<'_>,
+) -> Option<ServerId> {
+    if input.config.uses_hashicorp_health_rules()
+        || policy.required_voters().is_some_and(|voters| voters < VOTERS_KEPT)
+    {
+        return None;
+    }
+    let member = input.state.servers.values().find(|it| match it.is_voter() {
+        true => !it.health.healthy,
+        false => !it.is_stable(input.now) && !it.is_permanent_nonvoter(),
+    });
+    member.map(|it| &it.id).or(safety.evidence.lost.as_ref()).cloned()
 }
 
 /// Changes for servers that are not members have no effect.

@@ -12,7 +12,7 @@ use super::state::Task;
 use crate::model::{Actor, AuditEntry, Reason};
 
 impl Autopilot {
-    /// Returns the last [`AuditEntry::KEPT_MAX`] entries of the audit log that earlier leaders stored in the ledger,
+    /// Returns up to [`AuditEntry::KEPT_MAX`] entries of the audit log that earlier leaders stored in the ledger,
     /// oldest first. Empty until the ledger is loaded.
     #[must_use]
     pub fn inherited_audit(&self) -> Arc<[AuditEntry]> {

@@ -62,6 +62,7 @@ pub(super) enum Command {
     RemoveDead { reply: Reply<PruneReport, PruneError> },
     Override { request: OverrideRequest, reply: Reply<Arc<Overrides>, OverrideError> },
     SafeToStop { id: ServerId, reply: Reply<StopResponse, RequestError> },
+    PrepareStop { id: ServerId, reply: Reply<StopResponse, RequestError> },
     Leave { id: ServerId, reply: Reply<LeaveResponse, RequestError> },
     CancelLeave { id: ServerId, reply: Reply<(), RequestError> },
     Overrides { reply: Reply<Arc<Overrides>, RequestError> },

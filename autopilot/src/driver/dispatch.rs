@@ -38,9 +38,8 @@ impl Task {
             Command::SafeToStop { id, reply } => {
                 let _ = reply.send(self.safe_to_stop(id, &by).await);
             }
-            Command::Leave { id, reply } => {
-                let _ = reply.send(self.leave(id, &by).await);
-            }
+            Command::PrepareStop { id, reply } => drop(reply.send(self.prepare_stop(id, &by).await)),
+            Command::Leave { id, reply } => drop(reply.send(self.leave(id, &by).await)),
             Command::CancelLeave { id, reply } => {
                 let _ = reply.send(self.cancel_leave(&id).await);
             }

@@ -44,7 +44,7 @@ pub enum Status {
 /// `failed`. A change of unknown outcome is reported and counted once a later poll confirms it. A leadership transfer
 /// or a removal of the leader ends the run, and is still reported. A transfer made directly in the engine has no event,
 /// so use `Autopilot::transfer_leadership`. Subscribers receive events through a bounded channel, the application once
-/// per round and at the end of a run. `audit` holds the last 1,024 changes of the run. The last 64 pass to the next
+/// per round and at the end of a run. `audit` holds the last 1,024 changes of the run. Of them, 64 pass to the next
 /// leader, in `inherited_audit`. A healthy leader stores a `transferring` entry before it transfers leadership.
 #[derive(Clone)]
 pub struct Autopilot {
@@ -226,8 +226,9 @@ impl Autopilot {
             .await
     }
 
-    /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is rejected
-    /// until it is added explicitly or restarts with a higher `incarnation`.
+    /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a server that left or was removed
+    /// on request is rejected until it is added explicitly or restarts with a higher `incarnation`. One that was removed
+    /// for silence is accepted, unless a member now has its address.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.

@@ -12,12 +12,12 @@ use super::command::{Join, JoinKind, Reply};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::state::Task;
 use crate::core::{
-    AddPlan, AddRefusal, Evidence, Mode, Purpose, Record, RecordedRound, check_evictions, plan_add,
-    successors,
+    AddPlan, AddRefusal, Departure, Evidence, Mode, Purpose, Record, RecordedRound, check_evictions,
+    make_room, plan_add, successors,
 };
 use crate::model::{
-    Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, Plan,
-    PruneReport, Reason, RemovedServer, State, Step, Verdict,
+    Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, NodeStatus,
+    Plan, PlannedStep, PruneReport, Reason, RemovedServer, State, Step, Verdict,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -38,6 +38,38 @@ impl Task {
         Ok(Observation { record: round.record, evidence: round.evidence, state })
     }
 
+    /// Takes the steps that a server's departure needs, as far as the gate allows. Returns the observation after them.
+    pub(super) async fn make_room(
+        &mut self,
+        mut observation: Observation,
+        id: &ServerId,
+        departure: Departure,
+        by: &Actor,
+    ) -> Result<Observation, ClusterError> {
+        for _ in 0..observation.state.servers.len() {
+            let Observation { record, evidence, state } = &observation;
+            let Some(PlannedStep { step, reason }) =
+                make_room(&record.inputs, evidence, state, id, departure)
+            else {
+                break;
+            };
+            let precondition = observation.precondition()?;
+            if let Err(refusal) = self.check_safety(state, Purpose::Step(step.clone())).await {
+                self.emit(self.new_event(EventKind::Refused, step.id().clone(), refusal));
+                return self.observe_as_leader().await;
+            }
+            self.submit_change(ChangeRequest {
+                change: Change::Step(step),
+                reason,
+                by: by.clone(),
+                precondition,
+            })
+            .await?;
+            observation = self.observe_as_leader().await?;
+        }
+        Ok(observation)
+    }
+
     pub(super) async fn add_server(
         &mut self,
         join: Join,
@@ -53,7 +85,7 @@ impl Task {
         let tombstone = self.loop_state.history().tombstones.get(&id);
         if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
-            && tombstone.applies_to(incarnation)
+            && tombstone.refuses(incarnation, view.configuration.server_at(&address).is_some())
         {
             return Err(AddServerError::Removed { tombstone: Box::new(tombstone.clone()) });
         }
@@ -61,7 +93,11 @@ impl Task {
         if plan == Ok(AddPlan::Unchanged) {
             return Ok(AddServerOutcome::Unchanged);
         }
-        let observation = self.observe_as_leader().await?;
+        let mut observation = self.observe_as_leader().await?;
+        let holder = observation.state.servers.values().find(|it| it.address == address && it.id != id);
+        if let Some(dead) = holder.filter(|it| it.is_down()).map(|it| it.id.clone()) {
+            observation = self.make_room(observation, &dead, Departure::Removal, by).await?;
+        }
         let (removals, as_voter, member) = match plan_addition(&observation, &id, &address)? {
             AddPlan::Unchanged => return Ok(AddServerOutcome::Unchanged),
             AddPlan::Change { removals, as_voter, member } => (removals, as_voter, member),
@@ -71,8 +107,14 @@ impl Task {
         let mut removed = Vec::new();
         for other in removals {
             let change = Change::Remove { id: other.clone(), was_voter: view.configuration.is_voter(&other) };
-            match self.request_change(change, precondition, by).await {
-                Ok(index) => precondition.index = index,
+            // An automatic join evicts only a silent member, which may return at another address.
+            let reason = if is_automatic {
+                Reason::Failed { status: NodeStatus::Failed }
+            } else {
+                self.request_reason()
+            };
+            match self.submit_change(ChangeRequest { change, reason, by: by.clone(), precondition }).await {
+                Ok(index) => precondition.index = index.unwrap_or(precondition.index),
                 Err(error) => return Err(self.failed_add_error(removed, error).await),
             }
             removed.push(other);
@@ -197,13 +239,13 @@ impl Task {
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
-    async fn make_removal_permanent(
+    pub(super) async fn make_removal_permanent(
         &mut self,
         id: ServerId,
         observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
-        if !self.loop_state.history_mut().dismissed(&id, by) {
+        if !self.loop_state.dismiss(&id, by) {
             return Err(RemoveServerError::NotMember { id });
         }
         let event = self.new_event(EventKind::Removed, id, Reason::Requested);

@@ -8,7 +8,7 @@
 //! * calls into user code: `isolate`, `faults`, `ports`;
 //! * the state on both ends of the channel: `handle`, `event_log`, `state`;
 //! * the control loop: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
-//! * requests: `overrides`, `dry_run`, `membership`, `leave`, `dispatch`;
+//! * requests: `overrides`, `dry_run`, `membership`, `leave`, `readmission`, `dispatch`;
 //! * start and stop: `task`, `builder`, `supervise`.
 
 #![allow(
@@ -35,6 +35,7 @@ mod membership;
 mod overrides;
 mod ports;
 mod probing;
+mod readmission;
 mod records;
 mod round;
 mod running_probe;

@@ -14,7 +14,7 @@ use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger,
+    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Machine,
     MemberReport, NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
 };
 use crate::notes;
@@ -56,6 +56,7 @@ pub(super) struct CallSlots {
     notify_removed: CallSlot,
     promoter: CallSlot,
     previewed_promoter: CallSlot,
+    removed: [CallSlot; Run::CALLS_MAX],
 }
 
 /// What the engine reports in one round.
@@ -99,6 +100,24 @@ impl ExternalCalls {
                 .await
                 .unwrap_or_else(|error| Err(ClusterError::OutcomeUnknown { reason: error.to_string() }))
         }
+    }
+
+    /// Returns the server if it responds, and the application allows its readmission.
+    pub(super) fn call_removed(
+        &self,
+        slot: usize,
+        server: Machine,
+    ) -> impl Future<Output = Result<Option<Machine>, ClusterError>> + use<> {
+        /// Enough for a TLS handshake with a distant server.
+        const TIMEOUT: Duration = Duration::from_secs(3);
+        let (cluster, application, slots) =
+            (self.cluster.clone(), self.application.clone(), self.slots.clone());
+        let call = async move {
+            let responds = application.may_readmit(&server.id).await
+                && cluster.identify(server.id.clone(), server.address.clone()).await?;
+            Ok(responds.then_some(server))
+        };
+        async move { slots.removed[slot].call(TIMEOUT, call).await.unwrap_or(Ok(None)) }
     }
 
     pub(super) async fn noop_is_disruptive(&self) -> bool {

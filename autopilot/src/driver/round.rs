@@ -153,10 +153,12 @@ impl Task {
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
         let result = self.call_promoter(move |promoter| {
             let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
-            (Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers), settings.ok().flatten())
+            let round = Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers);
+            (round, settings.ok().flatten(), promoter.requirements())
         });
         match result.await {
-            Ok((round, settings)) => {
+            Ok((round, settings, requirements)) => {
+                self.requirements = requirements;
                 // Settings rarely change, so rounds share one allocation.
                 if self.policy_settings.as_deref() != settings.as_deref() {
                     self.policy_settings = settings.map(Arc::from);
@@ -185,6 +187,7 @@ impl Task {
     }
 
     fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) -> Arc<Plan> {
+        self.published.set_capacity(self.loop_state.track(&inputs, &evidence, &round, &self.requirements));
         self.loop_state.decided(&mut round);
         for RoundEvent { what, server, reason } in round.events {
             if what == EventKind::Refused {
@@ -200,6 +203,9 @@ impl Task {
         self.conditions.apply(&mut round.state);
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
         self.cluster_findings.extend(member_findings);
+        if self.cannot_readmit {
+            self.cluster_findings.extend(self.loop_state.not_readmitted());
+        }
         self.publish_findings();
         self.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use super::change::{ChangeRequest, InFlight, PendingRemoval};
 use super::command::Request;
@@ -16,10 +17,10 @@ use super::records::RecentRounds;
 use super::running_probe::RunningProbe;
 use crate::core::{Conditions, RoundBuffers, Run};
 use crate::model::{
-    Actor, Capacity, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Overrides,
-    Plan, Reason, State, Verdict,
+    Actor, Capacity, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Machine,
+    Overrides, Plan, Reason, State, Verdict,
 };
-use crate::promoter::Promoter;
+use crate::promoter::{Promoter, Requirements};
 
 /// Why the ledger is not loaded at the start of a term.
 pub(super) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
@@ -97,6 +98,10 @@ pub(super) struct Task {
     pub(super) conditions: Conditions,
     /// The probe in flight that checks the disks of an idle cluster.
     pub(super) periodic_probe: Option<RunningProbe>,
+    /// The calls in flight to servers that were removed for silence.
+    pub(super) calls: JoinSet<Result<Option<Machine>, ClusterError>>,
+    /// Whether the engine has turned out not to support such calls.
+    pub(super) cannot_readmit: bool,
     pub(super) event_log: EventLog,
     /// The configuration used in the last round.
     pub(super) config: Config,
@@ -104,6 +109,8 @@ pub(super) struct Task {
     pub(super) policy: Result<Arc<dyn Promoter>, CallError>,
     /// The policy settings of the last round.
     pub(super) policy_settings: Option<Arc<str>>,
+    /// What the promoter last required.
+    pub(super) requirements: Requirements,
     pub(super) recent_rounds: RecentRounds,
     /// Whether everything that earlier leaders committed is applied on this server.
     pub(super) caught_up: bool,
@@ -145,10 +152,13 @@ impl Task {
             overrides: Overrides::default(),
             conditions: Conditions::default(),
             periodic_probe: None,
+            calls: JoinSet::new(),
+            cannot_readmit: false,
             event_log: EventLog::default(),
             config: Config::default(),
             policy: Err(CallError::Blocked),
             policy_settings: None,
+            requirements: Requirements::default(),
             recent_rounds: RecentRounds::default(),
             caught_up: false,
             ledger_load_error: Some(String::from(NOT_REQUESTED_YET)),

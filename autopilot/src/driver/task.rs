@@ -32,6 +32,7 @@ impl Task {
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
         self.periodic_probe = None;
+        self.calls.abort_all();
         self.resolve_on_stop().await;
         self.reply_to_removal();
         self.published.clear();
@@ -57,7 +58,9 @@ impl Task {
                 _ = updates.tick() => {
                     self.follow_term().await;
                     self.run_update(Trigger::Interval).await;
+                    self.call_removed_servers();
                 }
+                Some(Ok(result)) = self.calls.join_next() => self.finish_call(result).await,
                 () = tokio::time::sleep(delay), if early.is_some() => self.run_update(trigger).await,
                 () = RunningProbe::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
             }

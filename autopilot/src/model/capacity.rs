@@ -45,7 +45,7 @@ pub struct TerminableServer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TerminationCause {
-    /// It is dead, and another server has replaced it.
+    /// It is dead, and another server has replaced it or it never finished joining.
     Replaced,
     /// It runs, but the cluster has the wanted size without it.
     Surplus,

@@ -22,7 +22,7 @@ pub struct History {
     pub last_state_at: Option<Time>,
     /// The health history of each member, and the flap counts of servers removed as unresponsive.
     pub servers: BTreeMap<ServerId, ServerHistory>,
-    /// The number of voters, less those that autopilot has since removed as unresponsive.
+    /// The number of voters, less those that autopilot has since removed or demoted as unresponsive.
     pub voters: usize,
     /// The [`State::stable_size`](super::State::stable_size) of the latest round.
     pub stable_size: Option<usize>,
@@ -140,8 +140,13 @@ impl History {
             }
             Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, details),
             Step::Demote { id } => {
-                if self.servers.get(id).is_some_and(|history| !history.healthy) {
+                let makes_room = matches!(details.why, Reason::MakesRoom { .. });
+                if !makes_room && self.servers.get(id).is_some_and(|history| !history.healthy) {
                     self.record_removal(true, details.at);
+                }
+                // The server may return, so the stable size does not fall.
+                if makes_room || matches!(details.why, Reason::Failed { .. } | Reason::Stale) {
+                    self.voters = self.voters.saturating_sub(1);
                 }
             }
             // A swap that only demotes leaves as many members and voters as before.
@@ -168,14 +173,14 @@ impl History {
     /// Makes the removal of an unresponsive server permanent, which lowers the stable size. Returns false if the
     /// server was not removed as unresponsive.
     pub fn dismissed(&mut self, id: &ServerId, by: &Actor) -> bool {
-        let Some(tombstone) = self.tombstones.get(id).filter(|tombstone| tombstone.is_for_unresponsive())
-        else {
+        let Some(tombstone) = self.tombstones.get(id).filter(|tombstone| tombstone.is_reversible()) else {
             return false;
         };
+        let reduction = usize::from(tombstone.is_for_unresponsive());
         let tombstone = Tombstone { by: by.clone(), why: Reason::Requested, ..tombstone.clone() };
         self.tombstones.insert(id.clone(), tombstone);
         let voters = self.voters;
-        self.stable_size = self.stable_size.map(|size| size.saturating_sub(1).max(voters));
+        self.stable_size = self.stable_size.map(|size| size.saturating_sub(reduction).max(voters));
         true
     }
 

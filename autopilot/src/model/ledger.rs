@@ -8,7 +8,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AuditEntry, History, MemoryEntries, Overrides};
+use super::{AuditEntry, History, MemoryEntries, Overrides, Roster};
 
 /// Autopilot state that survives a failover: health history, rate limit usage, removed servers, operator overrides,
 /// the promotion policy's own state and the end of the audit log.
@@ -43,6 +43,8 @@ pub(crate) struct StoredHistory {
     pub(crate) transfers: Vec<Time>,
     #[serde(default, skip_serializing_if = "MemoryEntries::is_empty")]
     pub(crate) promoter: MemoryEntries,
+    #[serde(default, skip_serializing_if = "Roster::is_empty")]
+    pub(crate) roster: Roster,
 }
 
 /// What only the exporting leader knows about a ledger. It is neither stored nor compared.

@@ -26,6 +26,7 @@ mod overrides;
 mod promoter_memory;
 mod reason;
 mod report;
+mod roster;
 mod server;
 mod state;
 mod tolerance;
@@ -57,6 +58,7 @@ pub use report::{
     AddServerOutcome, AppliedStep, ApplyReport, Event, EventKind, InputsHash, KeptServer, PruneReport,
     RemovedServer,
 };
+pub(crate) use roster::{Phase, Roster, RosterEntry, Slot};
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};
 pub(crate) use state::candidate_order;
 pub use state::{ServerState, State, server_order};

@@ -29,7 +29,8 @@ pub struct State {
     pub severity: Severity,
     /// How many voters can fail without loss of quorum. Of two that cannot reach each other, only one counts.
     pub failure_tolerance: usize,
-    /// How many servers can fail one after another without loss of quorum, given time to replace each.
+    /// How many servers can fail one after another without loss of quorum, given time to replace each. It is 0
+    /// if the failure tolerance is.
     pub optimistic_failure_tolerance: usize,
     /// The failure tolerance by failure domain, if the promoter reports domains.
     #[serde(default)]
@@ -220,6 +221,21 @@ impl ServerState {
     /// commit a repair.
     pub(crate) fn is_unready_voter(&self) -> bool {
         self.is_voter() && !self.health.healthy && self.health.failed_checks().all(HealthReason::is_unready)
+    }
+
+    /// Whether it is unhealthy, and does not respond to the leader.
+    pub(crate) fn is_down(&self) -> bool {
+        !self.health.healthy && self.health.failed_checks().any(HealthReason::is_unresponsive)
+    }
+
+    /// Whether the application reports that it has left.
+    pub(crate) fn has_left(&self) -> bool {
+        self.known && self.node_status == NodeStatus::Left
+    }
+
+    /// Whether [`Promoter::may_vote`](crate::Promoter::may_vote) bars it, whatever becomes of the other servers.
+    pub(crate) fn is_permanent_nonvoter(&self) -> bool {
+        self.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NeverVotes { .. }))
     }
 
     /// Whether it is a healthy non-voter whose stabilization time has passed, and that neither an operator override

@@ -27,12 +27,25 @@ impl Tombstone {
     /// Whether autopilot removed the server as unresponsive, not at its own or an operator's request.
     #[must_use]
     pub fn is_for_unresponsive(&self) -> bool {
-        let is_unresponsive = match &self.why {
+        self.is_reversible() && self.by == Actor::AUTOPILOT
+    }
+
+    /// Whether the server was removed because it seemed dead, automatically or by a requested cleanup. Silence proves
+    /// nothing, so such a server may return.
+    #[must_use]
+    pub fn is_reversible(&self) -> bool {
+        match &self.why {
             Reason::Failed { status } => *status != NodeStatus::Left,
             Reason::Stale | Reason::Replaces { .. } => true,
             _ => false,
-        };
-        is_unresponsive && self.by == Actor::AUTOPILOT
+        }
+    }
+
+    /// Whether the server is refused if it joins by itself with this incarnation. One that was removed for silence is
+    /// refused only if it would evict the member that now has its address.
+    #[must_use]
+    pub fn refuses(&self, incarnation: Option<u64>, would_evict: bool) -> bool {
+        self.applies_to(incarnation) && (would_evict || !self.is_reversible())
     }
 
     /// Whether the tombstone applies to a server that rejoins with this incarnation. It does unless the

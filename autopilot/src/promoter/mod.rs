@@ -96,6 +96,11 @@ pub trait Promoter: Send + Sync + 'static {
         self.wrapped()?.failure_domain(server)
     }
 
+    /// Returns which machines the promoter needs, for the cluster's [`Capacity`](crate::capacity::Capacity). Default: any.
+    fn requirements(&self) -> Requirements {
+        self.wrapped().map(Promoter::requirements).unwrap_or_default()
+    }
+
     /// Returns details about the server, for [`ServerState::details`]. [`details`] builds them from a struct.
     /// Default: none.
     fn server_details(&self, server: &ServerState, state: &State) -> BTreeMap<String, String> {
@@ -232,6 +237,31 @@ impl<'a> PromoterInput<'a> {
     #[must_use]
     pub const fn stabilization(&self) -> Duration {
         self.config.server_stabilization_time
+    }
+}
+
+/// Which machines a promoter needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Requirements {
+    /// The number of voters, if it does not depend on the servers.
+    pub voters: Option<usize>,
+    /// The metadata keys, such as that of a zone, in which a replacement must equal the server that it replaces.
+    pub tags: BTreeSet<String>,
+}
+
+impl Requirements {
+    /// Sets [`Requirements::voters`].
+    #[must_use]
+    pub fn with_voters(self, voters: usize) -> Self {
+        Self { voters: Some(voters), ..self }
+    }
+
+    /// Adds a key to [`Requirements::tags`].
+    #[must_use]
+    pub fn with_tag(mut self, key: impl Into<String>) -> Self {
+        self.tags.insert(key.into());
+        self
     }
 }
 

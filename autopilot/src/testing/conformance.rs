@@ -66,7 +66,8 @@ fn untested_message(promoter: &dyn Promoter) -> String {
 /// dead members. [`Promoter::describe`] must agree with the methods that it replaces, and its memory must not depend on
 /// the leader's clock. It must converge as its changes are applied, also after each failure and recovery.
 ///
-/// Each voter of a cluster of seven, and of your situations, is also failed before each step. In the end no dead voter
+/// Each voter of clusters of three and seven, and of your situations, is also failed before each step. The promoter must
+/// not respond by giving up a healthy voter below three. In the end no dead voter
 /// may remain beside a standby that the promoter would take in its place, and the failure tolerance must be that of the
 /// number of voters that it asks for, as far as the healthy servers allow.
 #[derive(Clone, Debug, Default)]
@@ -108,7 +109,7 @@ impl Conformance {
     pub fn check(&self, promoter: &dyn Promoter) {
         assert!(self.run(promoter), "{}", untested_message(promoter));
         let mut rng = Lcg(3);
-        for voters in [3, 4, 5, 7].repeat(4) {
+        for (voters, servers) in [(3, 7), (4, 7), (5, 7), (7, 7)].repeat(4).into_iter().chain([(3, 3)]) {
             let add = |situation: Situation, number| {
                 let situation = match number {
                     0 => situation,
@@ -117,7 +118,7 @@ impl Conformance {
                 };
                 self.tagged(with_zone_and_version(situation, number), number, &mut rng)
             };
-            voter_loss::check(promoter, (0..7).fold(Situation::new("n0"), add));
+            voter_loss::check(promoter, (0..servers).fold(Situation::new("n0"), add));
         }
         self.situations.iter().for_each(|situation| voter_loss::check(promoter, situation.clone()));
     }

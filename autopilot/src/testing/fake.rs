@@ -223,6 +223,12 @@ impl Cluster for FakeCluster {
         Ok(())
     }
 
+    /// A removed server responds once it is [in contact](FakeCluster::in_contact) again.
+    async fn identify(&self, id: ServerId, _: ServerAddress) -> Result<bool, ClusterError> {
+        let last_contact = self.inner.lock().view.stats.get(&id).and_then(|stats| stats.last_contact);
+        Ok(last_contact.is_some_and(|time| time <= Config::default().last_contact_threshold))
+    }
+
     async fn add_nonvoter(
         &self,
         id: ServerId,

@@ -15,6 +15,8 @@ pub(super) fn check(promoter: &dyn Promoter, mut situation: Situation) {
     let asked = undisturbed.voters().len();
     loop {
         let state = situation.state(promoter);
+        let is_settled = situation.clone().step(promoter, &mut 0).is_none()
+            && shrinks(&situation.round(promoter)).is_none();
         for voter in state.voters.iter().filter(|_| state.failure_tolerance > 0) {
             let mut disturbed = situation.clone();
             if state.leader.as_ref() == Some(voter) {
@@ -23,8 +25,10 @@ pub(super) fn check(promoter: &dyn Promoter, mut situation: Situation) {
             disturbed = disturbed.failed(voter.as_str());
             disturbed.settle(promoter);
             let round = disturbed.round(promoter);
-            if let Some(problem) =
-                problem(promoter, disturbed, &round, voter, asked, state.failure_tolerance - 1)
+            let left = state.failure_tolerance - 1;
+            if let Some(problem) = shrinks(&round)
+                .filter(|_| is_settled)
+                .or_else(|| problem(promoter, disturbed, &round, voter, asked, left))
             {
                 let (name, before, after) = (promoter.name(), summary(&state), summary(&round.state));
                 panic!("promoter {name} {problem}, after {voter} failed in\n{before}\nIt ends with\n{after}");
@@ -34,6 +38,13 @@ pub(super) fn check(promoter: &dyn Promoter, mut situation: Situation) {
             return;
         }
     }
+}
+
+/// Autopilot refuses to give up a healthy voter below three after a failure, but a promoter should not propose it.
+fn shrinks(Round { state, plan, .. }: &Round) -> Option<String> {
+    let mut refused = plan.decisions.iter().filter(|it| matches!(it.reason, Reason::AwaitsRepair { .. }));
+    let voter = &refused.find(|it| state.servers[&it.server].health.healthy)?.server;
+    Some(format!("demotes the healthy voter {voter}, which would leave fewer than three"))
 }
 
 /// `asked` is the number of voters at which the promoter settles without the failure, and `left` the failure tolerance

@@ -22,9 +22,7 @@ async fn cleanup_tombstones_survive_failover() {
     assert_eq!(cluster.ids().len(), 3);
     autopilot.cordon("n2", "keep").await.unwrap();
     let next = fail_over(&cluster, &builder, &autopilot).await;
-    // The removed server asks to join again.
-    let error = next.admit("n4", "n4.test:8300", None).await.unwrap_err();
-    let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
+    let tombstone = next.tombstones().await.unwrap().remove(0);
     assert_eq!((tombstone.by, tombstone.why.code()), (Actor::AUTOPILOT, "failed"));
     assert_eq!(next.last_overrides().cordoned.len(), 1, "overrides should survive a failover");
     let events = application.events();

@@ -158,6 +158,11 @@ impl ApplicationIntegration for Integration {
         Ok(replicate_ledger(&self.control, ledger, LedgerVersion { term: ledger.term().0, sequence }).await?)
     }
 
+    /// Gossip calls removed servers, and the leader admits them once it has checked that they can decode the log.
+    async fn may_readmit(&self, _: &ServerId) -> bool {
+        false
+    }
+
     async fn remove_failed_server(&self, server: &KnownServer) {
         // Mark it as left, so that no server still counts it as failed.
         self.members.force_leave(server.id.as_str());

@@ -36,9 +36,10 @@ pub(super) async fn leave(membership: &Membership, wait: Duration) -> Result<(),
     request_leave(membership, &format!("wait={}ms", wait.as_millis())).await
 }
 
-/// Like [`leave`], without waiting. `urgent` says that this server will soon stop in any case.
-pub(super) async fn leave_now(membership: &Membership, urgent: bool) -> Result<(), LeaveError> {
-    request_leave(membership, &format!("urgent={urgent}")).await
+/// Asks the leader to make room for this server's stop, and to approve it. A leader of release 0.1.2 or earlier removes
+/// the server instead.
+pub(super) async fn prepare_stop(membership: &Membership) -> Result<(), LeaveError> {
+    request_leave(membership, "urgent=true").await
 }
 
 async fn request_leave(membership: &Membership, options: &str) -> Result<(), LeaveError> {

@@ -153,6 +153,12 @@ meanings! { Reason {
         remedy: "if unintended, change the policy or the server's tags";
     Self::TooFewEligible { .. } => "too-few-eligible", "the voter is not eligible, but its demotion would leave the cluster weaker than the promoter asks for",
         remedy: "add eligible servers, or `drain` the voter";
+    Self::AwaitsRepair { .. } => "awaits-repair", "the demotion would leave fewer than three healthy voters while another server has failed or is not yet stable",
+        remedy: "bring that server back, replace it, or remove it on request";
+    Self::MakesRoom { .. } => "makes-room", "the voter has stopped, and is demoted so that another can stop or leave without ending the quorum";
+    Self::ReportedAlive => "reported-alive", "the server does not respond, but the application does not report it as failed yet",
+        remedy: "repeat the cleanup later, or remove the server by its id";
+    Self::RespondsAgain => "responds-again", "the server was removed for silence, and now responds with its own id and this cluster's";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {

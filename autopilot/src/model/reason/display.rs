@@ -189,6 +189,14 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         Reason::Outlier { leader, why } => write!(f, "server {leader} is an outlier{}", nested(why)),
         Reason::BrokenLink { from, to } => write!(f, "{from} cannot reach {to}"),
+        Reason::AwaitsRepair { server } => {
+            write!(f, "would leave fewer than three healthy voters before {server} is stable or replaced")
+        }
+        Reason::MakesRoom { server } => write!(f, "it has stopped, and {server} is about to"),
+        Reason::ReportedAlive => {
+            f.write_str("it does not respond, but the application still reports it as alive")
+        }
+        Reason::RespondsAgain => f.write_str("it was removed for silence, and responds again"),
         Reason::Forced => f.write_str("forced on request, without the safety checks"),
         Reason::TooFewEligible { voters, rule } => {
             write!(f, "fewer than {voters} healthy servers are eligible to vote{}", nested(rule))

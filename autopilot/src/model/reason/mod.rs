@@ -330,6 +330,20 @@ pub enum Reason {
         /// The promoter's reason for the demotion.
         rule: String,
     },
+    /// The demotion would leave fewer than three healthy voters, possibly because another server has failed.
+    AwaitsRepair {
+        /// The server that is unhealthy, not yet stable, or removed and not replaced.
+        server: ServerId,
+    },
+    /// The voter has stopped, and is demoted so that the quorum survives another one's departure.
+    MakesRoom {
+        /// The server that is about to stop or leave.
+        server: ServerId,
+    },
+    /// The server does not respond, but the application does not report it as failed yet.
+    ReportedAlive,
+    /// The server was removed for silence, and now responds with its own id and this cluster's.
+    RespondsAgain,
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::overrides::{Actor, LeaveResponse};
-use autopilot::plan::{Action, Decision, Topic};
+use autopilot::overrides::LeaveResponse;
+use autopilot::plan::Topic;
 use autopilot::{Autopilot, ClusterError, NodeStatus, Reason, RequestError, Server, ServerId};
 use autopilot_operator::api::{self, autopilot::Stop};
 use autopilot_operator::http::{ApiError, Call, Reply};
@@ -14,7 +14,6 @@ use raft::Metrics;
 use crate::cluster_client::ClusterClient;
 use crate::gossip::{Liveness, MemberView};
 use crate::membership::Membership;
-use crate::membership::admission::ACTOR;
 
 /// How often the leader checks whether the leaving server has been replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,6 +31,13 @@ pub(super) async fn remove_when_safe(
     id: ServerId,
 ) -> Result<Reply, ApiError> {
     let autopilot = membership.acting_for(call)?;
+    // Only a server that is shutting down sends this parameter. It may return, so it stays a member.
+    if call.params.get("urgent").is_some() {
+        let refusal = autopilot.prepare_stop(id.clone()).await?.reasons.pop();
+        return Ok(
+            refusal.map_or_else(Reply::empty, |reason| refusal_response(call, &autopilot, &id, &reason))
+        );
+    }
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
@@ -71,38 +77,9 @@ pub(super) async fn remove_when_safe(
         if !soon || Instant::now() >= deadline {
             // The server counts as available again, and may lead.
             let _ = autopilot.cancel_leave(id.clone()).await;
-            // `urgent` means that the server will stop soon even if its leave is refused.
-            if call.params.flag("urgent") {
-                remove_dead_voters_despite_min_quorum(&autopilot).await;
-            }
             return Ok(refusal_response(call, &autopilot, &id, &reason));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Removes the dead voters that are kept only because of `min_quorum`, provided that three healthy voters remain. The
-/// next stop would otherwise cost the quorum, which that setting exists to protect. The removed servers rejoin when
-/// they return.
-async fn remove_dead_voters_despite_min_quorum(autopilot: &Autopilot) {
-    let (state, plan) = (autopilot.state(), autopilot.last_plan());
-    let kept = plan.decisions.iter().filter(|decision| {
-        decision.action == Action::Remove
-            && matches!(decision.reason, Reason::MinQuorum { .. })
-            && state.server(&decision.server).is_some_and(|server| !server.health.healthy)
-    });
-    if state.voters.iter().filter(|id| state.server(id).is_some_and(|server| server.health.healthy)).count()
-        < 3
-    {
-        return;
-    }
-    for Decision { server, .. } in kept {
-        match autopilot.acting_as(Actor::named(ACTOR)).remove_server(server.clone()).await {
-            Ok(_) => {
-                tracing::warn!(id = %server, "removed a dead voter in spite of min_quorum, because another must stop");
-            }
-            Err(error) => return tracing::warn!(id = %server, %error, "cannot remove a dead voter"),
-        }
     }
 }
 
