@@ -1,6 +1,7 @@
 //! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
 //! order, and schedule their consequences as new events.
 
+mod admission;
 mod autopilot_driver;
 mod cluster_id;
 mod cluster_view;

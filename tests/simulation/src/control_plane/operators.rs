@@ -118,6 +118,8 @@ pub struct Operators {
     pub guarantees: Vec<Guarantee>,
     /// Removed servers that an operator wants readmitted.
     pub to_readmit: BTreeSet<usize>,
+    /// The servers that autopilot has removed for silence, with the index in their tombstones. No operator readmits them.
+    pub removed_for_silence: BTreeMap<ServerId, LogIndex>,
     /// Overrides that wait until the leader's task is idle.
     pub queued_overrides: Vec<OverrideRequest>,
     /// The latest safe-to-stop response.
@@ -136,6 +138,7 @@ impl Operators {
             uncommitted_ledgers: BTreeSet::new(),
             guarantees: Vec::new(),
             to_readmit: BTreeSet::new(),
+            removed_for_silence: BTreeMap::new(),
             queued_overrides: Vec::new(),
             stop_response: None,
             approved_generations: BTreeMap::new(),

@@ -150,9 +150,6 @@ impl Operator {
         self.world.trace(|| format!("routines: s{node} works again"));
         self.world.network.heal();
         self.world.servers[node].disk.sync_delay = Duration::ZERO;
-        // The operator readmits the server if autopilot has removed it.
-        self.world.fleet.operators.to_readmit.insert(node);
-
         self.fault = None;
     }
 

@@ -305,6 +305,10 @@ impl World {
             return None;
         }
         task.rounds += 1;
+        let evidence = &task.checks.observations.evidence;
+        Mutant::with_enabled(mutant, || {
+            task.loop_state.track(&inputs, evidence, &round, &promoter.requirements())
+        });
         task.loop_state.decided(&mut round.clone());
         (task.state, task.plan) = (round.state.clone(), round.plan.clone());
         self.update_replicated_ledgers();
@@ -514,7 +518,14 @@ impl World {
             (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
             (None, Some(why)) => {
                 let (term, by) = (task.loop_state.term(), &Actor::AUTOPILOT);
-                let performed = Performed { at: local, term, by, why, index: None, incarnation };
+                let performed = Performed {
+                    at: local,
+                    term,
+                    by,
+                    why,
+                    index: Some(task.plan.configuration_index),
+                    incarnation,
+                };
                 task.loop_state.performed(step, &performed);
             }
             (None, None) => {}

@@ -4,10 +4,10 @@
 //! A removal may first need a probe. A leave needs no probe here, because simulated servers only leave healthy
 //! clusters.
 
+use autopilot::core::{Departure, Leave, Probe, Purpose, make_room, plan_leave};
 use autopilot::core::{Inputs, Performed};
-use autopilot::core::{Leave, Probe, Purpose, plan_leave};
 use autopilot::overrides::Actor;
-use autopilot::{Overrides, Reason, ServerId};
+use autopilot::{Overrides, Reason, ServerId, State};
 use raft::ConfigurationChange;
 
 use super::World;
@@ -22,14 +22,14 @@ impl World {
             return false;
         }
         let id = self.servers[node].id().clone();
+        if self.make_room(leader, &id, (&inputs, &round.state), Departure::Removal) {
+            return false;
+        }
         let evidence = &self.fleet.tasks[&leader].checks.observations.evidence;
         match plan_leave(&inputs, evidence, &round.state, &id) {
             Leave::Gone => return true,
             // The server is the last voter, or the quorum needs it, so it has to wait.
-            Leave::Last | Leave::Needed { .. } => {}
-            Leave::Replace { id, address } => {
-                self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
-            }
+            Leave::Last | Leave::Needed { .. } | Leave::Replace { .. } => {}
             // A leader first transfers leadership. The next leader learns from the ledger that it is leaving.
             Leave::Free if node == leader => {
                 if let Some(task) = self.fleet.tasks.get_mut(&leader) {
@@ -41,6 +41,30 @@ impl World {
             Leave::Free => self.remove_on_request(leader, &id, &inputs),
         }
         false
+    }
+
+    /// Takes the next step that a server's stop needs, if there is one.
+    pub fn prepare_stop(&mut self, node: usize) {
+        let Some(leader) = self.idle_leader() else { return };
+        let Some((inputs, round)) = self.on_demand_round(leader) else { return };
+        let id = self.servers[node].id().clone();
+        self.make_room(leader, &id, (&inputs, &round.state), Departure::Stop);
+    }
+
+    /// Returns whether the departure needed a step.
+    fn make_room(
+        &mut self,
+        leader: usize,
+        id: &ServerId,
+        (inputs, state): (&Inputs, &State),
+        departure: Departure,
+    ) -> bool {
+        let evidence = &self.fleet.tasks[&leader].checks.observations.evidence;
+        let Some(planned) = make_room(inputs, evidence, state, id, departure) else { return false };
+        for change in planned.step.changes() {
+            self.change_expecting(leader, change, Some(state.configuration_index));
+        }
+        true
     }
 
     /// Asks the leader to remove a member, whether or not that is safe. Returns false if no leader accepts the request.
@@ -92,5 +116,6 @@ impl World {
         task.loop_state.reconcile_soon(inputs.now);
         task.loop_state.removed(id, inputs.view.configuration.is_voter(id), &performed);
         task.ledger_due = true;
+        self.record_final_removal(leader, id, performed.incarnation);
     }
 }

@@ -482,6 +482,9 @@ impl World {
             }
         });
         let Some(change) = change else { return };
+        if let ConfigurationChange::RemoveServer { id } = &change {
+            self.fleet.operators.removed_for_silence.remove(id);
+        }
         self.record_coverage("operators: changes just before a step");
         self.change_membership(leader, change);
     }
@@ -626,6 +629,14 @@ impl World {
         }
         if !converged {
             let message = verdict.err().unwrap_or_default();
+            if let Some(id) = self.not_readmitted().filter(|id| message.starts_with(id.as_str())) {
+                return self.check(
+                    "a_readmission",
+                    Err(format!(
+                        "{id} was removed for silence and has returned, but is not a member within {limit:?}"
+                    )),
+                );
+            }
             return self.check("v4_final_membership", Err(format!("not within {limit:?}: {message}")));
         }
         self.record_max_time_since("autopilot: ms until the final membership after healing, at most", began);

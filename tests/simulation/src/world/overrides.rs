@@ -67,6 +67,9 @@ impl World {
             76..=89 => {
                 self.request_safe_to_stop(node);
             }
+            93..=94 if self.can_terminate(node) && !self.leads(node) => {
+                self.request_removal(node);
+            }
             90..=94 => {
                 self.fleet.operators.to_readmit.insert(node);
             }
@@ -528,63 +531,14 @@ impl World {
     pub(super) fn check_guarantees(&mut self, node: usize, inputs: &Inputs, step: &Step) {
         let binding = self.binding_guarantees(node, inputs.now);
         let Some(task) = self.fleet.tasks.get(&node) else { return };
-        let repair = decision::is_repair(&task.state, step);
+        let is_replaced =
+            |id| !task.state.voters.contains(id) && task.checks.observations.evidence.is_replaced(id);
+        let repair = decision::is_repair(&task.state, step)
+            || matches!(step, Step::Remove { id, .. } if is_replaced(id));
         if let Err((checker, message)) =
             guarantees::check_step(&binding, &task.checks.observations, inputs, step, repair)
         {
             self.check(checker, Err(format!("{}: {message}", self.servers[node].id())));
-        }
-    }
-
-    /// The first non-member that the leader's application reports as alive. A server that autopilot removed has a
-    /// tombstone, and is skipped until it restarts or an operator readmits it. One that an operator removed permanently
-    /// (`excluded`) is always skipped.
-    pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
-        let known = self.known_servers(node).ok()?;
-        let configuration = self.servers[node].core.as_ref()?.configuration();
-        let tombstones = &self.fleet.tasks.get(&node)?.loop_state.memory.tombstones;
-        let mut refused = false;
-        let joiner = (0..self.servers.len()).find(|candidate| {
-            let id = self.servers[*candidate].id();
-            let server = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
-            let Some(server) = server.filter(|_| configuration.server(id).is_none()) else { return false };
-            let tombstoned =
-                tombstones.get(id).is_some_and(|tombstone| tombstone.applies_to(server.incarnation));
-            let readmit = self.fleet.operators.to_readmit.contains(candidate);
-            refused |= tombstoned && !readmit;
-            (!tombstoned || readmit) && !self.fleet.excluded.contains(candidate)
-        });
-        if refused {
-            self.record_coverage("autopilot: admissions blocked by a tombstone");
-        }
-        joiner
-    }
-
-    /// Checks that adding this server does not violate a tombstone, then lifts the tombstone guarantee.
-    pub(super) fn check_admission(&mut self, node: usize, joiner: usize) {
-        let id = self.servers[joiner].id().clone();
-        let known = self.known_servers(node).unwrap_or_default();
-        let generation = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
-        let local = self.servers[node].clock.local(self.now);
-        if self.fleet.operators.to_readmit.contains(&joiner) {
-            self.record_coverage("operators: servers readmitted");
-        } else {
-            let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), &id, generation);
-            self.check("a_tombstones", verdict);
-        }
-        self.fleet
-            .operators
-            .lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if *removed == id));
-    }
-
-    /// Clears the tombstone of a server that has been added.
-    pub(super) fn clear_tombstone(&mut self, node: usize, joiner: &ServerId) {
-        if let Some(task) = self.fleet.tasks.get_mut(&node) {
-            task.loop_state.memory.readmitted(joiner);
-        }
-        let at = self.servers.iter().position(|server| server.id() == joiner);
-        if let Some(at) = at.filter(|_| self.is_injecting_faults()) {
-            self.fleet.operators.to_readmit.remove(&at);
         }
     }
 
@@ -611,11 +565,7 @@ impl World {
                     window(settings.config.removal.cool_down),
                 );
             }
-            self.record_guarantee(
-                node,
-                GuaranteeKind::Tombstoned(id.clone(), generation),
-                (Duration::ZERO, Duration::MAX),
-            );
+            self.record_removal(node, id, generation);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::workload::ClientRequest;
 
 impl World {
     /// Begins a probe, in place of a periodic one that may be running. Returns false if the configuration disables
-    /// probes.
+    /// periodic probes.
     pub(super) fn begin_probe(&mut self, node: usize, purpose: Purpose) -> bool {
         let local = self.servers[node].clock.local(self.now);
         let (Some(view), Some(task)) = (self.view(node), self.fleet.tasks.get_mut(&node)) else {

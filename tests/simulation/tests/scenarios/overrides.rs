@@ -261,19 +261,51 @@ fn failure_during_election_restarts_stabilization_time() {
     world.assert_converges();
 }
 
-/// A server is partitioned, removed as dead, and returns without having restarted. Its tombstone keeps it out.
+#[test]
+fn next_leader_readmits_server_removed_for_silence() {
+    let mut world = cluster(4, 0, store_ledgers);
+    let leader = world.leader();
+    let node = other_than(&world, &[leader]);
+    world.isolate(node);
+    world.wait_for("the server is removed", |world| world.suffrage(node).is_none());
+    world.run_for(seconds(1));
+    next_leader(&mut world, leader);
+    world.start(leader);
+    world.network.cuts.clear();
+    world.wait_for("the server is promoted", |world| world.is_voter(node));
+    world.assert_converges();
+}
+
+#[test]
+fn scale_in_from_nine_to_three_keeps_the_quorum() {
+    let mut world = cluster(9, 0, |settings| settings.config.min_quorum = 9);
+    let leader = world.leader();
+    for node in (0..9).filter(|node| *node != leader).take(6) {
+        for _ in 0..20 {
+            world.run_for(ms(110));
+            world.prepare_stop(node);
+        }
+        world.terminate(node);
+    }
+    world.run_for(seconds(2));
+    commit(&mut world, leader, 1);
+}
+
+/// An operator removes a running server. Its tombstone keeps it out.
 #[test]
 fn removed_server_stays_out_until_restarted_or_readmitted() {
     for restarts in [true, false] {
         let mut world = cluster(4, 0, store_ledgers);
         let leader = world.leader();
         let node = other_than(&world, &[leader]);
-        world.isolate(node);
+        world.run_for(seconds(1));
+        while !world.request_removal(node) {
+            world.run_for(ms(7));
+        }
         world.wait_for("the server is removed", |world| world.suffrage(node).is_none());
         world.run_for(seconds(1));
         let new_leader = next_leader(&mut world, leader);
         world.start(leader);
-        world.network.cuts.clear();
         world.run_for(seconds(6));
         assert_eq!(world.suffrage(node), None, "leader {new_leader} must not readmit the server");
         assert!(world.counter("autopilot: admissions blocked by a tombstone") > 0);

@@ -36,7 +36,7 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     let decision = Decision { checks, inputs, config, planned };
     named("a5_fencing", decision.check_fencing())?;
     named("a_disabled_features", decision.check_enabled())?;
-    named("a1_quorum", decision.check_quorum())?;
+    named("a1_quorum", decision.check_quorum(&round.state))?;
     named("a2_healthy_voters_stay", decision.check_healthy_voters_stay())?;
     named("a3_stabilization_time", decision.check_stabilization_time())?;
     named("a3_grace_period", decision.check_grace_period())?;
@@ -150,8 +150,9 @@ impl Decision<'_> {
         }
     }
 
-    /// The healthy voters are a quorum before and after the step, and the voters do not drop below `min_quorum` (A1).
-    fn check_quorum(&self) -> Verdict {
+    /// The healthy voters are a quorum before and after the step, and the voters do not drop below `min_quorum`
+    /// unless the step drops one that has been replaced (A1).
+    fn check_quorum(&self, state: &State) -> Verdict {
         let after = self.after()?;
         let healthy = |id: &ServerId| self.checks.observations.is_healthy(id);
         if !is_quorum(self.before(), healthy) || !is_quorum(&after, healthy) {
@@ -159,7 +160,10 @@ impl Decision<'_> {
             return Err(format!("{step} ({reason}) lacks a healthy quorum, before or after: {after:?}"));
         }
         let shrinks = after.voters_count() < self.before().voters_count();
-        if shrinks && after.voters_count() < self.config.min_quorum {
+        let is_replaced = self.config.removal.swap
+            && !healthy(self.id())
+            && state.stable_size.is_some_and(|size| after.voters_count() >= size);
+        if shrinks && !is_replaced && after.voters_count() < self.config.min_quorum {
             return Err(format!("{} leaves fewer than {} voters", self.step(), self.config.min_quorum));
         }
         Ok(())
@@ -179,10 +183,13 @@ impl Decision<'_> {
             || (is_drain && matches!(self.planned.reason, Reason::Drained { .. }));
         let demotes_leader = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
         let is_voter = self.before().is_voter(subject);
+        let is_held_and_dead = !healthy
+            && self.inputs.overrides().leaving.contains_key(subject)
+            && matches!(self.planned.reason, Reason::Failed { .. } | Reason::Stale);
         let violated = demotes_leader
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
-                Step::Demote { id } => !(by_policy || self.is_hung(id)) || !is_voter,
+                Step::Demote { id } => !(by_policy || is_held_and_dead || self.is_hung(id)) || !is_voter,
                 Step::Transfer { .. } => !healthy || !is_voter || !(by_policy || self.leader_is_degraded()),
                 _ => false,
             };

@@ -1,13 +1,13 @@
 //! Checks the guarantees that operators rely on across failovers. No step of autopilot violates an operator override.
-//! Removal budgets and rate limits are not reset, a removed server does not rejoin by itself, and a server approved to
-//! stop can stop safely.
+//! Removal budgets and rate limits are not reset, a server removed on request does not rejoin by itself, and a server
+//! approved to stop can stop safely.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use autopilot::core::Inputs;
 use autopilot::ledger::Ledger;
-use autopilot::{Config, ServerId, Step};
+use autopilot::{Config, NodeStatus, ServerId, Step};
 
 use super::Observations;
 use crate::check::{NamedVerdict, Verdict};
@@ -115,8 +115,11 @@ fn violates(kind: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
     // A maintenance window does not protect a drained server, which must lose its vote.
     let drained = |id: &ServerId| inputs.overrides().drained.contains_key(id);
     match kind {
-        GuaranteeKind::Cordoned(id) | GuaranteeKind::Drained(id) | GuaranteeKind::StopApproved(id) => {
-            promoted == Some(id)
+        GuaranteeKind::Cordoned(id) | GuaranteeKind::Drained(id) => promoted == Some(id),
+        GuaranteeKind::StopApproved(id) => {
+            let removes = matches!(step, Step::Remove { .. } | Step::Swap { class: Some(_), .. });
+            let has_left = inputs.known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Left);
+            promoted == Some(id) || (removes && demoted == Some(id) && !has_left)
         }
         GuaranteeKind::Paused | GuaranteeKind::Maintenance(None) => true,
         GuaranteeKind::Maintenance(Some(id)) => promoted == Some(id) || (demoted == Some(id) && !drained(id)),

@@ -73,7 +73,11 @@ pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State) {
     let stable = |id: &ServerId| state.server(id).is_some_and(|server| server.is_stable(inputs.now));
     checks.stable_size = match state.voters.iter().all(stable) && voters > 0 {
         true => Some(voters),
-        false => checks.stable_size.map(|size| size.min(voters)),
+        // Voters beyond the wanted size need no replacement.
+        false => {
+            let wanted = checks.observations.evidence.voters_max().unwrap_or(voters);
+            checks.stable_size.map(|size| size.min(voters).min(wanted))
+        }
     };
 }
 

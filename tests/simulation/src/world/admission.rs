@@ -1,0 +1,108 @@
+//! Chooses the servers that the leader adds: new ones, and those that were removed and have returned.
+
+use std::time::Duration;
+
+use autopilot::{NodeStatus, ServerId};
+
+use super::World;
+use crate::check::autopilot::guarantees;
+use crate::control_plane::operators::GuaranteeKind;
+
+impl World {
+    /// The first non-member that the leader's application reports as alive, and that may join. One that an operator
+    /// removed permanently (`excluded`) never does.
+    pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
+        let known = self.known_servers(node).ok()?;
+        let configuration = self.servers[node].core.as_ref()?.configuration();
+        let task = self.fleet.tasks.get_mut(&node)?;
+        let called = task.loop_state.next_calls(configuration, &task.overrides, task.state.at);
+        let (tombstones, operators) = (&task.loop_state.memory.tombstones, &self.fleet.operators);
+        let mut refused = false;
+        let joiner =
+            (0..self.servers.len()).filter(|it| !self.fleet.excluded.contains(it)).find(|candidate| {
+                let id = self.servers[*candidate].id();
+                let server = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
+                let Some(server) = server.filter(|_| configuration.server(id).is_none()) else {
+                    return false;
+                };
+                let Some(tombstone) = tombstones.get(id) else { return true };
+                // As under an application without discovery, only the leader's call brings it back.
+                if operators.removed_for_silence.get(id).is_some_and(|index| tombstone.index == Some(*index))
+                {
+                    return called.iter().any(|it| it.id == *id) && self.servers[*candidate].is_up();
+                }
+                let stays_out =
+                    tombstone.refuses(server.incarnation, false) && !operators.to_readmit.contains(candidate);
+                refused |= stays_out;
+                !stays_out
+            });
+        if refused {
+            self.record_coverage("autopilot: admissions blocked by a tombstone");
+        }
+        joiner
+    }
+
+    /// Checks that adding this server does not violate a tombstone, then lifts the tombstone guarantee.
+    pub(super) fn check_admission(&mut self, node: usize, joiner: usize) {
+        let id = self.servers[joiner].id().clone();
+        let known = self.known_servers(node).unwrap_or_default();
+        let generation = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
+        let local = self.servers[node].clock.local(self.now);
+        if self.fleet.operators.to_readmit.contains(&joiner) {
+            self.record_coverage("operators: servers readmitted");
+        } else {
+            let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), &id, generation);
+            self.check("a_tombstones", verdict);
+        }
+        self.fleet
+            .operators
+            .lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if *removed == id));
+    }
+
+    /// Clears the tombstone of a server that has been added.
+    pub(super) fn clear_tombstone(&mut self, node: usize, joiner: &ServerId) {
+        if let Some(task) = self.fleet.tasks.get_mut(&node) {
+            task.loop_state.memory.readmitted(joiner);
+        }
+        if self.fleet.operators.removed_for_silence.remove(joiner).is_some() {
+            self.record_coverage("autopilot: servers readmitted after silence");
+        }
+        let at = self.servers.iter().position(|server| server.id() == joiner);
+        if let Some(at) = at.filter(|_| self.is_injecting_faults()) {
+            self.fleet.operators.to_readmit.remove(&at);
+        }
+    }
+
+    /// Records that a server has left or was removed on request, and stays out until it restarts.
+    pub(super) fn record_final_removal(&mut self, node: usize, id: &ServerId, generation: Option<u64>) {
+        self.fleet.operators.removed_for_silence.remove(id);
+        self.record_guarantee(
+            node,
+            GuaranteeKind::Tombstoned(id.clone(), generation),
+            (Duration::ZERO, Duration::MAX),
+        );
+    }
+
+    /// Records a removal by autopilot.
+    pub(super) fn record_removal(&mut self, node: usize, id: &ServerId, generation: Option<u64>) {
+        let Some(task) = self.fleet.tasks.get(&node) else { return };
+        if task.loop_state.known().servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Left) {
+            return self.record_final_removal(node, id, generation);
+        }
+        let operators = &mut self.fleet.operators;
+        operators.removed_for_silence.insert(id.clone(), task.plan.configuration_index);
+        operators.lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if removed == id));
+    }
+
+    /// Returns a server that was removed for silence and runs with its data, but is not a member.
+    pub(super) fn not_readmitted(&self) -> Option<&ServerId> {
+        let outside = (0..self.servers.len()).filter(|node| {
+            self.servers[*node].is_up()
+                && !self.fleet.excluded.contains(node)
+                && self.suffrage(*node).is_none()
+        });
+        outside
+            .map(|node| self.servers[node].id())
+            .find(|id| self.fleet.operators.removed_for_silence.contains_key(*id))
+    }
+}
