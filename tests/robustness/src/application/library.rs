@@ -190,10 +190,16 @@ async fn to_leader(
     request: Request,
     next: Next,
 ) -> Response {
-    let leader = raft.current_metrics().leader.clone();
-    match leader.filter(|leader| leader.id != *raft.id() && !request.headers().contains_key(FORWARDED)) {
-        Some(leader) => forward(leader.address.as_str(), request).await.unwrap_or_else(unavailable),
-        None => next.run(request).await,
+    let mut metrics = raft.metrics();
+    let leader = metrics.borrow().leader.clone();
+    let leader = leader.filter(|it| it.id != *raft.id() && !request.headers().contains_key(FORWARDED));
+    let Some(leader) = leader else { return next.run(request).await };
+    // A paused leader must not hold up the clients of all servers. An operation may itself change the leader.
+    let is_operation = request.uri().path().starts_with("/v1/operator/");
+    let deposed = metrics.wait_for(|it| it.leader.as_ref() != Some(&leader) && !is_operation);
+    tokio::select! {
+        response = forward(leader.address.as_str(), request) => response.unwrap_or_else(unavailable),
+        _ = deposed => unavailable(Error::msg("the leader has changed")),
     }
 }
 
