@@ -1,9 +1,39 @@
 //! A cluster of server processes.
 
+use std::sync::{Condvar, Mutex};
+
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{Agent, wait_for};
+
+/// Even idle servers need the processor for their timers. With too many at once, none keeps up on a busy machine.
+const TESTS_PER_CORE: usize = 3;
+static RUNNING_TESTS: Mutex<usize> = Mutex::new(0);
+static TEST_ENDED: Condvar = Condvar::new();
+
+/// Allows a test to run clusters, until its thread ends.
+struct Permit;
+
+impl Permit {
+    fn acquire() -> Self {
+        let limit = TESTS_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from);
+        let running = RUNNING_TESTS.lock().expect("no holder panics");
+        *TEST_ENDED.wait_while(running, |running| *running >= limit).expect("no holder panics") += 1;
+        Self
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        *RUNNING_TESTS.lock().expect("no holder panics") -= 1;
+        TEST_ENDED.notify_one();
+    }
+}
+
+thread_local! {
+    static PERMIT: Permit = Permit::acquire();
+}
 
 /// A cluster whose data is in a temporary directory. Deleted on drop.
 #[derive(Debug)]
@@ -42,6 +72,7 @@ impl Cluster {
     /// If they do not come up.
     #[must_use]
     pub fn start_with(count: usize, configure: impl Fn(usize, &mut Agent)) -> Self {
+        PERMIT.with(|_| ());
         let dir = TempDir::new().expect("a temporary directory");
         let mut cluster = Self { agents: Vec::new(), dir, bootstrap_expect: count };
         for number in 1..=count {

@@ -351,7 +351,8 @@ fn start_autopilot(
     let intervals = Intervals {
         update: config.update_interval,
         reconcile: config.reconcile_interval,
-        query: config.update_interval / 2,
+        // Polling more often does not make a busy machine respond sooner.
+        query: (config.update_interval / 2).max(Intervals::default().query),
         ..Intervals::default()
     };
     let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals).fast_repair(fast_repair);
