@@ -94,6 +94,20 @@ impl World {
         operators.lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if removed == id));
     }
 
+    /// Stops the first of these servers that the cluster can spare, for long enough to be removed, and checks that it
+    /// returns. Random faults rarely last that long.
+    pub(super) fn check_long_absence(&mut self, nodes: &[usize]) {
+        let Some(limit) = self.options.autopilot.as_ref().map(|it| it.change_delay_max()) else { return };
+        let is_spare =
+            |node: &&usize| self.servers[**node].is_up() && !self.leads(**node) && self.can_terminate(**node);
+        let Some(&node) = nodes.iter().find(is_spare) else { return };
+        let id = self.servers[node].id().clone();
+        self.crash(node);
+        self.run_until(limit, |world| world.fleet.operators.removed_for_silence.contains_key(&id));
+        self.start(node);
+        self.check_fleet_convergence();
+    }
+
     /// Returns a server that was removed for silence and runs with its data, but is not a member.
     pub(super) fn not_readmitted(&self) -> Option<&ServerId> {
         let outside = (0..self.servers.len()).filter(|node| {
