@@ -159,14 +159,18 @@ fn observe(Membership { cluster, replica, diagnostics, .. }: &Membership) -> Boo
 /// Explains why this server is in no cluster, and what to do.
 pub(super) fn explain(membership: &Membership) -> String {
     let members = &membership.cluster.members;
+    let list = members.list();
+    let is_alone = list.iter().all(|it| it.liveness != Liveness::Alive || it.profile.id == members.own_id());
+    // A cluster may exist, so advice on how to bootstrap one would be unsafe.
+    if let Some(failure) = members.discovery.failure().filter(|_| is_alone) {
+        return format!(
+            "this server has found no other, because {failure}; fix that, and it joins at its next retry"
+        );
+    }
     let objection = membership.diagnostics.bootstrap_objection.lock().clone();
-    let text = match membership.replica.config.bootstrap_expect {
-        0 => explain_no_cluster(&members.list(), members.own_id()),
+    match membership.replica.config.bootstrap_expect {
+        0 => explain_no_cluster(&list, members.own_id()),
         expect => objection.unwrap_or_else(|| observe(membership).text(expect)),
-    };
-    match members.discovery.failure() {
-        Some(failure) => format!("{failure}; fix that first. Apart from it, {text}"),
-        None => text,
     }
 }
 
