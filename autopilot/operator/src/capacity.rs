@@ -1,6 +1,5 @@
 //! Selects what clients see of autopilot's capacity, and numbers its changes for blocking queries.
 
-use autopilot::capacity::TerminableServer;
 use autopilot::{Autopilot, Term};
 use parking_lot::Mutex;
 
@@ -13,13 +12,8 @@ const TERM_SHIFT: u32 = 32;
 
 /// Returns the capacity if autopilot knows it, without the machines that are unsafe to terminate.
 pub(crate) fn current(host: &dyn Host, autopilot: &Autopilot) -> Option<Capacity> {
-    let (capacity, state) = (autopilot.capacity()?, autopilot.state());
-    // Clients find a machine by its name.
-    let is_ambiguous = |TerminableServer { machine, .. }: &TerminableServer| {
-        state.servers.values().any(|other| other.name == machine.name && other.id != machine.id)
-    };
-    let terminable =
-        capacity.terminable.iter().filter(|it| !is_ambiguous(it) && host.may_terminate(autopilot, it));
+    let capacity = autopilot.capacity()?;
+    let terminable = capacity.terminable.iter().filter(|server| host.may_terminate(autopilot, server));
     Some(Capacity {
         wanted: capacity.wanted,
         missing: capacity.missing.iter().map(Into::into).collect(),

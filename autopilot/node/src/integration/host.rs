@@ -131,7 +131,7 @@ impl Host for NodeHost {
 
     fn may_terminate(&self, autopilot: &Autopilot, server: &TerminableServer) -> bool {
         let members = self.membership.cluster.members.list();
-        termination::is_safe(&server.machine, server.cause, &members, &autopilot.findings())
+        termination::is_safe(&server.machine, &members, &autopilot.findings())
     }
 
     fn applied_index(&self, server: &raft::ServerId) -> Option<u64> {

@@ -27,7 +27,7 @@ pub(crate) async fn capacity(context: Arc<Context>, request: Arc<Call>) -> Resul
 
 fn indexed(context: &Context, autopilot: &Autopilot) -> Option<(Capacity, u64)> {
     let capacity = crate::capacity::current(&*context.host, autopilot)?;
-    let index = context.capacity_index.of(autopilot.state().term, &capacity);
+    let index = context.capacity_index.of(context.state()?.term, &capacity);
     Some((capacity, index))
 }
 
