@@ -69,6 +69,7 @@ fn wait_until_complete(cluster: &Cluster) {
         let (state, capacity) = (get("state")?.json(), get("capacity")?.json());
         let has_three = |key: &str| state[key].as_object().is_some_and(|map| map.len() == 3);
         let is_complete = state["FailureTolerance"] == 1
+            && state["Promoter"] == "policies"
             && has_three("Servers")
             && has_three("RedundancyZones")
             && capacity["Wanted"] == 3
@@ -95,7 +96,7 @@ fn documented_script_replaces_machines_killed_in_turn() {
     let mut killed = Vec::new();
     with_concurrent_writes(&mut cluster, |cluster| {
         for turn in 0..kills {
-            let victim = if turn % 2 == 0 { cluster.leader() } else { cluster.follower() };
+            let victim = if turn % 2 == 0 { cluster.follower() } else { cluster.leader() };
             cluster.agents[victim].kill();
             killed.push(cluster.agents[victim].name.clone());
             let request = cloud.lines("started", turn + 1).remove(turn);
