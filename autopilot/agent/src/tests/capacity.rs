@@ -6,20 +6,21 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::fixtures::{
-    Cluster, HEALTH, STATE, call_ok, get, list, quick_elections, request, send, wait_for, wait_for_healthy,
-    wait_for_json,
+    Cluster, HEALTH, STATE, STATUS_LEFT, call_ok, get, list, quick_elections, request, send, wait_for,
+    wait_for_healthy, wait_for_json, wait_for_status,
 };
 use crate::config::AgentConfig;
 
 const CAPACITY: &str = "/v1/operator/autopilot/capacity";
 const METRICS: &str = "/v1/agent/metrics?format=prometheus";
 
+fn quick_removal(config: &mut AgentConfig) {
+    config.autopilot.removal.voter_after = Some(Duration::from_millis(500));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_server_is_missing_until_replaced_and_then_terminable() {
-    let mut cluster = Cluster::start_with(3, |config| {
-        config.autopilot.removal.voter_after = Some(Duration::from_millis(500));
-    })
-    .await;
+    let mut cluster = Cluster::start_with(3, quick_removal).await;
     let complete = json!({"Wanted": 3, "Missing": [], "Terminable": []});
     wait_for_json(&cluster[1], CAPACITY, |body| *body == complete).await;
     let index = get(&cluster[1], CAPACITY).await.index();
@@ -65,4 +66,16 @@ async fn capacity_follows_a_failover_and_needs_a_quorum() {
     let follower = 1 - cluster.leader().await;
     cluster.crash(follower).await;
     send(request(&cluster[0], "GET", CAPACITY), "").await.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn force_leave_of_a_removed_server_lowers_the_wanted_size() {
+    let mut cluster = Cluster::start_with(4, quick_removal).await;
+    wait_for_json(&cluster[1], CAPACITY, |body| body["Wanted"] == 4).await;
+    let dead = cluster.crash(3).await.node_name;
+    wait_for_healthy(&cluster[1], 3).await;
+    wait_for_status(&cluster[1], &dead, Some(STATUS_LEFT)).await;
+    assert_eq!(get(&cluster[1], CAPACITY).await.json()["Wanted"], 4);
+    call_ok(&cluster[1], "PUT", &format!("/v1/agent/force-leave/{dead}")).await;
+    wait_for_json(&cluster[1], CAPACITY, |body| body["Wanted"] == 3 && body["Missing"] == json!([])).await;
 }

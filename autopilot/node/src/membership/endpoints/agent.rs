@@ -7,8 +7,10 @@ use std::sync::Arc;
 use autopilot::error::AddServerError;
 use autopilot_operator::Operator;
 use autopilot_operator::api::Member;
+use autopilot_operator::http::params::encode;
 use autopilot_operator::http::{ApiError, Call, Reply};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
+use raft::ServerId;
 
 use crate::address;
 use crate::formats;
@@ -126,13 +128,40 @@ pub(super) async fn force_leave(
     let member = membership.cluster.members.member(id.as_str()).ok_or_else(unknown)?;
     let prune = call.params.flag("prune");
     match member.liveness {
-        Liveness::Left if !prune => Ok(Reply::empty()),
-        Liveness::Alive => Err(ApiError::Failed(format!(
-            "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
-        ))),
-        _ if membership.cluster.members.mark_left(&member.profile.id, prune) => Ok(Reply::empty()),
-        _ => Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
+        Liveness::Left if !prune => {}
+        Liveness::Alive => {
+            return Err(ApiError::Failed(format!(
+                "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
+            )));
+        }
+        _ if membership.cluster.members.mark_left(&member.profile.id, prune) => {}
+        _ => return Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
     }
+    // Gossip needs no leader, so the request succeeds without one.
+    if let Err(error) = confirm_removal(membership, &id, &call).await {
+        tracing::warn!(%id, %error, "cannot make a removal final; if the server is listed as missing, repeat force-leave");
+    }
+    Ok(Reply::empty())
+}
+
+/// Makes the removal of a former member final, so that it is no longer missing. Gossip cannot express that, because
+/// autopilot's own cleanup also marks a server as left.
+async fn confirm_removal(
+    Membership { cluster, .. }: &Membership,
+    id: &ServerId,
+    call: &Call,
+) -> Result<(), ApiError> {
+    let is_member = || cluster.raft.configuration().configuration.server(id).is_some();
+    if is_member() {
+        return Ok(());
+    }
+    // On a stale configuration, the request could remove a member regardless of autopilot's limits.
+    cluster.raft.linearizable_read().await?;
+    if !is_member() {
+        let query = format!("id={}&by={}", encode(id.as_str(), ""), encode(call.actor()?.as_str(), ""));
+        cluster.leader.call_ok(Method::DELETE, "/v1/operator/raft/peer", &query).await?;
+    }
+    Ok(())
 }
 
 /// Adds a removed server again, although it has not restarted.
