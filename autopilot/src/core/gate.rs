@@ -57,7 +57,8 @@ impl Purpose {
         }
         if let (Some(id), Some(probe)) = (self.presumed_absent(state), probe) {
             let responds = matches!(self, Self::Move(_)) && probe.wrote_noop() && probe.contact(id).is_some();
-            if probe.replicates(id) || responds {
+            let has_left = probe.trusts_leaves && state.server(id).is_some_and(ServerState::has_left);
+            if !has_left && (probe.replicates(id) || responds) {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
         }

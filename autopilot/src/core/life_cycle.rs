@@ -40,7 +40,7 @@ impl Roster {
             let entry = self.0.entry(server.id.clone()).or_insert_with(|| RosterEntry::new(&server.id, now));
             entry.observe(inputs, server);
             // The application may have forgotten the metadata of a dead server.
-            if knows_tags && (server.health.healthy || entry.slot == Slot::Pending) {
+            if knows_tags && (server.health.healthy || !server.meta.is_empty()) {
                 let tag = |key: &String| Some((key.clone(), server.meta.get(key)?.clone()));
                 entry.tags = required.tags.iter().filter_map(tag).collect();
                 entry.never_votes = server.is_permanent_nonvoter();
@@ -58,7 +58,7 @@ impl Roster {
             match state.server(id) {
                 Some(_) => {}
                 None if entry.may_return(inputs.history().tombstones.get(id)) => {
-                    entry.enter(Phase::Removed, now)
+                    entry.enter(Phase::Removed, now);
                 }
                 None => gone.push(id.clone()),
             }

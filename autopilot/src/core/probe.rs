@@ -40,6 +40,8 @@ pub struct Probe {
     configuration_index: LogIndex,
     joint: bool,
     lost_leadership: bool,
+    /// Whether a server that is reported as having left may be removed while it runs, as in hashicorp/raft-autopilot.
+    pub(super) trusts_leaves: bool,
 }
 
 impl Probe {
@@ -62,6 +64,7 @@ impl Probe {
             configuration_index: view.configuration_index,
             joint: view.configuration.is_joint(),
             lost_leadership: !view.is_leader,
+            trusts_leaves: false,
         }
     }
 

@@ -37,8 +37,10 @@ impl Probing {
     #[must_use]
     pub fn begin(now: Time, view: &ClusterView, config: &Config, purpose: Purpose) -> Option<Self> {
         let detects_stalls = config.stall_timeout().is_some();
+        let mut probe = Probe::begin(now, view);
+        probe.trusts_leaves = config.uses_hashicorp_health_rules();
         (detects_stalls || purpose != Purpose::Periodic).then(|| Self {
-            probe: Probe::begin(now, view),
+            probe,
             purpose,
             timeout: config.probe_timeout(),
             poll_delay: Duration::ZERO,

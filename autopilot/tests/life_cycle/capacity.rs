@@ -103,7 +103,6 @@ impl Promoter for Requiring {
 async fn promoter_sets_the_size_and_the_tags() {
     let fleet = Fleet::start(3, 0, Requiring(Requirements::default().with_voters(5).with_tag("zone"))).await;
     fleet.set_zone("n3", "c");
-    sleep_secs(2).await;
     fleet.kill("n3", 4).await;
     assert_eq!(fleet.capacity(), "5 +n3 + +");
     assert_eq!(fleet.autopilot.capacity().unwrap().missing[0].tags["zone"], "c");

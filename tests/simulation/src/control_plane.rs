@@ -50,6 +50,8 @@ pub struct AutopilotSettings {
     pub suspicion_timeout: Duration,
     /// Whether the application supplies server stats itself.
     pub supplies_stats: bool,
+    /// Whether the engine supports probes. A scenario turns them off to test the safeguards behind them.
+    pub probes: bool,
     /// The promotion policy.
     pub policy: Policy,
     /// Mean time between machine faults, application faults and manual membership changes; zero for none.
@@ -82,6 +84,7 @@ impl AutopilotSettings {
             gossip_interval: ms(100),
             suspicion_timeout: ms(500),
             supplies_stats: false,
+            probes: true,
             policy: Policy::Stable,
             fleet_fault_interval: Duration::ZERO,
             stores_ledgers: false,
@@ -165,6 +168,7 @@ impl AutopilotSettings {
             gossip_interval: gossip,
             suspicion_timeout: gossip * r.random_range(3..8),
             supplies_stats: chance_per_mille(r, 400),
+            probes: true,
             policy: random_policy(seed, r.random_range(0..4)),
             fleet_fault_interval: between(r, ms(500), ms(5000)),
             stores_ledgers: !chance_per_mille(&mut stream(seed, "ledgers"), 300),

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use autopilot::core::{
-    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, RoundBuffers, Run, Sequence,
-    Trigger, expected, plan_add,
+    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, Purpose, RoundBuffers, Run,
+    Sequence, Trigger, expected, plan_add,
 };
 use autopilot::core::{Inputs, Performed, Round};
 use autopilot::health::ServerStats;
@@ -329,25 +329,44 @@ impl World {
         if !self.has_task(node, task_id) {
             return;
         }
-        let Some(settings) = self.options.autopilot.clone() else { return };
         let Some((_, round)) = self.run_round(node, results) else { return };
         self.hash = hash_number(self.hash, round.state.failure_tolerance as u64);
         let Some(planned) = round.plan.step else {
             return self.continue_update(node, task_id, &library::Outcome::Done);
         };
         self.trace(|| format!("{} decides: {}: {}", self.servers[node].id(), planned.step, planned.reason));
+        let is_probed = Purpose::Step(planned.step.clone()).needs_probe(&round.state);
+        self.continue_before_step(
+            node,
+            task_id,
+            (!is_probed).then_some(&planned.step),
+            library::Outcome::Done,
+        );
+    }
+
+    /// Continues the update after a delay, in which faults may strike. `step` is set if no probe would notice them.
+    pub(super) fn continue_before_step(
+        &mut self,
+        node: usize,
+        task_id: u64,
+        step: Option<&Step>,
+        outcome: library::Outcome,
+    ) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.stage = Stage::Updating;
         let latency = between(&mut self.fleet.random, Duration::ZERO, settings.query_time);
         // As a fault, an operator may change the membership between the decision and its step.
-        if std::mem::take(&mut self.fleet.race_with_next_step) {
-            self.race_with_step(node, &planned.step);
+        if let Some(step) = step
+            && std::mem::take(&mut self.fleet.race_with_next_step)
+        {
+            self.race_with_step(node, step);
         }
         if let Some(duration) = self.fleet.pause_before_next_step.take() {
             self.record_coverage("autopilot: leaders paused between decision and step");
             self.servers[node].paused_until = self.now + duration;
         }
-        self.continue_after(latency, node, task_id, library::Outcome::Done);
+        self.continue_after(latency, node, task_id, outcome);
     }
 
     fn check_round(&mut self, node: usize, inputs: &Inputs, round: &Round) {
@@ -518,14 +537,8 @@ impl World {
             (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
             (None, Some(why)) => {
                 let (term, by) = (task.loop_state.term(), &Actor::AUTOPILOT);
-                let performed = Performed {
-                    at: local,
-                    term,
-                    by,
-                    why,
-                    index: Some(task.plan.configuration_index),
-                    incarnation,
-                };
+                let index = Some(task.plan.configuration_index);
+                let performed = Performed { at: local, term, by, why, index, incarnation };
                 task.loop_state.performed(step, &performed);
             }
             (None, None) => {}

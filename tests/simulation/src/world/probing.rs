@@ -11,8 +11,7 @@ use crate::mutant::Mutant;
 use crate::workload::ClientRequest;
 
 impl World {
-    /// Begins a probe, in place of a periodic one that may be running. Returns false if the configuration disables
-    /// periodic probes.
+    /// Begins a probe, in place of a periodic one that may be running. Returns false if the settings rule it out.
     pub(super) fn begin_probe(&mut self, node: usize, purpose: Purpose) -> bool {
         let local = self.servers[node].clock.local(self.now);
         let (Some(view), Some(task)) = (self.view(node), self.fleet.tasks.get_mut(&node)) else {
@@ -21,7 +20,8 @@ impl World {
         let config = task.loop_state.config().cloned().unwrap_or_default();
         let begun =
             Mutant::with_enabled(self.options.mutant, || Probing::begin(local, &view, &config, purpose));
-        let Some(mut probing) = begun else { return false };
+        let is_supported = self.options.autopilot.as_ref().is_some_and(|settings| settings.probes);
+        let Some(mut probing) = begun.filter(|_| is_supported) else { return false };
         if probing.purpose != Purpose::Periodic {
             task.stage = Stage::Probing;
         }
@@ -77,6 +77,11 @@ impl World {
         task.checks.observations.record_probe_wait(busy);
         // Unless an operator's request is waiting for the probe, the control loop itself is.
         let Some(inputs) = task.request_inputs.take() else {
+            if let Purpose::Step(step) = &purpose
+                && self.fleet.race_with_next_step
+            {
+                return self.continue_before_step(node, task_id, Some(step), Outcome::Probed(probe));
+            }
             return self.continue_update(node, task_id, &Outcome::Probed(probe));
         };
         task.stage = Stage::Idle;

@@ -351,7 +351,7 @@ fn a13_failing_step_backs_off_and_blocks_no_other() {
 /// A dead voter becomes due for removal while a backup is being restored.
 #[test]
 fn a13_no_removal_during_backup_restore() {
-    let mut world = World::with_autopilot(5, 0, |_| {});
+    let mut world = World::with_autopilot(5, 0, |settings| settings.probes = false);
     let leader = world.leader();
     commit(&mut world, leader, 5);
     let backup = world.back_up(leader);
