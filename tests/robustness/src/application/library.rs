@@ -281,11 +281,13 @@ async fn health(Extract(replica): Extract<Replica>) -> Result<Json<Value>, Statu
 async fn view(Extract(Replica { raft, .. }): Extract<Replica>) -> Json<Value> {
     let metrics = raft.current_metrics();
     let members = &metrics.configuration;
+    // Until the first commit, each bootstrapped server has an id of its own, which the checks would take for a recovery.
+    let cluster = members.cluster().filter(|_| metrics.commit_index.0 > 0);
     let servers = members.servers().iter().map(|it| json!({"ID": it.id, "Voter": members.is_voter(&it.id)}));
     Json(json!({
         "Config": {"NodeName": raft.id(), "NodeID": raft.id()},
         "Stats": {
-            "consul": {"cluster": members.cluster().map(|id| id.to_string()).unwrap_or_default()},
+            "consul": {"cluster": cluster.map(|id| id.to_string()).unwrap_or_default()},
             "raft": {"term": metrics.term.0.to_string(), "state": format!("{:?}", metrics.role)},
         },
         "Index": metrics.configuration_index.0,
