@@ -31,7 +31,7 @@ impl Executor {
         }
         match routine {
             Routine::Replace | Routine::ForceLeave | Routine::ReuseAddress => {
-                self.replace_for_good(routine, server, random)?
+                self.replace_for_good(routine, server, random)?;
             }
             Routine::Leave if self.succeeds(Command::Leave, server, random)? => {
                 self.replace_for_good(routine, server, random)?;
