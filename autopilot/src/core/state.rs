@@ -233,7 +233,7 @@ pub(super) fn summarise(state: &mut State, evidence: &Evidence) {
     state.quorum = state.voters.len() / 2 + 1;
     state.failure_tolerance = VoterSet::current(state, evidence).tolerance().unwrap_or(0);
     // Healthy voters that do not count because of a broken link.
-    let uncounted = healthy.saturating_sub(state.quorum) - state.failure_tolerance;
+    let uncounted = healthy.saturating_sub(state.quorum + state.failure_tolerance);
     state.healthy = !state.is_empty() && state.servers.values().all(|server| server.health.healthy);
     state.severity = match (state.healthy, all_voters_healthy) {
         (true, _) => Severity::Healthy,
