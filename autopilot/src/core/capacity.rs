@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_types::ServerId;
+use raft_types::{ServerId, Time};
 
 use super::evidence::Evidence;
 use super::inputs::Inputs;
@@ -14,6 +14,8 @@ use crate::promoter::Requirements;
 
 /// How long after a missing server has returned a new one counts as its replacement, which was already booting.
 const BOOT_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+/// How long after a new server has joined it counts as the replacement of one that stops with approval and stays away.
+const REFRESH_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long a removed server is listed for termination. The cluster never learns that its machine is gone.
 const TERMINABLE_FOR: Duration = Duration::from_secs(3_600);
 
@@ -27,11 +29,14 @@ impl Roster {
             if !(server.health.healthy || (is_new && server.is_voter())) {
                 continue;
             }
+            // The failure of the server that it replaces may not have been detected yet.
+            let is_settled = server.is_stable(inputs.now) || server.is_voter();
+            let is_broken = |it: &ServerState| it.is_down() || (is_settled && !it.health.healthy);
             let holders = || self.assigned().filter(|holder| entry.can_replace(holder));
             let member = |holder: &RosterEntry| state.server(&holder.machine.id);
             let replaced = holders().filter(|holder| holder.is_missing()).min_by_key(|holder| holder.since);
             let replaced = replaced.or_else(|| match is_new {
-                true => holders().find(|holder| member(holder).is_some_and(ServerState::is_down)),
+                true => holders().find(|holder| member(holder).is_some_and(is_broken)),
                 // Only a non-voter can be terminated, so that is the one to be surplus.
                 false => holders()
                     .find(|holder| server.is_voter() && member(holder).is_some_and(|it| !it.is_voter())),
@@ -47,14 +52,33 @@ impl Roster {
                     Slot::Assigned
                 }
                 _ if is_required => Slot::Assigned,
+                _ if !is_settled => continue,
                 (None, Some(returned)) => {
                     self.set_slot(&returned, Slot::Assigned);
                     Slot::Surplus
                 }
-                (None, None) if is_new => Slot::Assigned,
+                (None, None) if is_new => {
+                    self.0.entry(server.id.clone()).and_modify(|it| it.grew_at = Some(inputs.now));
+                    Slot::Assigned
+                }
                 (None, None) => Slot::Surplus,
             };
             self.set_slot(&server.id, slot);
+        }
+    }
+
+    /// A refresh starts the new machine before it stops the old one, which looks like growth until the old one's hold
+    /// has expired.
+    pub(super) fn match_early_replacement(&mut self, id: &ServerId, now: Time) {
+        let Some(stopped) = self.0.get(id).cloned() else { return };
+        let is_recent = |it: &RosterEntry| it.grew_at.is_some_and(|at| now.since(at) < REFRESH_TIME_MAX);
+        let mut serving =
+            self.0.values_mut().filter(|it| it.slot == Slot::Assigned && it.phase == Phase::Serving);
+        if let Some(new) =
+            serving.find(|it| is_recent(it) && !is_recent(&stopped) && it.can_replace(&stopped))
+        {
+            new.grew_at = None;
+            self.set_slot(id, Slot::Surplus);
         }
     }
 
@@ -65,6 +89,9 @@ impl Roster {
             self.0.values_mut().filter(|it| it.slot == Slot::Surplus && it.phase == Phase::Serving);
         if let Some(successor) = surplus.find(|it| it.can_replace(&gone)) {
             successor.slot = Slot::Assigned;
+        } else {
+            // A server that joins next, or has just joined, is more likely to replace this one than another.
+            self.0.values_mut().for_each(|it| (it.returned_at, it.grew_at) = (None, None));
         }
     }
 
@@ -90,8 +117,11 @@ impl Roster {
         state: &State,
         required: &Requirements,
     ) -> Capacity {
-        let mut joining: Vec<_> =
-            self.0.values().filter(|it| it.phase == Phase::Joining && it.slot == Slot::Pending).collect();
+        let mut joining: Vec<_> = self
+            .0
+            .values()
+            .filter(|it| matches!(it.phase, Phase::Joining | Phase::Serving) && it.slot == Slot::Pending)
+            .collect();
         let mut lost: Vec<_> = self.0.values().filter(|entry| entry.is_missing()).collect();
         lost.sort_by_key(|entry| entry.since);
         let mut missing = Vec::new();

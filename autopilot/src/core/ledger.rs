@@ -81,6 +81,7 @@ impl Ledger {
                 transfers: Vec::new(),
                 promoter,
                 roster: Roster::default(),
+                held: BTreeMap::new(),
             },
             overrides,
             local: ExportInfo { exported_at: now, ..ExportInfo::default() },

@@ -38,6 +38,7 @@ impl Roster {
         let knows_tags = plan.promoter_fault(state).is_none();
         for server in state.servers.values() {
             let entry = self.0.entry(server.id.clone()).or_insert_with(|| RosterEntry::new(&server.id, now));
+            let was_held = entry.phase == Phase::Held;
             entry.observe(inputs, server);
             // The application may have forgotten the metadata of a dead server.
             if knows_tags && (server.health.healthy || !server.meta.is_empty()) {
@@ -47,6 +48,9 @@ impl Roster {
             }
             if is_first && (server.is_voter() || server.health.healthy) {
                 entry.slot = Slot::Assigned;
+            }
+            if was_held && entry.is_missing() {
+                self.match_early_replacement(&server.id, now);
             }
         }
         if is_first {
@@ -134,6 +138,7 @@ impl RosterEntry {
             never_votes: false,
             voted: false,
             returned_at: None,
+            grew_at: None,
             may_be_removed: false,
         }
     }
@@ -141,7 +146,8 @@ impl RosterEntry {
     fn observe(&mut self, inputs: &Inputs, server: &ServerState) {
         self.enter(self.next_phase(inputs, server), inputs.now);
         self.machine.address.clone_from(&server.address);
-        if !server.name.is_empty() {
+        // Once a server is down, the application may report a copy of it, under the name of another machine.
+        if !server.name.is_empty() && (server.health.healthy || *self.machine.name == *server.id.as_str()) {
             self.machine.name.clone_from(&server.name);
         }
         let is_away = !server.health.healthy || inputs.overrides().is_blocked(&server.id, inputs.now);

@@ -377,10 +377,12 @@ impl Run {
     /// Creates the ledger for the next leader.
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
-        Ledger::export(state, &self.memory, overrides, config, now)
+        let mut ledger = Ledger::export(state, &self.memory, overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
-            .with_roster(&self.roster)
+            .with_roster(&self.roster);
+        ledger.stored.held = self.stop_holds.export(overrides);
+        ledger
     }
 
     /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
@@ -408,7 +410,8 @@ impl Run {
         (self.transfers, self.promoter_memory) = (ledger.transfers(inputs.now, *age.start()), memory);
         evidence.transfers.clone_from(&self.transfers);
         evidence.promoter_memory.clone_from(&self.promoter_memory);
-        // Its times are compared with those of the tombstones, which age only if the health history is rejected.
+        self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
+        // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
         let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
         self.roster = ledger.roster(inputs.now, elapsed).inherited();
         self.roster.inform(evidence, inputs.history().stable_size);

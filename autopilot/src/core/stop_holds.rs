@@ -24,6 +24,17 @@ struct Hold {
 }
 
 impl StopHolds {
+    /// Returns the incarnations that were approved to stop, so that the next leader recognizes a restart too.
+    pub(super) fn export(&self, overrides: &Overrides) -> BTreeMap<ServerId, u64> {
+        let current = self.0.iter().filter(|(id, hold)| overrides.leaving.get(*id) == Some(&hold.until));
+        current.filter_map(|(id, hold)| Some((id.clone(), hold.incarnation?))).collect()
+    }
+
+    pub(super) fn import(incarnations: &BTreeMap<ServerId, u64>, overrides: &Overrides) -> Self {
+        let hold = |id, until| Hold { until, incarnation: incarnations.get(id).copied(), was_down: false };
+        Self(overrides.leaving.iter().map(|(id, until)| (id.clone(), hold(id, *until))).collect())
+    }
+
     /// Removes the holds that are over, and returns their servers.
     pub(super) fn end(
         &mut self,

@@ -1,5 +1,6 @@
 //! The contents of the ledger, and the reasons to reject one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -45,6 +46,9 @@ pub(crate) struct StoredHistory {
     pub(crate) promoter: MemoryEntries,
     #[serde(default, skip_serializing_if = "Roster::is_empty")]
     pub(crate) roster: Roster,
+    /// The incarnation of each server under a stop hold, at the time of its approval.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) held: BTreeMap<ServerId, u64>,
 }
 
 /// What only the exporting leader knows about a ledger. It is neither stored nor compared.

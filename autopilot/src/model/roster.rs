@@ -19,7 +19,9 @@ impl Roster {
     }
 
     pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
-        self.0.values_mut().flat_map(|it| [&mut it.since].into_iter().chain(&mut it.returned_at))
+        self.0
+            .values_mut()
+            .flat_map(|it| [&mut it.since].into_iter().chain(&mut it.returned_at).chain(&mut it.grew_at))
     }
 }
 
@@ -41,6 +43,9 @@ pub(crate) struct RosterEntry {
     /// When it last stopped being missing, unless a replacement has arrived since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) returned_at: Option<Time>,
+    /// When it raised the wanted size, unless it has turned out to be a replacement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) grew_at: Option<Time>,
     /// Whether autopilot may have removed it without learning the outcome, which leaves no tombstone.
     #[serde(skip)]
     pub(crate) may_be_removed: bool,
@@ -70,7 +75,7 @@ pub(crate) enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Slot {
-    /// The server is new, and is assigned a slot once it is healthy.
+    /// The server is new, and is assigned a slot once it is stable or replaces another.
     Pending,
     Assigned,
     /// The cluster has the wanted size without this server.

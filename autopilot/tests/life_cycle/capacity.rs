@@ -1,7 +1,7 @@
 //! Which machines the cluster asks for.
 
 use autopilot::promoter::Requirements;
-use autopilot::{Changes, Promoter, PromoterInput, StablePromoter};
+use autopilot::{Changes, KnownServer, Promoter, PromoterInput, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::{address, alive};
@@ -81,6 +81,40 @@ async fn leader_without_a_quorum_has_no_capacity() {
     fleet.kill("n3", 0).await;
     fleet.kill("n2", 2).await;
     assert_eq!(fleet.autopilot.capacity(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_replacement_does_not_raise_the_wanted_size() {
+    let fleet = Fleet::start(3, 0, take(3)).await;
+    fleet.add("n4", 6).await;
+    fleet.kill("n3", 60).await;
+    assert_eq!(fleet.capacity(), "3 -n3:replaced");
+    fleet.add("n5", 60).await;
+    assert!(fleet.autopilot.safe_to_stop("n2").await.unwrap().safe);
+    fleet.kill("n2", 80).await;
+    assert_eq!(fleet.capacity(), "3 -n2:replaced -n3:replaced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_of_an_evicted_server_is_not_surplus_after_a_reboot() {
+    let fleet = Fleet::start(3, 1, take(3)).await;
+    fleet.kill("n4", 4).await;
+    fleet.revive("n4", 20).await;
+    fleet.kill("n3", 4).await;
+    fleet.autopilot.add_server("n5", address("n3")).await.unwrap();
+    fleet.revive("n5", 30).await;
+    assert_eq!(fleet.capacity(), "4");
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_server_keeps_its_name() {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.application.know(KnownServer { name: "original".into(), ..alive("n3") });
+    sleep_secs(2).await;
+    fleet.application.know(KnownServer { name: "copy".into(), ..alive("n3") });
+    fleet.kill("n3", 4).await;
+    let capacity = fleet.autopilot.capacity().unwrap();
+    assert_eq!(&*capacity.missing[0].replaces.as_ref().unwrap().name, "original");
 }
 
 struct Requiring(Requirements);

@@ -1,10 +1,10 @@
 //! Making room for a server that stops, leaves or loses its address.
 
-use autopilot::StablePromoter;
 use autopilot::overrides::LeaveResponse;
+use autopilot::{KnownServer, StablePromoter};
 
 use super::Fleet;
-use crate::support::fakes::address;
+use crate::support::fakes::{address, alive};
 
 #[tokio::test(start_paused = true)]
 async fn stopped_voters_are_demoted_down_to_three() {
@@ -49,4 +49,18 @@ async fn no_vote_moves_if_that_cannot_make_room() {
     fleet.add("n2", 6).await;
     assert!(!fleet.autopilot.prepare_stop("n1").await.unwrap().safe);
     assert!(!fleet.votes("n2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_ends_a_hold_only_after_a_restart() {
+    let mut fleet = Fleet::start(3, 0, StablePromoter).await;
+    let n3 = |incarnation| KnownServer { incarnation: Some(incarnation), ..alive("n3") };
+    fleet.application.know(n3(1));
+    assert!(fleet.autopilot.prepare_stop("n3").await.unwrap().safe);
+    for (incarnation, holds) in [(1, 1), (2, 0)] {
+        fleet.autopilot.stop().await;
+        fleet.application.know(n3(incarnation));
+        fleet.fail_over().await;
+        assert_eq!(fleet.autopilot.overrides().await.unwrap().leaving.len(), holds);
+    }
 }
