@@ -28,7 +28,9 @@ pub(crate) async fn detect(replica: &Replica) -> String {
         let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);
         if let Some((duplicate, address)) =
             older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
-            && gossip_address_of(replica, address, PROBE_TIMEOUT).await == Some(duplicate.gossip)
+            && describe(replica, address)
+                .await
+                .is_some_and(|it| is_process(&it, duplicate.gossip, duplicate.generation()))
         {
             return format!(
                 "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, clear \
@@ -42,11 +44,37 @@ pub(crate) async fn detect(replica: &Replica) -> String {
     }
 }
 
-/// Asks the server at an HTTP address for its gossip address.
-async fn gossip_address_of(replica: &Replica, http: SocketAddr, timeout: Duration) -> Option<SocketAddr> {
+/// Asks the server at an HTTP address to describe itself.
+async fn describe(replica: &Replica, http: SocketAddr) -> Option<Value> {
     let peer = Peer { id: None, http };
-    let response =
-        replica.cluster.peers.get_ok(cluster_of(&replica.raft), &peer, "/v1/agent/self", timeout).await?;
-    let response: Value = serde_json::from_slice(&response).ok()?;
-    response["DebugConfig"]["GossipAddr"].as_str()?.parse().ok()
+    let response = replica
+        .cluster
+        .peers
+        .get_ok(cluster_of(&replica.raft), &peer, "/v1/agent/self", PROBE_TIMEOUT)
+        .await?;
+    serde_json::from_slice(&response).ok()
+}
+
+/// The address alone proves nothing: it may be this server's previous one, which another has been given since. Releases
+/// up to 0.1.2 report no generation.
+fn is_process(description: &Value, gossip: SocketAddr, generation: u64) -> bool {
+    let field = |name: &str| description["DebugConfig"][name].as_str();
+    field("GossipAddr").is_some_and(|it| it.parse() == Ok(gossip))
+        && field("Generation").is_none_or(|it| it.parse() == Ok(generation))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn other_process_at_the_same_address_is_no_duplicate() {
+        let address = "10.0.0.1:8301";
+        for (generation, expected) in [(Some("7"), true), (Some("8"), false), (None, true)] {
+            let description = json!({"DebugConfig": {"GossipAddr": address, "Generation": generation}});
+            assert_eq!(is_process(&description, address.parse().unwrap(), 7), expected);
+        }
+    }
 }

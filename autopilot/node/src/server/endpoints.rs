@@ -82,6 +82,8 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         ("Join", without_commands(&config.join)),
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
+    body.debug_config
+        .extend(members.member(id.as_str()).map(|it| ("Generation", it.generation().to_string())));
     if !application.is_builtin_kv_store() {
         body.debug_config.insert("Build", application.build_id.to_string());
     }
