@@ -199,6 +199,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("partial::e14_stale_hub_is_never_elected", &["vote-ignores-log"]),
     ("policies::in_place_upgrade_demotes_no_voter", &["in-place-upgrade-demotes-voters"]),
     ("policies::lost_zone_is_compensated_until_it_returns", &["lost-zone-forgotten"]),
+    ("overrides::stop_approval_survives_failover", &["stop-without-quorum"]),
     ("readiness::l12_deposed_leader_decisions_change_no_member", &["acts-without-quorum"]),
     (
         "lease_promises::l06_higher_term_without_leader_keeps_lease_promise",

@@ -202,7 +202,7 @@ fn impossible_drain_reports_reason() {
 
 #[test]
 fn stop_approval_survives_failover() {
-    let mut world = cluster(5, 0, store_ledgers);
+    let mut world = cluster(5, 0, |settings| (settings.stores_ledgers, settings.probes) = (true, false));
     let old = world.leader();
     world.wait_for("autopilot is running", |world| {
         world.autopilot_task(old).is_some_and(|task| task.ledger_loaded)
