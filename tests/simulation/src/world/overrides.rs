@@ -442,7 +442,8 @@ impl World {
         // The leader may not have detected a recent termination yet.
         let lost = self.fleet.terminated.iter().map(|index| self.servers[*index].id());
         let steady = self.is_steady() && lost.into_iter().all(|id| !self.is_voter_id(id));
-        if chance_per_mille(&mut self.fleet.operators.random, 500) {
+        let is_scripted = self.options.fault_interval.is_zero();
+        if !is_scripted && chance_per_mille(&mut self.fleet.operators.random, 500) {
             self.record_coverage("operators: servers stopped after approval");
             let duration = between(&mut self.fleet.operators.random, RETRY_INTERVAL, Duration::from_secs(2));
             self.crash_temporarily(node, duration);
