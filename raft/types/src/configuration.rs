@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
-use crate::{ClusterId, Incarnation, ServerAddress, ServerId};
+use crate::{ClusterId, History, Incarnation, ServerAddress, ServerId};
 
 /// Whether a server counts towards quorums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,6 +66,9 @@ pub struct Configuration {
     /// See [`Configuration::raw_cluster_id`].
     #[cfg_attr(feature = "serde", serde(rename = "epoch", default, skip_serializing_if = "is_zero"))]
     cluster_id: u64,
+    /// Set only in the metadata of a snapshot, whose own fields are fixed by released programs.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    history: Option<Arc<History>>,
 }
 
 /// Used by `skip_serializing_if`.
@@ -93,14 +97,14 @@ impl Configuration {
     /// [`Configuration::validate`].
     #[must_use]
     pub const fn new(servers: Vec<Server>) -> Self {
-        Self { servers, outgoing: Vec::new(), cluster_id: 0 }
+        Self { servers, outgoing: Vec::new(), cluster_id: 0, history: None }
     }
 
     /// A joint configuration for the transition from `outgoing` to `servers`; not joint if `outgoing` is
     /// empty.
     #[must_use]
     pub const fn joint(servers: Vec<Server>, outgoing: Vec<Server>) -> Self {
-        Self { servers, outgoing, cluster_id: 0 }
+        Self { servers, outgoing, cluster_id: 0, history: None }
     }
 
     /// Sets the raw cluster id ([`ClusterId`]).
@@ -124,6 +128,19 @@ impl Configuration {
     pub fn cluster(&self) -> Option<ClusterId> {
         (self.cluster_id != 0 && self.cluster_id != ClusterId::UNKNOWN.0)
             .then_some(ClusterId(self.cluster_id))
+    }
+
+    /// The history that a snapshot's configuration carries. A custom store or transport that does not use serde keeps it
+    /// with this and [`Configuration::with_history`].
+    #[must_use]
+    pub fn history(&self) -> Option<&History> {
+        self.history.as_deref()
+    }
+
+    /// Sets or removes the [history](Configuration::history).
+    #[must_use]
+    pub fn with_history(self, history: Option<History>) -> Self {
+        Self { history: history.map(Arc::new), ..self }
     }
 
     /// Returns a copy in which `server` replaces the member with the same id, if there is one.

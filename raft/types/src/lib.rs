@@ -1,13 +1,14 @@
 //! Basic Raft types, shared and re-exported by `raft` and `autopilot`. The crate has no dependencies unless a
 //! feature is enabled. The `clock` feature adds a clock for drivers.
 //!
-//! Reading order: ids, configuration, time.
+//! Reading order: ids, configuration, history, time.
 
 #[cfg(feature = "clock")]
 mod clock;
 mod cluster;
 mod configuration;
 mod deprecated;
+mod history;
 mod ids;
 #[doc(hidden)]
 pub mod redact;
@@ -20,5 +21,6 @@ pub use configuration::{
     Configuration, ConfigurationChange, ConfigurationError, NAME_BYTES_MAX, Server, Suffrage, is_valid_name,
 };
 pub use deprecated::*;
+pub use history::{Fork, History, Relation};
 pub use ids::{EntryId, Incarnation, LogIndex, ServerAddress, ServerId, Term};
 pub use time::Time;
