@@ -445,7 +445,7 @@ fn other_cluster(
 ) -> String {
     let (local, peer) = (format_cluster_id(local_cluster), format_cluster_id(peer_cluster));
     format!(
-        "{server} belongs to another cluster ({peer}, this one is {local}); clear its data directory to let it join this one"
+        "{server} belongs to another cluster ({peer}, this one is {local}); to let it join this one, stop it and move its data directory aside"
     )
 }
 

@@ -15,7 +15,7 @@
 //!   `tls`) or in memory.
 //! * `Raft` (feature `tokio`) is the handle of a running server.
 //! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
-//! * [`digest`] finds replicas whose state has diverged.
+//! * [`digest`] finds replicas whose state has diverged, and [`fence`] stops one side of a recovery.
 //! * [`election`] is leader election alone, without a log.
 //! * `compat` (feature `tokio`) is hashicorp/raft's legacy peer API, and `stream` delivers committed commands to an
 //!   application that owns its state.
@@ -75,6 +75,7 @@ pub mod compat;
 pub mod core;
 pub mod digest;
 pub mod election;
+pub mod fence;
 pub mod recovery;
 #[doc(hidden)]
 pub mod repair;
@@ -113,7 +114,7 @@ pub use error::{
 #[cfg(feature = "tokio")]
 pub use raft_types::Clock;
 pub use raft_types::{
-    ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex,
-    Server, ServerAddress, ServerId, Suffrage, Term, Time,
+    ClusterId, Configuration, ConfigurationChange, ConfigurationError, EntryId, Fork, History, Incarnation,
+    LogIndex, Relation, Server, ServerAddress, ServerId, Suffrage, Term, Time,
 };
 pub use state_machine::{Checkpoint, Digester, SnapshotHeader, SnapshotWriter, StateMachine};

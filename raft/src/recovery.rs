@@ -15,11 +15,11 @@
 //! finds no match in the log. The entry depends only on the last entry: survivors with equal logs recover to
 //! the same one, and otherwise the survivor that would have won an election is ahead.
 //!
-//! **Lost servers that return** stop for good once a member responds to them as part of the recovered cluster
-//! ([`RaftCore::supersede`](crate::core::RaftCore::supersede)).
+//! **Lost servers that return** are [fenced](crate::fence) once a member responds to them as part of the recovered
+//! cluster.
 //!
 //! **Choosing a survivor** is up to the caller. Recover the server whose last entry is newest by term, then
-//! index ([`last_stored`]); clear the data of the others and let them join it. Never recover several survivors whose
+//! index ([`last_stored`]); move the data of the others aside and let them join it. Never recover several survivors whose
 //! logs end differently.
 //!
 //! **Without a restart**, `Raft::recover` does the same on a running server, and `Raft::join_recovered` moves the other
@@ -30,12 +30,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use raft_types::{
-    ClusterId, Configuration, ConfigurationError, EntryId, Incarnation, LogIndex, Server, ServerAddress,
-    ServerId, Suffrage,
+    ClusterId, Configuration, ConfigurationError, EntryId, History, Incarnation, LogIndex, Server,
+    ServerAddress, ServerId, Suffrage,
 };
 use serde::Deserialize;
 
-use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId};
+use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId, landmark};
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{
@@ -236,6 +236,42 @@ pub fn recover_cluster(
     machine: &mut dyn StateMachine,
     configuration: &Configuration,
 ) -> Result<Recovery, RecoverError> {
+    force(log, snapshots, machine, configuration, Identity::Successor(None))
+}
+
+/// Turns a copy of a stopped server's data into a cluster of its own, with `server` as its only member. Its id, which is
+/// made from `random`, and its history are unrelated to the original's, so neither can affect the other.
+///
+/// Calling it again with the same arguments before the server ran changes nothing. See [`recover_cluster`] for the stores.
+///
+/// # Errors
+/// See [`RecoverError`].
+pub fn detach_cluster(
+    log: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    machine: &mut dyn StateMachine,
+    server: Server,
+    random: u64,
+) -> Result<Recovery, RecoverError> {
+    let identity = Identity::Unrelated(ClusterId::bootstrapped(random));
+    force(log, snapshots, machine, &Configuration::new(vec![server]), identity)
+}
+
+/// What a cluster with a forced configuration is to the original.
+#[derive(Clone, Copy)]
+enum Identity<'a> {
+    /// With the server that is recovered, if it is known.
+    Successor(Option<&'a ServerId>),
+    Unrelated(ClusterId),
+}
+
+fn force(
+    log: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    machine: &mut dyn StateMachine,
+    configuration: &Configuration,
+    identity: Identity<'_>,
+) -> Result<Recovery, RecoverError> {
     configuration.validate()?;
     // An earlier configuration names incarnations of the old cluster, with which no server could vote.
     let configuration = &configuration.for_bootstrap();
@@ -243,14 +279,33 @@ pub fn recover_cluster(
     if last.index == LogIndex::ZERO {
         return Err(RecoverError::Empty);
     }
+    let is_done = |meta: &SnapshotMeta| match identity {
+        Identity::Successor(_) => is_recovery_to(meta, configuration),
+        Identity::Unrelated(id) => {
+            meta.configuration.cluster() == Some(id) && meta.configuration == *configuration
+        }
+    };
     let (meta, repeated) = match &origin.snapshot {
-        Some(meta) if meta.last == last && is_recovery_to(meta, configuration) => (meta.clone(), true),
+        Some(meta) if meta.last == last && is_done(meta) => (meta.clone(), true),
         _ => {
-            let id = recovered_entry(last)?;
-            let ancestor = configurations(&origin, &tail).find_map(Configuration::cluster);
-            let forced = forced_configuration(ancestor, last, configuration);
-            replay(snapshots, machine, &origin, &tail, id)?;
-            (store_snapshot(snapshots, machine, id, &forced)?, false)
+            let meta = match identity {
+                Identity::Successor(server) => {
+                    let old = configurations(&origin, &tail).next().cloned().unwrap_or_default();
+                    recovered_meta(
+                        history(&origin, &tail),
+                        &old,
+                        configuration,
+                        (server, hard_state.incarnation),
+                    )?
+                }
+                Identity::Unrelated(id) => {
+                    let first = recovered_entry(last)?;
+                    let configuration = configuration.clone().with_raw_cluster_id(id.0);
+                    SnapshotMeta::new(History::new(Some(id), first), &configuration, first.index)
+                }
+            };
+            replay(snapshots, machine, &origin, &tail, meta.last)?;
+            (store_snapshot(snapshots, machine, &meta)?, false)
         }
     };
     if !repeated || !log_matches_snapshot || !hard_state.incarnation.is_bootstrap() {
@@ -314,13 +369,28 @@ fn configurations<'a>(origin: &'a Origin, tail: &'a [Entry]) -> impl Iterator<It
     logged.chain(origin.meta().map(|meta| &meta.configuration))
 }
 
-/// Returns the configuration with the id of the recovered cluster.
-pub(crate) fn forced_configuration(
-    ancestor: Option<ClusterId>,
-    last: EntryId,
-    configuration: &Configuration,
-) -> Configuration {
-    configuration.clone().with_raw_cluster_id(recovered_cluster_id(ancestor, last, configuration))
+fn history(origin: &Origin, tail: &[Entry]) -> History {
+    let mut history = origin.meta().map(SnapshotMeta::history).unwrap_or_default();
+    for entry in tail {
+        landmark::append(&mut history, entry.id, &entry.kind, &entry.extensions);
+    }
+    history.in_cluster(configurations(origin, tail).find_map(Configuration::cluster))
+}
+
+/// Describes the snapshot with which a recovery from the members `old` to `new` begins. If the recovering server is not
+/// known, it may be any of the new members.
+pub(crate) fn recovered_meta(
+    mut history: History,
+    old: &Configuration,
+    new: &Configuration,
+    (server, incarnation): (Option<&ServerId>, Incarnation),
+) -> Result<SnapshotMeta, RecoverError> {
+    let first = recovered_entry(history.last())?;
+    let cluster_id = recovered_cluster_id(history.cluster(), history.last(), new);
+    let servers = || new.servers().iter().filter(|it| server.is_none_or(|id| it.id == *id));
+    let moved = servers().all(|it| old.server(&it.id).is_some_and(|before| before.address != it.address));
+    history.recover(first, servers().map(|it| (it.id.clone(), incarnation)).collect(), moved);
+    Ok(SnapshotMeta::new(history, &new.clone().with_raw_cluster_id(cluster_id), first.index))
 }
 
 /// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same members
@@ -354,7 +424,7 @@ fn recovered_cluster_id(ancestor: Option<ClusterId>, last: EntryId, configuratio
     ancestor.map_or(ClusterId::recovered(hash), |id| id.successor(hash)).0
 }
 
-pub(crate) fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
+fn recovered_entry(last: EntryId) -> Result<EntryId, RecoverError> {
     let term = last.term.0.checked_add(RECOVERY_TERMS);
     let index = last.index.0.checked_add(1);
     term.zip(index).map(|(term, index)| EntryId::new(term, index)).ok_or(RecoverError::Exhausted { last })
@@ -429,14 +499,11 @@ pub(crate) fn apply_tail(
 pub(crate) fn store_snapshot(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
-    last: EntryId,
-    configuration: &Configuration,
+    meta: &SnapshotMeta,
 ) -> Result<SnapshotMeta, StorageError> {
-    let meta =
-        SnapshotMeta { last, configuration: configuration.clone(), configuration_index: last.index, size: 0 };
-    machine.configuration_committed(last.index, configuration);
+    machine.configuration_committed(meta.last.index, &meta.configuration);
     let writer = machine.snapshot();
-    let mut sink = snapshots.create(&meta)?;
+    let mut sink = snapshots.create(meta)?;
     writer(&mut *sink).map_err(|error| StorageError::io("write", "the recovered snapshot", error))?;
     sink.finish()
 }
@@ -467,7 +534,7 @@ pub fn recover_from_file(
     }
     let mut log = directory.log(options)?;
     let snapshots = directory.snapshots(snapshots_retained)?;
-    let recovery = recover_cluster(&mut log, &snapshots, machine, &configuration)?;
+    let recovery = force(&mut log, &snapshots, machine, &configuration, Identity::Successor(Some(id)))?;
     fs.remove_file(&path)
         .and_then(|()| fs.sync_dir(directory.path()))
         .map_err(|error| StorageError::io("remove", path.display(), error))?;

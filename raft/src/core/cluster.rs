@@ -115,7 +115,7 @@ impl RaftCore {
         if let Some(successor) =
             remote.filter(is_successor).filter(|_| self.configuration().server(member).is_some())
         {
-            self.supersede(successor);
+            self.on_refused_by_successor(successor);
         }
         let local = self.configuration();
         let missed_id = remote.is_some_and(|remote| match local.raw_cluster_id() {

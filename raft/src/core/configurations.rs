@@ -19,7 +19,7 @@ impl Configurations {
     ) -> Self {
         let first = snapshot.map_or_else(
             || (LogIndex::ZERO, Configuration::default()),
-            |meta| (meta.configuration_index, meta.configuration.clone()),
+            |meta| (meta.configuration_index, meta.configuration.clone().with_history(None)),
         );
         let mut all = Self(vec![first]);
         for (index, configuration) in evicted {
@@ -109,7 +109,8 @@ impl Configurations {
     /// Replaces the configurations that a snapshot covers with the snapshot's, and keeps later ones.
     /// A snapshot without a cluster id inherits `cluster_id`.
     pub(super) fn replace(&mut self, meta: &SnapshotMeta, cluster_id: u64) {
-        let configuration = Self::inherit_cluster_id(meta.configuration.clone(), cluster_id);
+        let configuration =
+            Self::inherit_cluster_id(meta.configuration.clone().with_history(None), cluster_id);
         self.0.retain(|(at, _)| *at > meta.last.index);
         self.0.insert(0, (meta.configuration_index, configuration));
     }

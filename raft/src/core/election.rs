@@ -216,7 +216,7 @@ impl RaftCore {
         self.leader_contact = None;
         self.set_leader(Some(self.me.clone()));
         self.notify_role();
-        self.append_as_leader(EntryKind::Noop, bytes::Bytes::new(), bytes::Bytes::new());
+        self.append_as_leader(EntryKind::Noop, bytes::Bytes::new(), self.new_mark());
         self.run_leader_timers();
         self.advance_commit();
     }
@@ -252,7 +252,7 @@ impl RaftCore {
         self.step_down_reason = Some(if self.storage_failed {
             "its storage or state machine failed"
         } else if self.superseded_by().is_some() {
-            "its cluster was recovered without it"
+            "its cluster is fenced"
         } else if leader.transfer.as_ref().is_some_and(|transfer| transfer.taken_over) {
             "it transferred leadership"
         } else if term > self.hard_state.term {
@@ -348,6 +348,7 @@ impl RaftCore {
         }
         if self.leader != leader {
             self.leader.clone_from(&leader);
+            self.integrity.confirmed = Term(0);
             self.reject_unconfirmed_reads();
             self.out.push(Effect::Notify(Event::Leader { leader }));
         }

@@ -27,6 +27,10 @@ impl StoredEntry {
     pub(crate) fn kind(&self) -> &EntryKind {
         self.metadata.as_ref().map_or(&EntryKind::Command, |metadata| &metadata.0)
     }
+
+    pub(crate) fn extensions(&self) -> &[u8] {
+        self.metadata.as_ref().map_or(&[], |metadata| &metadata.1)
+    }
 }
 
 const BLOCK_LEN: usize = 256;

@@ -69,8 +69,10 @@ impl RaftCore {
 
     pub(super) fn on_heartbeat(&mut self, header: RequestHeader, features: Features) {
         let (last_log, reply) = (self.log.last().index, header.reply);
+        let expected_peer = header.expected_peer;
         let refusal = self.append_refusal(last_log);
         if self.follow(header, refusal) {
+            self.confirm_by_heartbeat(features, expected_peer);
             self.record_leader_features(features);
             self.joint_leader = self
                 .leader
@@ -116,6 +118,14 @@ impl RaftCore {
                 self.truncate_from(LogIndex(1));
             }
         }
+        if !self.is_confirmed(prev, &entries, expected_peer) {
+            let mut refusal = self.append_refusal(self.log.last().index);
+            if let Response::Append { features, .. } = &mut refusal {
+                features.0 |= Features::UNCONFIRMED.0;
+            }
+            self.respond_after_hard_state(reply, refusal);
+            return;
+        }
         if self.any_conflicts_with_compacted(prev, &entries) {
             self.on_divergence(reply);
             return;
@@ -155,7 +165,8 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        self.integrity.conflict.take_if(|index| *index <= matched);
+        self.integrity.record.conflict.take_if(|index| *index <= matched);
+        self.record_confirmed(self.log.term_at(matched).unwrap_or_default());
         self.record_log_match();
         self.commit_through(commit.min(matched));
         self.record_committed(self.now, commit);

@@ -1,44 +1,122 @@
 //! The cases in which a server's data and its cluster part ways: the cluster was recovered without it, its committed
 //! entries conflict with the leader's, or its state has diverged and is replaced.
 
-use raft_types::{ClusterId, EntryId, LogIndex};
+use std::time::Duration;
 
+use bytes::Bytes;
+use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId, Term};
+
+use super::landmark;
 use super::message::SnapshotMeta;
 use super::state::RaftCore;
+use crate::fence::{Contact, Fence, Record, Side};
 
 impl RaftCore {
-    /// Stops this server for good, because a recovery has replaced its cluster. It no longer leads, votes or
-    /// acknowledges entries. Nothing happens if `successor` is unrelated or older. Call [`RaftCore::step`] next.
+    /// [Fences](crate::fence) this server, because a recovery has replaced its cluster. Nothing happens if `successor`
+    /// is unrelated or older, or is fenced for a stronger reason. Call [`RaftCore::step`] next.
     ///
     /// The core calls this itself if a member refuses it with the id of a later generation. A request from that
     /// generation is not enough, because it may come from a copy of a disk that was recovered for a test.
     pub fn supersede(&mut self, successor: ClusterId) {
-        let generations = self.cluster().and_then(|own| successor.generations_after(own));
-        if generations >= Some(0) && self.integrity.superseded_by.is_none() {
-            self.integrity.superseded_by = Some(successor);
+        if let Some(own) = self.cluster().filter(|own| successor.generations_after(*own) >= Some(0)) {
+            Fence::recovered(own, successor).merge_into(&mut self.integrity.record.fences, own);
+            self.stop_if_fenced();
+        }
+    }
+
+    /// Lets a leader continue for this long after a member has refused it as part of a recovered cluster, so that it
+    /// can [meet](RaftCore::meet) that member first. Default: zero.
+    pub const fn set_meeting_timeout(&mut self, timeout: Duration) {
+        self.integrity.meeting_timeout = timeout;
+    }
+
+    pub(super) fn on_refused_by_successor(&mut self, successor: ClusterId) {
+        let since = *self.integrity.refused_since.get_or_insert(self.now);
+        if !self.is_ready() || self.now.since(since) >= self.integrity.meeting_timeout {
+            self.supersede(successor);
+        }
+    }
+
+    /// What this server shows when it meets another.
+    #[must_use]
+    pub fn side(&self) -> Side {
+        let has_leader = self.leader.is_some() && self.conflict().is_none();
+        Side { history: self.history(), has_leader, fences: self.integrity.record.fences.clone() }
+    }
+
+    /// Sets or lifts fences, given another server's side. Call [`RaftCore::step`] next.
+    pub fn meet(&mut self, other: &Side, contact: Contact) {
+        let fences = self.side().after_meeting(other, contact).fences;
+        if fences != self.integrity.record.fences {
+            self.integrity.record.fences = fences;
+            self.integrity.refused_since = None;
+            self.stop_if_fenced();
+        }
+    }
+
+    pub(super) fn stop_if_fenced(&mut self) {
+        let own = self.cluster();
+        self.integrity.fence = self.integrity.record.fences.iter().find(|it| Some(it.fenced) == own).cloned();
+        if self.integrity.fence.is_some() {
             self.become_follower(self.hard_state.term, None);
             self.set_leader(None);
         }
     }
 
-    /// The recovered cluster that has [replaced](RaftCore::supersede) this server's.
+    /// The fence that stops this server. It then does not lead, vote or acknowledge entries.
     #[must_use]
-    pub const fn superseded_by(&self) -> Option<ClusterId> {
-        self.integrity.superseded_by
+    pub const fn fence(&self) -> Option<&Fence> {
+        self.integrity.fence.as_ref()
     }
 
-    /// The index of a committed entry that differs from the leader's. A majority must have lost data, so this server
-    /// keeps its own, and accepts no snapshot.
+    /// The cluster that continues in place of this server's, if it is fenced.
+    #[must_use]
+    pub const fn superseded_by(&self) -> Option<ClusterId> {
+        match self.fence() {
+            Some(fence) => Some(fence.continues),
+            None => None,
+        }
+    }
+
+    /// Store this whenever it changes, and pass it to the next start in [`Prefix::fence`](super::Prefix::fence).
+    #[must_use]
+    pub const fn fence_record(&self) -> &Record {
+        &self.integrity.record
+    }
+
+    /// The extensions of a barrier that records how far each member has stored this leader's log, and which servers
+    /// have `left` on request. That shows a later recovery of their older data to be a [copy](crate::fence::Reason::Copy).
+    #[must_use]
+    pub fn acknowledgements(&self, left: &[ServerId]) -> Bytes {
+        // The index of a restore is not an entry of the cluster until a later one commits.
+        let commit = if self.is_ready() { self.commit } else { LogIndex::ZERO };
+        let followers = self.configuration().all_servers().filter_map(|server| {
+            let progress = self.progress(&server.id)?;
+            Some((&server.id, progress.incarnation?, progress.matched.min(commit)))
+        });
+        let own = (&self.me.id, self.incarnation(), self.writes.durable().min(commit));
+        let left = left.iter().filter(|id| self.configuration().server(id).is_none());
+        let all = left.map(|id| (id, Incarnation::BOOTSTRAP, History::LEFT)).chain(followers).chain([own]);
+        landmark::encode_acknowledgements(all.filter(|(.., index)| *index > LogIndex::ZERO))
+    }
+
+    /// The index of an entry that differs from the leader's, although it is committed or has the same term. A majority
+    /// must have lost data, so this server keeps its own, until a leader has that entry.
     #[must_use]
     pub const fn conflict(&self) -> Option<LogIndex> {
-        self.integrity.conflict
+        self.integrity.record.conflict
     }
 
     /// Records that the leader has another entry at this index, which matters if it is committed here.
     pub(super) fn record_mismatch(&mut self, index: LogIndex) {
         if index <= self.commit && !self.may_hold_uncommitted_restore() {
-            self.integrity.conflict.get_or_insert(index);
+            self.record_conflict(index);
         }
+    }
+
+    pub(super) fn record_conflict(&mut self, index: LogIndex) {
+        self.integrity.record.conflict.get_or_insert(index);
+        self.integrity.confirmed = Term(0);
     }
 
     /// The index at which a snapshot from elsewhere last replaced the state; zero if none has since the start.

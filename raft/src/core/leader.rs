@@ -190,7 +190,8 @@ impl RaftCore {
             self.next_sequence += 1;
             progress.record_sent(sequence, now, SentRequest::Heartbeat);
             let to = progress.peer.clone();
-            let request = Request::Heartbeat { term, features: Features::OURS };
+            let mark = self.history.mark_at(progress.next.previous());
+            let request = Request::Heartbeat { term, features: Features::OURS.with_mark(term, mark) };
             self.out.push(Effect::send(to, sequence, request, expected_peer));
         }
     }
@@ -284,6 +285,18 @@ impl RaftCore {
         self.confirm_reads();
     }
 
+    /// Repeats the append once a heartbeat has carried the mark that the follower waits for.
+    pub(super) fn on_unconfirmed_append(&mut self, from: &ServerId, sequence: Sequence) {
+        let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
+            return;
+        };
+        if let Some(SentRequest::Append { prev, .. }) = progress.record_response(sequence) {
+            progress.probe_from(prev.next());
+            progress.paused = true;
+        }
+        self.confirm_reads();
+    }
+
     pub(super) fn on_send_failed(&mut self, to: &ServerId, sequence: Sequence) {
         self.on_read_index_failed(to, sequence);
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(to)) else {
@@ -341,6 +354,8 @@ impl RaftCore {
         let Some(leader) = self.leader_mut() else { return };
         if !leader.committed_in_term && commit >= leader.first_index {
             leader.committed_in_term = true;
+            // A quorum has accepted this log.
+            self.integrity.record.conflict = None;
             self.out.push(Effect::Notify(Event::Ready { term }));
             self.start_read_round();
         }

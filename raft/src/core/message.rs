@@ -6,7 +6,7 @@
 #![allow(missing_docs, reason = "shared fields are documented on the enums")]
 
 use bytes::Bytes;
-use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Term};
+use raft_types::{Configuration, EntryId, History, Incarnation, LogIndex, Term};
 
 /// The type of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -66,6 +66,31 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
+    pub(crate) fn new(
+        history: History,
+        configuration: &Configuration,
+        configuration_index: LogIndex,
+    ) -> Self {
+        let last = history.last();
+        let history = history.in_cluster(configuration.cluster());
+        Self {
+            last,
+            configuration: configuration.clone().with_history(Some(history)),
+            configuration_index,
+            size: 0,
+        }
+    }
+
+    /// The history of the snapshot. Earlier releases and other implementations record only its last entry.
+    #[must_use]
+    pub fn history(&self) -> History {
+        let cluster = self.configuration.cluster();
+        match self.configuration.history().filter(|history| history.last() == self.last) {
+            Some(history) => history.clone().in_cluster(cluster),
+            None => History::new(cluster, self.last).tentative(true),
+        }
+    }
+
     /// Whether this metadata is valid for a snapshot sent by the leader of `term`. Never store an invalid
     /// one: startup loads the newest snapshot unchecked.
     #[must_use]
@@ -175,7 +200,8 @@ impl ExpectedPeer {
 
 /// Bit flags for extensions to the hashicorp/raft protocol. Other implementations set none.
 ///
-/// In a response, the upper 48 bits hold the server's start index plus one, or zero if it reports none.
+/// In a response, the upper 48 bits hold the server's start index plus one, or zero if it reports none. In a
+/// heartbeat, they hold the mark of the term that the next entries follow, and how many terms ago that was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(pub u64);
 
@@ -200,6 +226,11 @@ impl Features {
     pub const CLUSTER: Self = Self(32);
     /// Set in responses while the server has no unfinished write, so that a lack of progress is not due to its disk.
     pub const SYNCED: Self = Self(64);
+    /// Set only when rejecting entries: the leader has not confirmed the mark of the term that they follow. It sends them
+    /// again after a heartbeat.
+    pub const UNCONFIRMED: Self = Self(128);
+    /// Set in a heartbeat that carries a mark.
+    const MARK: Self = Self(256);
     /// All features that this version supports.
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);
@@ -213,6 +244,20 @@ impl Features {
     /// Leaves out an index that does not fit.
     pub(super) fn with_start_index(self, index: LogIndex) -> Self {
         Self(self.0 | index.0.saturating_add(1).checked_mul(1 << FLAG_BITS).unwrap_or(0))
+    }
+
+    /// Leaves out a mark whose term is too long before `current`.
+    pub(super) fn with_mark(self, current: Term, mark: Option<(Term, u32)>) -> Self {
+        let bits = mark.and_then(|(term, mark)| {
+            let age = u16::try_from(current.0.checked_sub(term.0)?).ok()?;
+            Some(Self::MARK.0 | u64::from(age) << FLAG_BITS | u64::from(mark) << 32)
+        });
+        Self(self.0 | bits.unwrap_or(0))
+    }
+
+    pub(super) fn mark(self, current: Term) -> Option<(Term, u32)> {
+        let term = current.0.checked_sub(self.0 >> FLAG_BITS & 0xffff)?;
+        self.contains(Self::MARK).then_some((Term(term), u32::try_from(self.0 >> 32).ok()?))
     }
 
     pub(super) fn start_index(self) -> Option<LogIndex> {

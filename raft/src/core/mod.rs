@@ -12,7 +12,7 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], `state`, this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `integrity`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `history`, `integrity`.
 //!
 //! # Names in etcd's raft and the MIT labs
 //!
@@ -38,9 +38,11 @@ mod election;
 pub(crate) mod entries;
 mod follower;
 mod follower_read;
+mod history;
 mod incarnation;
 mod integrity;
 mod io;
+pub(crate) mod landmark;
 mod latency;
 mod leader;
 mod lease;
@@ -156,12 +158,15 @@ impl RaftCore {
         config: &Config,
         seed: u64,
         now: Time,
-        (prefix, persisted): (Prefix, Persisted),
+        (mut prefix, persisted): (Prefix, Persisted),
         effects: &mut Vec<Effect>,
     ) -> Result<Self, RestoreError> {
         let Persisted { mut hard_state, snapshot, base, entries, commit } = persisted;
+        let evicted = std::mem::take(&mut prefix.history);
+        let record = std::mem::take(&mut prefix.fence);
         let origin = prefix.checkpoint.as_ref().or(snapshot.as_ref());
-        let snapshot_last = origin.map_or_else(EntryId::default, |meta| meta.last);
+        let history = origin.unwrap_or(&SnapshotMeta::default()).history();
+        let snapshot_last = history.last();
         let gap = RestoreError::check(base, snapshot_last);
         if prefix.evicted_bytes == 0 {
             gap?;
@@ -198,7 +203,8 @@ impl RaftCore {
             apply_target: ApplyTarget::new(snapshot_last.index, now),
             snapshot,
             compaction: Compaction::new(prefix, base.index, now),
-            restore: Restore::new(snapshot_last.index),
+            restore: Restore::new(&history),
+            history,
             writes: Writes::new(durable),
             saved_match_indexes: SavedMatchIndexes::new(),
             follower_reads: FollowerReads::default(),
@@ -207,27 +213,33 @@ impl RaftCore {
             next_sequence: 1,
             start_index: durable.max(snapshot_last.index),
             storage_failed: false,
-            integrity: Integrity::default(),
+            integrity: Integrity { record, ..Integrity::default() },
             step_down_reason: None,
             out: Vec::new(),
         };
-        if gap.is_ok() && core.log_lacks_entry(snapshot_last) {
-            core.reset_log(snapshot_last);
-            // A configuration in the log that the snapshot replaced was never committed.
-            core.configurations = Configurations::recompute(core.snapshot.as_ref(), &[], &core.log);
-        } else {
-            // The server may have crashed between snapshot and compaction. A full log would accept no
-            // entries.
-            core.compact();
-        }
+        core.restore_log(gap.is_ok(), &evicted);
         core.restore_commit_index(commit.max(core.log.base().index));
         if incarnation_missing {
             core.start_new_incarnation();
         }
+        core.stop_if_fenced();
         core.delay_votes_after_restart();
         core.reset_election_deadline();
         core.finish(effects);
         Ok(core)
+    }
+
+    /// Finishes what a crash may have interrupted after a snapshot was stored.
+    fn restore_log(&mut self, reaches_origin: bool, evicted: &[Entry]) {
+        if reaches_origin && self.log_lacks_entry(self.origin()) {
+            self.reset_log(self.history.clone());
+            // A configuration in the log that the snapshot replaced was never committed.
+            self.configurations = Configurations::recompute(self.snapshot.as_ref(), &[], &self.log);
+        } else {
+            self.restore_history(evicted);
+            // A full log would accept no entries.
+            self.compact();
+        }
     }
 
     /// Restores the stored commit index, capped at the last log index.
@@ -261,8 +273,7 @@ impl RaftCore {
     }
 
     /// Like a step with [`Input::Barrier`], for an entry with extensions. Older versions ignore them.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn step_barrier_with_extensions(
+    pub fn step_barrier_with_extensions(
         &mut self,
         now: Time,
         request: RequestId,
@@ -286,9 +297,17 @@ impl RaftCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), RestoreError> {
         let seed = rand::RngExt::random(&mut self.rng);
-        let core = Self::restore(self.me.clone(), &self.config, seed, now, persisted, effects)?;
+        let mut prefix = Prefix::default();
+        prefix.fence.fences.clone_from(&self.integrity.record.fences);
+        let mut core =
+            Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;
+        core.set_meeting_timeout(self.integrity.meeting_timeout);
         // Responses to the old requests may still arrive.
-        *self = Self { next_sequence: self.next_sequence, start_index: self.start_index, ..core };
+        *self = Self {
+            next_sequence: self.next_sequence,
+            start_index: self.start_index.min(core.start_index),
+            ..core
+        };
         self.integrity.restored = self.commit;
         let events = [
             Event::Role { role: self.role(), term: self.term() },
@@ -426,7 +445,11 @@ impl RaftCore {
             Response::Append { success, last_log, features, .. } => {
                 self.record_features(from, features);
                 self.record_follower_divergence(from, sequence, success, features);
-                self.on_append_response(from, sequence, success, last_log);
+                if features.contains(Features::UNCONFIRMED) {
+                    self.on_unconfirmed_append(from, sequence);
+                } else {
+                    self.on_append_response(from, sequence, success, last_log);
+                }
             }
             Response::InstallSnapshot { success, .. } => self.on_snapshot_response(from, sequence, success),
             Response::TimeoutNow => self.on_timeout_now_response(from, sequence),
@@ -497,6 +520,7 @@ impl RaftCore {
         let Some(first) = entries.first() else { return };
         self.writes.mark_entries(first.id.index);
         for entry in &entries {
+            landmark::append(&mut self.history, entry.id, &entry.kind, &entry.extensions);
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 self.configurations.push(entry.id.index, configuration.clone());
                 self.notify_configuration();
@@ -512,6 +536,7 @@ impl RaftCore {
     /// Removes the uncommitted entries from `index` on.
     fn truncate_from(&mut self, index: LogIndex) {
         self.log.truncate_from(index);
+        self.history.truncate_after(self.log.last());
         self.start_index = self.start_index.min(index.previous());
         self.configurations.truncate_from(index);
         self.writes.mark_entries(index);

@@ -92,12 +92,9 @@ impl RaftCore {
             return;
         }
         let last = EntryId { term: self.hard_state.term, index };
-        let meta = SnapshotMeta {
-            last,
-            configuration: self.configuration().clone(),
-            configuration_index: self.configuration_index(),
-            size: 0,
-        };
+        let mut history = self.history.clone().tentative(true);
+        history.skip_to(last);
+        let meta = SnapshotMeta::new(history, self.configuration(), self.configuration_index());
         self.restore.storing = Some(StoringSnapshot { meta: meta.clone(), refused: false });
         self.out.push(Effect::Resolve { request, outcome: Outcome::RestoreBegun { meta } });
     }
@@ -136,11 +133,12 @@ impl RaftCore {
 
     fn install_restored_snapshot(&mut self, request: RequestId, meta: SnapshotMeta) {
         let last = meta.last;
-        self.reset_log(last);
+        self.reset_log(meta.history());
         self.commit = last.index;
         self.configurations.replace(&meta, self.configuration().raw_cluster_id());
         self.set_origin_snapshot(&meta);
         self.restore.installed_index = last.index;
+        self.restore.is_tentative = true;
         self.integrity.restored = last.index;
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
@@ -177,10 +175,12 @@ impl RaftCore {
 
     /// Whether a leader's entry proves that its log diverges from the compacted prefix here. Terms never
     /// decrease along a log, so no entry before the base can have a higher term. This happens only after an
-    /// interrupted restore.
+    /// interrupted restore, or a rollback of the leader's disk.
     pub(super) fn conflicts_with_compacted(&self, id: EntryId) -> bool {
         let base = self.log.base();
-        (id.index < base.index && id.term > base.term) || (id.index == base.index && id.term != base.term)
+        let differs = || self.history.mark_at(id.index).is_some_and(|(term, _)| term != id.term);
+        (id.index < base.index && (id.term > base.term || differs()))
+            || (id.index == base.index && id.term != base.term)
     }
 
     /// Restores the state machine from the leader's snapshot. The log and configuration must already reflect
@@ -189,6 +189,9 @@ impl RaftCore {
         self.integrity.restored = meta.last.index;
         self.notify_configuration();
         self.restore.installed_index = meta.last.index;
+        self.restore.is_tentative = meta.history().is_tentative();
+        self.integrity.record.conflict = None;
+        self.record_confirmed(meta.last.term);
         self.reject_superseded_reads();
         self.out.push(Effect::Restore { meta });
         self.record_log_match();
@@ -231,7 +234,9 @@ impl RaftCore {
     /// Whether the state may come from an uncommitted restore: it is based on a snapshot not taken locally,
     /// and no later entry is known to be committed.
     pub(super) fn may_hold_uncommitted_restore(&self) -> bool {
-        self.commit == self.restore.installed_index && self.log.base().index == self.restore.installed_index
+        self.restore.is_tentative
+            && self.commit == self.restore.installed_index
+            && self.log.base().index == self.restore.installed_index
     }
 
     /// Whether to roll back to a leader's snapshot that ends at or before the commit index. True if the
@@ -252,7 +257,7 @@ impl RaftCore {
     pub(super) fn roll_back_to_snapshot(&mut self, meta: SnapshotMeta, reply: ReplyToken) {
         self.restore.abandoned = self.restore.abandoned.max(self.log.base());
         let to = meta.last;
-        self.reset_log(to);
+        self.reset_log(meta.history());
         self.commit = to.index;
         // Nothing counts as applied until the driver reports it.
         self.applied = LogIndex::ZERO;

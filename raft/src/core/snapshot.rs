@@ -1,6 +1,6 @@
 //! Sending and installing snapshots.
 
-use raft_types::{EntryId, ServerId};
+use raft_types::{EntryId, History, ServerId};
 
 use super::follower::RequestHeader;
 use super::io::{Effect, ReplyToken, Sequence};
@@ -110,6 +110,11 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
+        if let Some(index) = self.conflict_with(&meta) {
+            self.record_conflict(index);
+            self.out.push(Effect::Ignore { reply });
+            return;
+        }
         if self.should_roll_back(meta.last) {
             self.roll_back_to_snapshot(meta, reply);
             return;
@@ -120,14 +125,10 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if self.conflict().is_some() {
-            self.out.push(Effect::Ignore { reply });
-            return;
-        }
         if meta.last.index > self.commit {
             let cluster_id = self.cluster_id_for_snapshot(meta.last);
             if self.log_lacks_entry(meta.last) {
-                self.reset_log(meta.last);
+                self.reset_log(meta.history());
             }
             self.commit = meta.last.index;
             self.configurations.replace(&meta, cluster_id);
@@ -151,7 +152,9 @@ impl RaftCore {
         self.log.term_at(snapshot.index) != Some(snapshot.term)
     }
 
-    pub(super) fn reset_log(&mut self, base: EntryId) {
+    pub(super) fn reset_log(&mut self, history: History) {
+        let base = history.last();
+        self.history = history;
         self.log.reset(base);
         self.start_index = self.start_index.min(base.index);
         self.compaction.reset(base.index);

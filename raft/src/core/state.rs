@@ -1,17 +1,19 @@
 //! The state of the core in every role. The modules that handle its inputs add their methods to [`RaftCore`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use raft_types::{ClusterId, Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
+use raft_types::{ClusterId, Configuration, EntryId, History, Incarnation, LogIndex, ServerId, Term, Time};
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::configurations::Configurations;
 use super::io::{Effect, HardState, Peer, RequestId, Sequence};
 use super::log::Log;
-use super::message::{Features, SnapshotMeta};
+use super::message::{Entry, Features, SnapshotMeta};
 use super::role::RoleState;
 use super::writes::Writes;
 use crate::config::Config;
+use crate::fence::{Fence, Record};
 
 /// One server's consensus state.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub struct RaftCore {
     pub(super) failed_elections: u32,
     pub(super) lease: Lease,
     pub(super) log: Log,
+    /// The history of the whole log, committed or not.
+    pub(super) history: History,
     pub(super) commit: LogIndex,
     pub(super) applied: LogIndex,
     pub(super) apply_target: ApplyTarget,
@@ -111,6 +115,10 @@ pub struct Prefix {
     pub evicted_bytes: usize,
     /// The configurations among those entries.
     pub configurations: Vec<(LogIndex, Configuration)>,
+    /// Of those entries, at least the first of each term and the barriers. Commands need no data.
+    pub history: Vec<Entry>,
+    /// The stored [`RaftCore::fence_record`].
+    pub fence: Record,
 }
 
 #[derive(Debug)]
@@ -208,8 +216,14 @@ impl FollowerReads {
 
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
-    pub(super) superseded_by: Option<ClusterId>,
-    pub(super) conflict: Option<LogIndex>,
+    pub(super) record: Record,
+    /// The fence in the record that stops this server.
+    pub(super) fence: Option<Fence>,
+    pub(super) meeting_timeout: Duration,
+    /// When a member first refused this server as part of a recovered cluster.
+    pub(super) refused_since: Option<Time>,
+    /// The current leader has confirmed the marks up to this term.
+    pub(super) confirmed: Term,
     pub(super) restored: LogIndex,
 }
 
@@ -278,17 +292,20 @@ pub(super) struct Restore {
     /// The last index of the newest snapshot not taken locally. It may come from a restore that no quorum
     /// has.
     pub(super) installed_index: LogIndex,
+    /// Whether that snapshot's history allows that.
+    pub(super) is_tentative: bool,
     /// The latest term in which the log was verified to match the leader's.
     pub(super) matched_term: Term,
 }
 
 impl Restore {
-    pub(super) fn new(installed_index: LogIndex) -> Self {
+    pub(super) fn new(origin: &History) -> Self {
         Self {
             storing: None,
             diverged_in: Term(0),
             abandoned: EntryId::default(),
-            installed_index,
+            installed_index: origin.last().index,
+            is_tentative: origin.is_tentative(),
             matched_term: Term(0),
         }
     }

@@ -92,14 +92,10 @@ impl Actor {
                 self.on_incoming(incoming);
             }
             self.on_commands(&mut command_batch);
-            self.advance_restore();
-            self.expire_cluster_id_probes();
-            self.handle_apply_stall();
-            self.step(Input::Tick);
-            self.resubmit_deferred();
-            self.drain_backlog();
-            self.perform_effects();
-            self.publish();
+            if self.is_fence_due() {
+                stop.run_until_cancelled(self.store_fence()).await;
+            }
+            self.finish_iteration();
             if let Some(recovery) = self.repair.recovery.take() {
                 stop.run_until_cancelled(self.recover(*recovery)).await;
             }
@@ -121,6 +117,18 @@ impl Actor {
         while let Ok(Some(command)) = tokio::time::timeout(LATE_SEND_LIMIT, commands.recv()).await {
             command.reject_as_stopped();
         }
+    }
+
+    fn finish_iteration(&mut self) {
+        self.advance_restore();
+        self.expire_cluster_id_probes();
+        self.handle_apply_stall();
+        self.step(Input::Tick);
+        self.resubmit_deferred();
+        self.drain_backlog();
+        self.perform_effects();
+        self.publish();
+        self.repair.fence_replies.drain(..).for_each(|reply| drop(reply.send(Ok(()))));
     }
 
     /// The deadline of the next iteration if no input arrives.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_types::{ClusterId, ServerId};
 use rand::RngExt;
@@ -34,6 +35,7 @@ pub struct RaftBuilder {
     executor: Executor,
     seed: Option<u64>,
     superseded: Option<(ClusterId, ClusterId)>,
+    meeting_timeout: Duration,
 }
 
 /// Why [`RaftBuilder::try_start`] failed.
@@ -93,10 +95,18 @@ impl RaftBuilder {
         self
     }
 
-    /// Starts the server as [superseded](crate::Metrics::superseded_by), if its data still belongs to `cluster`.
+    /// Starts the server as [superseded](crate::Metrics::superseded_by), if its data still belongs to `cluster`. Only a
+    /// snapshot store that cannot [store fences](SnapshotStore::store_fence) needs this.
     #[must_use]
     pub const fn superseded(mut self, cluster: ClusterId, successor: ClusterId) -> Self {
         self.superseded = Some((cluster, successor));
+        self
+    }
+
+    /// For an application that lets servers [meet](Raft::meet). See [`RaftCore::set_meeting_timeout`].
+    #[must_use]
+    pub const fn meeting_timeout(mut self, timeout: Duration) -> Self {
+        self.meeting_timeout = timeout;
         self
     }
 
@@ -159,6 +169,7 @@ impl RaftBuilder {
             {
                 core.supersede(successor);
             }
+            core.set_meeting_timeout(self.meeting_timeout);
             if applied > core.applied_index() {
                 core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
             }
@@ -226,6 +237,7 @@ impl Raft {
             executor: Executor::default(),
             seed: None,
             superseded: None,
+            meeting_timeout: Duration::ZERO,
         }
     }
 }

@@ -28,8 +28,8 @@ impl Actor {
     ) {
         let peer_cluster =
             expected_peer.map(ExpectedPeer::raw_cluster_id).filter(|id| *id != 0).map(ClusterId);
-        if let Some(successor) = self.core.superseded_by().filter(|_| peer_cluster == self.core.cluster()) {
-            // This stops the other members too, even if they cannot reach the successor.
+        if let Some(successor) = self.core.superseded_by() {
+            // This stops the other members too, even if they cannot reach the successor, and never stops the successor.
             return responder.refuse(Some(successor));
         }
         responder.refuse(self.core.cluster());
@@ -67,7 +67,7 @@ impl Actor {
             own_cluster = %format_cluster_id(local_cluster),
             its_cluster = %format_cluster_id(peer_cluster),
             "peer belongs to another cluster, so requests are rejected in both directions: correct its \
-                address, or clear the data directory of the server that should join the other cluster"
+                address, or stop the server that should join the other cluster and move its data directory aside"
         );
         self.observers.notify(Observation::OtherCluster { server, own: local_cluster, theirs: peer_cluster });
     }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::observe::observers::Observers;
 use crate::core::{Peer, RaftCore, Role};
+use crate::fence::Fence;
 
 /// The state of a server at one point in time.
 #[derive(Clone, Debug)]
@@ -65,9 +66,10 @@ pub struct Metrics {
     pub snapshot_failure: Option<String>,
     /// Whether it is [quarantined](crate::Raft::set_quarantined).
     pub quarantined: bool,
-    /// The recovered cluster that has replaced its own. If set, it no longer takes part. To keep that across a restart,
-    /// store it and pass it to [`RaftBuilder::superseded`](crate::RaftBuilder::superseded).
+    /// The cluster that continues in place of its own, if it is fenced.
     pub superseded_by: Option<ClusterId>,
+    /// The fence that keeps it from taking part.
+    pub fence: Option<Fence>,
     /// The index of a committed entry that differs from the leader's, because a majority has lost data. If set, it keeps
     /// its data and follows no further.
     pub conflict: Option<LogIndex>,
@@ -240,6 +242,7 @@ pub(super) fn collect_metrics(
         snapshot_failure: snapshot_failure.map(str::to_owned),
         quarantined: false,
         superseded_by: core.superseded_by(),
+        fence: core.fence().cloned(),
         conflict: core.conflict(),
         restored_index: core.restored_index(),
         start_index: core.start_index(),

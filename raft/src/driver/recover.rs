@@ -8,32 +8,32 @@ use std::io::Read;
 use std::sync::Arc;
 
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex};
-use rand::RngExt;
 use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::disk::{self, SharedLog};
 use super::executor::Jobs;
 use super::handle::Raft;
-use super::repair;
 use super::requests::repair::{Action, Recovery, RepairReply, Source};
 use super::state::{Actor, Membership};
+use super::{rejoin, repair};
 use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
 use crate::error::{RepairError, SnapshotError, format_cluster_id};
+use crate::fence::Record;
 use crate::recovery;
 use crate::state_machine::StateMachine;
-use crate::state_machine::persistence::RestoreFailure;
-use crate::storage::StorageError;
+use crate::state_machine::persistence::{Persistence, RestoreFailure};
+use crate::storage::{SnapshotStore, StorageError};
 
-/// Blocking work that returns the snapshot to continue from.
-type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<SnapshotMeta, StorageError> + Send>;
+/// Blocking work that changes the stores, and returns the state to continue from.
+type Work = Box<dyn FnOnce(&mut dyn StateMachine) -> Result<Persisted, StorageError> + Send>;
 
 impl Raft {
     /// Forces a configuration on this running server after a quorum was lost permanently, as
     /// [`recover_cluster`](crate::recovery::recover_cluster) does on a stopped one. The other members must then call
     /// [`Raft::join_recovered`].
     ///
-    /// It is refused if the server has a leader, or its log no longer ends at the entry `expected`.
+    /// It is refused if the server follows a leader, or its log no longer ends at the entry `expected`.
     ///
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
@@ -71,6 +71,22 @@ impl Raft {
         let source = Source::Snapshot { meta, state: Box::new(state), is_initial_voter };
         self.repair(Action::Recover(Recovery { expected, source })).await
     }
+
+    /// Discards the log and the state of a server that is [fenced](crate::fence) or has a
+    /// [conflict](crate::Metrics::conflict), and continues from a snapshot of the other side, with a new incarnation.
+    /// **Save the old state first**: it may be the only copy. The leader must add the server if it is not a member.
+    ///
+    /// # Errors
+    /// As [`Raft::recover`]. `state` must fail instead of ending early.
+    pub async fn rejoin(
+        &self,
+        expected: EntryId,
+        meta: SnapshotMeta,
+        state: impl Read + Send + 'static,
+    ) -> Result<(), RepairError> {
+        let source = Source::OtherSide { meta, state: Box::new(state) };
+        self.repair(Action::Recover(Recovery { expected, source })).await
+    }
 }
 
 impl Actor {
@@ -83,16 +99,9 @@ impl Actor {
 
     async fn try_recover(&mut self, recovery: Recovery) -> Result<(), RepairError> {
         self.check_recovery(&recovery)?;
-        let incarnation = match recovery.source {
-            // The two ends of the range are reserved.
-            Source::Snapshot { is_initial_voter: false, .. } => {
-                Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
-            }
-            _ => Incarnation::BOOTSTRAP,
-        };
         let work = self.prepare_recovery(recovery.source).await?;
         // After a failure from here on, the state machine may be ahead of the log.
-        Ok(self.run_recovery(work, incarnation).await.inspect_err(|error| self.on_storage_failed(error))?)
+        Ok(self.run_recovery(work).await.inspect_err(|error| self.on_storage_failed(error))?)
     }
 
     fn check_recovery(&self, Recovery { expected, source }: &Recovery) -> Result<(), RepairError> {
@@ -103,12 +112,20 @@ impl Actor {
                 &meta.configuration,
                 meta.last.term > core.term() && meta.configuration.cluster() != core.cluster(),
             ),
+            Source::OtherSide { meta, .. } => (&meta.configuration, true),
         };
+        let is_rejoin = matches!(source, Source::OtherSide { .. });
+        let is_to_fenced = core.fence_record().fences.iter().any(|it| Some(it.fenced) == members.cluster());
         let refusals = [
-            (core.leader().is_some(), "this server has a leader"),
+            (core.leader().is_some() && core.conflict().is_none(), "this server has a leader"),
+            (is_rejoin && core.fence().is_none() && core.conflict().is_none(), "this server is not fenced"),
+            (is_rejoin && is_to_fenced, "the snapshot belongs to a fenced cluster"),
             (core.last() != *expected, "the log of this server has changed"),
             (members.validate().is_err(), "the configuration is invalid"),
-            (members.server(&core.me().id).is_none(), "the configuration does not list this server"),
+            (
+                !is_rejoin && members.server(&core.me().id).is_none(),
+                "the configuration does not list this server",
+            ),
             (!is_newer, "there is no newer data to continue from"),
         ];
         if let Some((_, reason)) = refusals.into_iter().find(|(applies, _)| *applies) {
@@ -124,22 +141,8 @@ impl Actor {
         Ok(())
     }
 
-    async fn run_recovery(&mut self, work: Work, incarnation: Incarnation) -> Result<(), StorageError> {
-        let (log, previous) = (Arc::clone(&self.disk.store), self.core.hard_state().clone());
-        let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
-        let call = self.apply.exclusive(move |machine| {
-            if !incarnation.is_bootstrap() {
-                // After a crash, the old incarnation must not count in the new cluster.
-                write(&log, HardState { incarnation, ..previous.clone() }, None)?;
-            }
-            let meta = work(machine)?;
-            persistence.mark_applied(&*snapshots, meta.last);
-            let hard_state =
-                HardState { term: previous.term.max(meta.last.term), voted_for: None, incarnation };
-            write(&log, hard_state.clone(), Some(meta.last))?;
-            Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
-        });
-        let persisted = run_blocking(&self.jobs, call).await?;
+    async fn run_recovery(&mut self, work: Work) -> Result<(), StorageError> {
+        let persisted = run_blocking(&self.jobs, self.apply.exclusive(work)).await?;
         let last = persisted.base;
         self.fail_requests();
         self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
@@ -153,30 +156,53 @@ impl Actor {
 
     /// Changes nothing, so the server continues if the source of a snapshot fails or the disk is full.
     async fn prepare_recovery(&mut self, source: Source) -> Result<Work, StorageError> {
-        let (core, snapshots, persistence) = (&self.core, Arc::clone(&self.snapshots), self.persistence);
+        let stores = Stores {
+            log: Arc::clone(&self.disk.store),
+            snapshots: Arc::clone(&self.snapshots),
+            persistence: self.persistence,
+            previous: self.core.hard_state().clone(),
+        };
+        let (core, store) = (&self.core, Arc::clone(&self.snapshots));
         Ok(match source {
             Source::OwnLog(configuration) => {
-                let id = recovery::recovered_entry(core.last()).map_err(failed)?;
-                let forced = recovery::forced_configuration(core.cluster(), core.last(), &configuration);
+                let history = core.history_at(core.last().index).in_cluster(core.cluster());
+                let server = (Some(&core.me().id), core.incarnation());
+                let meta = recovery::recovered_meta(history, core.configuration(), &configuration, server)
+                    .map_err(failed)?;
                 let tail = core.entries(self.feed.dispatched().next(), core.last().index, usize::MAX);
                 Box::new(move |machine| {
-                    recovery::apply_tail(machine, persistence, &tail, id)
+                    recovery::apply_tail(machine, stores.persistence, &tail, meta.last)
                         .map_err(|error| StorageError::io("apply", "the log", error))?;
-                    recovery::store_snapshot(&*snapshots, machine, id, &forced)
+                    let meta = recovery::store_snapshot(&*store, machine, &meta)?;
+                    stores.persistence.mark_applied(&*store, meta.last);
+                    stores.reset_log(meta, Incarnation::BOOTSTRAP)
                 })
             }
-            Source::Snapshot { meta, mut state, .. } => {
-                let store = Arc::clone(&snapshots);
+            Source::Snapshot { meta, mut state, is_initial_voter } => {
                 let sink =
                     run_blocking(&self.jobs, move || repair::receive(&*store, &meta, &mut state)).await?;
                 Box::new(move |machine| {
+                    let incarnation =
+                        if is_initial_voter { Incarnation::BOOTSTRAP } else { rejoin::new_incarnation() };
+                    if !is_initial_voter {
+                        // After a crash, the old incarnation must not count in the new cluster.
+                        write(&stores.log, HardState { incarnation, ..stores.previous.clone() }, None)?;
+                    }
                     let meta = sink.finish()?;
-                    persistence.restore(machine, &*snapshots, &meta).map_err(|failure| match failure {
-                        RestoreFailure::Store(error) => error,
-                        RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
-                    })?;
-                    Ok(meta)
+                    stores.restore(machine, &meta)?;
+                    stores.reset_log(meta, incarnation)
                 })
+            }
+            Source::OtherSide { meta, mut state } => {
+                let record = Record { rejoining: Some(meta.history()), ..core.fence_record().clone() };
+                let receive = move || {
+                    let sink = repair::receive(&*store, &meta, &mut state)?;
+                    let unsupported =
+                        StorageError::io("store", "the fence", std::io::ErrorKind::Unsupported.into());
+                    store.store_fence(&record)?.then_some((sink, record)).ok_or(unsupported)
+                };
+                let (sink, record) = run_blocking(&self.jobs, receive).await?;
+                Box::new(move |machine| stores.rejoin(machine, sink.finish()?, record))
             }
         })
     }
@@ -193,11 +219,51 @@ impl Actor {
     }
 }
 
+/// What a recovery changes, apart from the state machine. All calls block.
+struct Stores {
+    log: SharedLog,
+    snapshots: Arc<dyn SnapshotStore>,
+    persistence: Persistence,
+    previous: HardState,
+}
+
+impl Stores {
+    fn restore(&self, machine: &mut dyn StateMachine, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        self.persistence.restore(machine, &*self.snapshots, meta).map_err(|failure| match failure {
+            RestoreFailure::Store(error) => error,
+            RestoreFailure::Machine(error) => StorageError::io("restore", meta.last, error),
+        })?;
+        self.persistence.mark_applied(&*self.snapshots, meta.last);
+        Ok(())
+    }
+
+    fn reset_log(&self, meta: SnapshotMeta, incarnation: Incarnation) -> Result<Persisted, StorageError> {
+        let hard_state =
+            HardState { term: self.previous.term.max(meta.last.term), voted_for: None, incarnation };
+        write(&self.log, hard_state.clone(), Some(meta.last))?;
+        Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
+    }
+
+    fn rejoin(
+        &self,
+        machine: &mut dyn StateMachine,
+        meta: SnapshotMeta,
+        mut record: Record,
+    ) -> Result<Persisted, StorageError> {
+        let mut log = disk::lock(&self.log);
+        let old = (&mut **log, self.previous.term);
+        let new = rejoin::complete(old, &*self.snapshots, (machine, self.persistence), &mut record)?;
+        let hard_state = new.ok_or(StorageError::NoSnapshot { last: meta.last })?.hard_state;
+        self.restore(machine, &meta)?;
+        Ok(Persisted { hard_state, base: meta.last, snapshot: Some(meta), ..Persisted::default() })
+    }
+}
+
 fn failed(error: impl std::error::Error + Send + Sync + 'static) -> StorageError {
     StorageError::io("recover", "the cluster", std::io::Error::other(error))
 }
 
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     jobs: &Jobs,
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, StorageError> {

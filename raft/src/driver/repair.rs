@@ -5,7 +5,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use raft_types::{ClusterId, EntryId, LogIndex};
+use raft_types::{EntryId, LogIndex};
 use tokio::sync::oneshot;
 
 use super::executor::catch_panic;
@@ -55,12 +55,6 @@ impl Raft {
     /// only server with the latest entries; transfer its leadership then.
     pub async fn set_quarantined(&self, quarantined: bool) {
         let _ = self.repair(Action::Quarantine(quarantined)).await;
-    }
-
-    /// Stops this server for good, because a recovered cluster has replaced its own. See
-    /// [`RaftCore::supersede`](crate::core::RaftCore::supersede).
-    pub async fn supersede(&self, successor: ClusterId) {
-        let _ = self.repair(Action::Supersede(successor)).await;
     }
 
     /// Pauses the state machine, so that another server's snapshot can replace its state.
@@ -116,11 +110,10 @@ impl Actor {
                 self.quarantine(quarantined);
                 Ok(())
             }
-            Action::Supersede(successor) => {
-                self.core.supersede(successor);
+            Action::Fence(call) => {
+                call(&mut self.core);
                 self.step(Input::Tick);
-                self.publish_now();
-                Ok(())
+                return self.repair.fence_replies.push(reply);
             }
             Action::Pause(_) if self.repair.is_paused() || self.snapshot_tasks.is_taking => {
                 Err(RepairError::Busy)
@@ -205,8 +198,7 @@ impl Actor {
     }
 
     fn store_replacement(&mut self, last: EntryId, mut state: Box<dyn Read + Send>, reply: RepairReply) {
-        let (configuration_index, configuration) = self.core.configuration_at(last.index);
-        let meta = SnapshotMeta { last, configuration: configuration.clone(), configuration_index, size: 0 };
+        let meta = self.core.snapshot_meta(last.index);
         self.snapshot_tasks.is_taking = true;
         let (snapshots, reports) = (Arc::clone(&self.snapshots), self.report_sender.clone());
         self.jobs.run(async move {

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use raft_types::{EntryId, LogIndex};
 
+use super::rejoin;
 use crate::config::Config;
 use crate::core::{EntryKind, Persisted, Prefix, RestoreError};
 use crate::error::StartError;
@@ -40,7 +41,16 @@ pub(super) fn resume(
     config: &Config,
 ) -> Result<Resumed, StartError> {
     // Load as many bytes as a running server keeps in memory, trailing entries included.
-    let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
+    let mut log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
+    let mut fence = snapshots.load_fence()?;
+    if fence.rejoining.is_some() {
+        let checkpoint = machine.load_checkpoint().map_err(StartError::Checkpoint)?;
+        let persistence = checkpoint.map_or(Persistence::Memory, |_| Persistence::Checkpointed);
+        let old = (log_store, log.recent.hard_state.term);
+        if let Some(recent) = rejoin::complete(old, snapshots, (machine, persistence), &mut fence)? {
+            log = LazyLog { recent, evicted: None, ..log };
+        }
+    }
     let header = machine.snapshot_header();
     let (origin, persistence, applied) =
         prepare_from_intact(&log, snapshots, machine, header.as_deref(), config)?;
@@ -48,8 +58,9 @@ pub(super) fn resume(
     tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
 
     let LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy } = log;
-    let mut prefix = Prefix { checkpoint: origin.checkpoint, ..Prefix::default() };
+    let mut prefix = Prefix { checkpoint: origin.checkpoint, fence, ..Prefix::default() };
     if let Some(evicted) = &evicted {
+        prefix.history = evicted.history().to_vec();
         (prefix.evicted_bytes, prefix.configurations) =
             (evicted.bytes_after(origin_id.index), evicted.configurations().to_vec());
     }

@@ -50,7 +50,7 @@ impl Actor {
         let is_committed = meta.last.index <= self.core.commit_index() && !rolls_back;
         // In these cases the core can respond without the state. Storing nothing ensures that it is not
         // mistaken for the newest snapshot later.
-        let is_accepted = self.core.accepts_peer(from, *expected_peer) && self.core.conflict().is_none();
+        let is_accepted = self.core.accepts_peer(from, *expected_peer) && self.core.accepts_snapshot(meta);
         if stale || is_committed || !is_accepted || !self.is_from_leader(from, request) {
             let IncomingSnapshot { from, request, expected_peer, responder, .. } = incoming;
             self.on_request(from, request, expected_peer, responder);
@@ -195,16 +195,8 @@ impl Actor {
             self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.
         let due = if is_blocked || index != self.feed.dispatched() { None } else { self.compaction_due() };
-        let Some((due, term)) = due.and_then(|due| Some((due, self.core.term_at(index)?))) else {
-            return false;
-        };
-        let (configuration_index, configuration) = self.core.configuration_at(index);
-        let meta = SnapshotMeta {
-            last: EntryId { term, index },
-            configuration: configuration.clone(),
-            configuration_index,
-            size: 0,
-        };
+        let Some(due) = due.filter(|_| self.core.term_at(index).is_some()) else { return false };
+        let meta = self.core.snapshot_meta(index);
         let work = match due {
             CompactionKind::Snapshot => Work::Snapshot(meta),
             // A requested checkpoint replaces all snapshots, an automatic one only those that end before the log.

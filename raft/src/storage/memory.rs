@@ -10,6 +10,7 @@ use super::validation::LogState;
 use super::{LogStore, RETAINED_MIN, Recovered, SnapshotSink, SnapshotStore, StorageError};
 use crate::core::entries::Entries;
 use crate::core::{SnapshotMeta, Write};
+use crate::fence::Record;
 
 /// An in-memory log. Clones share it, so a test can restart a server with its previous state.
 #[derive(Clone, Debug, Default)]
@@ -108,6 +109,7 @@ pub struct MemorySnapshots {
     shared: Arc<Mutex<Vec<StoredSnapshot>>>,
     /// The last entry of the snapshot that the state machine is recorded to hold.
     applied: Arc<Mutex<Option<EntryId>>>,
+    fence: Arc<Mutex<Record>>,
     retain: usize,
 }
 
@@ -115,7 +117,12 @@ impl MemorySnapshots {
     /// Keeps the `retain` newest snapshots, at least two.
     #[must_use]
     pub fn new(retain: usize) -> Self {
-        Self { shared: Arc::default(), applied: Arc::default(), retain: retain.max(RETAINED_MIN) }
+        Self {
+            shared: Arc::default(),
+            applied: Arc::default(),
+            fence: Arc::default(),
+            retain: retain.max(RETAINED_MIN),
+        }
     }
 
     fn applied(&self) -> MutexGuard<'_, Option<EntryId>> {
@@ -162,6 +169,15 @@ impl SnapshotStore for MemorySnapshots {
 
     fn is_applied(&self, last: EntryId) -> bool {
         *self.applied() == Some(last)
+    }
+
+    fn store_fence(&self, record: &Record) -> Result<bool, StorageError> {
+        self.fence.lock().unwrap_or_else(PoisonError::into_inner).clone_from(record);
+        Ok(true)
+    }
+
+    fn load_fence(&self) -> Result<Record, StorageError> {
+        Ok(self.fence.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {

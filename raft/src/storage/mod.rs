@@ -19,6 +19,7 @@ use std::io;
 use raft_types::{EntryId, LogIndex, Term};
 
 use crate::core::{Entry, HardState, SnapshotMeta, Write};
+use crate::fence;
 
 pub use crate::deprecated::storage::*;
 pub use directory::DataDirectory;
@@ -272,6 +273,24 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// It cannot be read, or is corrupt.
     fn load_checkpoint(&self) -> Result<Option<SnapshotMeta>, StorageError> {
         Ok(None)
+    }
+
+    /// Atomically and durably replaces the record of [fences](fence). Returns false, the default, if the store does not
+    /// support that; a restart then forgets them, and the server cannot rejoin while it runs.
+    ///
+    /// # Errors
+    /// The store holds the old record or the new one. The server retries.
+    fn store_fence(&self, record: &fence::Record) -> Result<bool, StorageError> {
+        let _ = record;
+        Ok(false)
+    }
+
+    /// Returns the stored record of fences, or the default one if none was stored.
+    ///
+    /// # Errors
+    /// It cannot be read. The server does not start.
+    fn load_fence(&self) -> Result<fence::Record, StorageError> {
+        Ok(fence::Record::default())
     }
 }
 

@@ -18,6 +18,7 @@
 
 mod check;
 pub(super) mod checkpoint;
+mod fence;
 mod incoming;
 mod meta;
 
@@ -36,6 +37,7 @@ use super::directory::sync_parents;
 use super::fs::{File, FileSystem, LockGuard, StdFileSystem};
 use super::{RETAINED_MIN, SnapshotSink, SnapshotStore, StorageError, is_full};
 use crate::core::SnapshotMeta;
+use crate::fence::Record;
 
 const BUFFER: usize = 256 << 10;
 /// Bytes of state written between syncs. A concurrent commit waits for at most this much data. Without these
@@ -55,6 +57,8 @@ const APPLIED: &str = "applied";
 pub struct FileSnapshots {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
+    /// Where the fences are recorded: in the data directory if there is one, because a repair replaces `directory`.
+    fence_directory: PathBuf,
     retain: usize,
     /// Directories whose state was found to be corrupt. They are skipped from then on.
     damaged: Arc<Mutex<BTreeSet<String>>>,
@@ -116,9 +120,11 @@ impl FileSnapshots {
         directory: impl Into<PathBuf>,
         retain: usize,
     ) -> Result<Self, StorageError> {
+        let directory: PathBuf = directory.into();
         let store = Self {
             fs,
-            directory: directory.into(),
+            fence_directory: directory.clone(),
+            directory,
             retain: retain.max(RETAINED_MIN),
             damaged: Arc::default(),
             recently_stored: Arc::default(),
@@ -135,7 +141,7 @@ impl FileSnapshots {
         }
         for name in names.iter().filter(|name| name.ends_with(".tmp") && !incoming::is_partial(name)) {
             let path = store.directory.join(name);
-            let is_file = name.starts_with(checkpoint::NAME);
+            let is_file = is_file(name);
             let removed = if is_file { store.fs.remove_file(&path) } else { store.fs.remove_dir_all(&path) };
             removed.map_err(|error| StorageError::io("remove", path.display(), error))?;
         }
@@ -171,7 +177,8 @@ impl FileSnapshots {
     }
 
     pub(super) fn in_directory(self, lock: Arc<dyn LockGuard>, newest: Newest) -> Self {
-        let store = Self { _lock: Some(lock), newest, ..self };
+        let fence_directory = self.directory.parent().unwrap_or(&self.directory).to_owned();
+        let store = Self { _lock: Some(lock), newest, fence_directory, ..self };
         store.find_newest();
         store
     }
@@ -210,7 +217,7 @@ impl FileSnapshots {
     fn stored(&self) -> Result<Vec<StoredSnapshot>, StorageError> {
         let (mut stored, mut inaccessible) = (Vec::new(), Vec::new());
         for name in self.names()? {
-            if name.ends_with(".tmp") || name == checkpoint::NAME || self.is_damaged(&name) {
+            if name.ends_with(".tmp") || is_file(&name) || self.is_damaged(&name) {
                 continue;
             }
             match check::load_meta(&*self.fs, &self.directory.join(&name)) {
@@ -411,6 +418,14 @@ impl SnapshotStore for FileSnapshots {
         checkpoint::load(&*self.fs, &self.directory.join(checkpoint::NAME))
     }
 
+    fn store_fence(&self, record: &Record) -> Result<bool, StorageError> {
+        fence::store(&*self.fs, &self.fence_directory, record).map(|()| true)
+    }
+
+    fn load_fence(&self) -> Result<Record, StorageError> {
+        fence::load(&*self.fs, &self.fence_directory)
+    }
+
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
         for stored in self.stored()?.iter().filter(|stored| stored.meta.meta.last == last) {
             let path = self.directory.join(&stored.name);
@@ -421,6 +436,11 @@ impl SnapshotStore for FileSnapshots {
         // syncing.
         self.fs.sync_dir(&self.directory).map_err(|error| self.failed("sync", error))
     }
+}
+
+/// Whether this is the name of one of the store's files, or of its temporary file. Snapshots are directories.
+fn is_file(name: &str) -> bool {
+    name.starts_with(checkpoint::NAME) || name.starts_with(fence::NAMES[0])
 }
 
 fn entry_in_name(name: &str) -> Option<EntryId> {

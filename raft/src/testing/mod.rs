@@ -175,6 +175,14 @@ impl<S: SnapshotStore> SnapshotStore for Faulty<S> {
     fn is_applied(&self, last: EntryId) -> bool {
         self.store.is_applied(last)
     }
+
+    fn store_fence(&self, record: &crate::fence::Record) -> Result<bool, StorageError> {
+        self.store.store_fence(record)
+    }
+
+    fn load_fence(&self) -> Result<crate::fence::Record, StorageError> {
+        self.store.load_fence()
+    }
 }
 
 struct FaultySink {

@@ -3,6 +3,8 @@
 //! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
 //! out-of-range numbers and names that are not valid text.
 
+mod history;
+
 use std::str;
 
 use bytes::{Bytes, BytesMut};
@@ -268,6 +270,7 @@ impl Local {
             .voters()
             .map(|server| Bytes::copy_from_slice(server.address.as_str().as_bytes()))
             .collect();
+        let configuration = encode_configuration(&meta.configuration);
         InstallSnapshotRequest {
             header: self.header.clone(),
             snapshot_version: 1,
@@ -276,7 +279,7 @@ impl Local {
             last_log_index: meta.last.index.0,
             last_log_term: meta.last.term.0,
             peers: Some(wire::encode_peers(Some(&voters))),
-            configuration: Some(encode_configuration(&meta.configuration)),
+            configuration: Some(history::attach(configuration, meta.configuration.history())),
             configuration_index: meta.configuration_index.0,
             size: i64::try_from(meta.size).unwrap_or(i64::MAX),
             checksum,
@@ -577,6 +580,7 @@ fn entry(id: EntryId, log: Log, limits: &Limits) -> Result<Entry, InvalidMessage
 
 fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<Request, InvalidMessage> {
     let size = u64::try_from(request.size).map_err(|_| InvalidMessage::Size(request.size))?;
+    let history = request.configuration.as_deref().and_then(history::find);
     let configuration = match request.snapshot_version {
         0 => decode_voters(request.peers.unwrap_or_else(|| Bytes::from_static(&[0xc0])), limits)?,
         1 => decode_configuration(request.configuration.unwrap_or_default(), limits)?,
@@ -584,7 +588,7 @@ fn install_snapshot(request: InstallSnapshotRequest, limits: &Limits) -> Result<
     };
     let meta = SnapshotMeta {
         last: entry_id(request.last_log_term, request.last_log_index)?,
-        configuration,
+        configuration: configuration.with_history(history),
         configuration_index: LogIndex(number(request.configuration_index, "configuration index")?),
         size,
     };

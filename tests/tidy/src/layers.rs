@@ -15,8 +15,9 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "raft/src/core",
         crates: &["raft_types", "bytes", "rand", "thiserror"],
-        modules: &["core", "config", "Config"],
+        modules: &["core", "config", "Config", "fence"],
     },
+    Layer { path: "raft/src/fence.rs", crates: &["raft_types", "serde"], modules: &[] },
     Layer {
         path: "raft/src/election",
         crates: &["raft_types", "rand", "serde", "thiserror", "tokio", "tokio_util", "tracing"],
@@ -40,7 +41,7 @@ const LAYERS: &[Layer] = &[
             "thiserror",
             "tracing",
         ],
-        modules: &["core", "storage", "testing"],
+        modules: &["core", "fence", "storage", "testing"],
     },
     Layer {
         path: "raft/src/transport",

@@ -16,6 +16,7 @@ mod cluster_id;
 mod commit_stall;
 mod compaction;
 mod election;
+mod history;
 mod incarnation;
 mod leases;
 mod membership;

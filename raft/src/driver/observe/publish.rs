@@ -12,12 +12,12 @@ impl Actor {
         self.publisher.mark_changed();
         match current {
             (Some(successor), _) => {
-                tracing::error!(%successor, "the cluster was recovered, so this server no longer takes part in the old one");
+                tracing::error!(%successor, "this server is fenced, because the other side of a recovery continues; it keeps its data");
             }
             (_, Some(index)) => {
                 tracing::error!(%index, "the leader lacks entries that are committed here, so a majority has lost data; this server keeps its own");
             }
-            _ => {}
+            (None, None) => tracing::info!("this server takes part in its cluster again"),
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::io::Read;
 
-use raft_types::{ClusterId, Configuration, EntryId};
+use raft_types::{Configuration, EntryId};
 use tokio::sync::oneshot;
 
-use crate::core::SnapshotMeta;
+use crate::core::{RaftCore, SnapshotMeta};
 use crate::error::RepairError;
 
 pub(in crate::driver) type RepairReply = oneshot::Sender<Result<(), RepairError>>;
@@ -17,7 +17,8 @@ pub(in crate::driver) struct RepairCommand {
 
 pub(in crate::driver) enum Action {
     Quarantine(bool),
-    Supersede(ClusterId),
+    /// Reads or changes the fences.
+    Fence(Box<dyn FnOnce(&mut RaftCore) + Send>),
     /// Stops applying entries until this channel's receiver is dropped.
     Pause(oneshot::Sender<()>),
     /// Replaces the state with another server's snapshot.
@@ -47,4 +48,6 @@ pub(in crate::driver) enum Source {
     OwnLog(Configuration),
     /// A snapshot from another survivor, which has already recovered.
     Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_initial_voter: bool },
+    /// A snapshot from the other side of a fence or a conflict.
+    OtherSide { meta: SnapshotMeta, state: Box<dyn Read + Send> },
 }

@@ -1,10 +1,11 @@
 //! The repairs in progress: replacing a diverged state, rewriting the log files, and recovering from quorum loss.
 
-use raft_types::{ClusterId, EntryId, LogIndex};
+use raft_types::{ClusterId, EntryId, LogIndex, Time};
 use tokio::sync::oneshot;
 
 use crate::driver::requests::repair::{Recovery, RepairReply};
 use crate::error::RepairError;
+use crate::fence::Record;
 use crate::storage::StorageError;
 
 /// The server cannot compact its log to a checkpoint.
@@ -18,6 +19,10 @@ pub(in crate::driver) struct Repair {
     pub(in crate::driver) is_quarantined: bool,
     /// The successor and the conflict that were last logged.
     pub(in crate::driver) logged: (Option<ClusterId>, Option<LogIndex>),
+    /// The record that was last passed to the store, and when to pass it again.
+    pub(in crate::driver) stored_fence: (Record, Option<Time>),
+    /// The calls of this event loop iteration that may have changed a fence.
+    pub(in crate::driver) fence_replies: Vec<RepairReply>,
     /// Pauses the state machine: no entries are applied while the receiver of this channel exists.
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
     /// The last entry of the snapshot that is replacing a diverged state, and its request.

@@ -113,7 +113,7 @@ pub fn decide(
     if !survives(&own) {
         let name = view.name(&source.id);
         return Err(format!(
-            "the cluster was recovered on {name} without this server; to rejoin, clear this server's data directory"
+            "the cluster was recovered on {name} without this server; to rejoin, run `autopilot operator raft rejoin` against this server, which sets its data aside"
         ));
     }
     let survivors: Vec<&Report> = related().filter(survives).collect();

@@ -4,8 +4,8 @@ use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use raft_types::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage, Term};
-use serde::Serialize;
+use raft_types::{Configuration, EntryId, History, Incarnation, LogIndex, Server, Suffrage, Term};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::super::validation::NUMBER_LIMIT;
@@ -33,6 +33,9 @@ struct MetaJson<'a> {
     size: u64,
     #[serde(rename = "CRC")]
     crc: Option<String>,
+    /// An extension to hashicorp/raft.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<&'a History>,
 }
 
 #[derive(Serialize)]
@@ -128,6 +131,7 @@ impl StoredMeta {
             configuration_index: meta.configuration_index.0,
             size: meta.size,
             crc: crc.map(|crc| BASE64.encode(crc.to_be_bytes())),
+            history: meta.configuration.history(),
         };
         // These characters occur only inside JSON strings, so a global replacement is safe.
         let text = serde_json::to_string(&json)?
@@ -160,13 +164,17 @@ impl StoredMeta {
             _ => return Err("CRC is not a string".to_owned()),
         };
         let crc = <[u8; 8]>::try_from(crc).map_err(|_| "CRC is not 8 bytes long")?;
+        let history = object.get("History").ok().map(History::deserialize).transpose();
+        let history = history.map_err(|error| format!("History is invalid: {error}"))?;
         Ok(Self {
             meta: SnapshotMeta {
                 last: EntryId {
                     term: Term(object.term_or_index("Term")?),
                     index: LogIndex(object.term_or_index("Index")?),
                 },
-                configuration: Configuration::joint(servers, outgoing).with_raw_cluster_id(cluster_id),
+                configuration: Configuration::joint(servers, outgoing)
+                    .with_raw_cluster_id(cluster_id)
+                    .with_history(history),
                 configuration_index: LogIndex(object.term_or_index("ConfigurationIndex")?),
                 size: object.number("Size")?,
             },

@@ -12,7 +12,7 @@ use super::super::fs::FileSystem;
 use super::record::Record;
 use super::segment::Segment;
 use super::{FileLog, Segments, segment_path};
-use crate::core::{Entry, EntryKind};
+use crate::core::{Entry, EntryKind, landmark};
 
 /// A batch ends with the frame that takes it past this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -26,6 +26,8 @@ pub(super) struct EvictedSummary {
     /// The last entry of each term.
     terms: Vec<EntryId>,
     configurations: Vec<(LogIndex, Configuration)>,
+    /// See [`Prefix::history`](crate::core::Prefix::history).
+    history: Vec<Entry>,
     count: u64,
     bytes: usize,
     /// Each truncation's first removed index and its position in the files, ascending in both. An entry at or above the
@@ -40,7 +42,10 @@ impl EvictedSummary {
 
     pub(super) fn push(&mut self, entry: Entry) {
         (self.count, self.bytes) = (self.count + 1, self.bytes + entry.size());
-        self.terms.pop_if(|last| last.term == entry.id.term);
+        let begins_term = self.terms.pop_if(|last| last.term == entry.id.term).is_none();
+        if begins_term || landmark::has_acknowledgements(&entry) {
+            self.history.push(Entry { data: bytes::Bytes::new(), ..entry.clone() });
+        }
         self.terms.push(entry.id);
         if let EntryKind::Configuration(configuration) = entry.kind {
             self.configurations.push((entry.id.index, configuration));
@@ -148,6 +153,10 @@ impl Evicted {
 impl Evicted {
     pub(crate) fn configurations(&self) -> &[(LogIndex, Configuration)] {
         &self.summary.configurations
+    }
+
+    pub(crate) fn history(&self) -> &[Entry] {
+        &self.summary.history
     }
 
     /// Estimates the size of the entries after `index`. It is at least 1.

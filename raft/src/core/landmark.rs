@@ -1,0 +1,64 @@
+//! The entries that a [`History`] is made from. Their extensions are, in little-endian order:
+//!
+//! ```text
+//! a leader's first entry       │APm1│mark u32│mark of the previous entry's term u32│
+//! recorded acknowledgements    │APa1│(incarnation u64│index u64│length u16│server id ..)*│     in a barrier
+//! ```
+//!
+//! Earlier releases and other implementations store and replicate them unread.
+
+use bytes::{Buf, BufMut, Bytes};
+use raft_types::{EntryId, History, Incarnation, LogIndex, ServerId};
+
+use super::message::{Entry, EntryKind};
+
+const MARKS: &[u8] = b"APm1";
+const ACKNOWLEDGEMENTS: &[u8] = b"APa1";
+
+pub(super) fn encode_marks(own: u32, previous: u32) -> Bytes {
+    [MARKS, &own.to_le_bytes(), &previous.to_le_bytes()].concat().into()
+}
+
+/// Returns the mark of the term that this entry begins, and that of the term before it.
+pub(super) fn marks(kind: &EntryKind, extensions: &[u8]) -> Option<(u32, u32)> {
+    let mut rest = extensions.strip_prefix(MARKS).filter(|_| *kind == EntryKind::Noop)?;
+    Some((rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?))
+}
+
+pub(super) fn encode_acknowledgements<'a>(
+    all: impl Iterator<Item = (&'a ServerId, Incarnation, LogIndex)>,
+) -> Bytes {
+    let mut out = ACKNOWLEDGEMENTS.to_vec();
+    for (id, incarnation, index) in all {
+        let Ok(length) = u16::try_from(id.as_str().len()) else { continue };
+        out.put_u64_le(incarnation.0);
+        out.put_u64_le(index.0);
+        out.put_u16_le(length);
+        out.put_slice(id.as_str().as_bytes());
+    }
+    out.into()
+}
+
+fn next_acknowledgement(rest: &mut &[u8]) -> Option<(ServerId, Incarnation, LogIndex)> {
+    let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
+    let index = LogIndex(rest.try_get_u64_le().ok()?);
+    let length = usize::from(rest.try_get_u16_le().ok()?);
+    Some((str::from_utf8(rest.split_off(..length)?).ok()?.into(), incarnation, index))
+}
+
+/// Whether a history needs this entry even if it does not begin a term.
+pub(crate) fn has_acknowledgements(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Barrier && entry.extensions.starts_with(ACKNOWLEDGEMENTS)
+}
+
+/// Extends a history with its next entry.
+pub(crate) fn append(history: &mut History, id: EntryId, kind: &EntryKind, extensions: &[u8]) {
+    history.append(id, marks(kind, extensions).map_or(0, |(mark, _)| mark));
+    // They cover only committed entries, so they hold even if this entry is truncated.
+    if let Some(mut rest) = extensions.strip_prefix(ACKNOWLEDGEMENTS).filter(|_| *kind == EntryKind::Barrier)
+    {
+        while let Some(acknowledgement) = next_acknowledgement(&mut rest) {
+            history.acknowledge(acknowledgement);
+        }
+    }
+}
