@@ -15,6 +15,6 @@ mod verdict;
 
 pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
 pub use rebuild::{RebuildPlan, RebuildStep};
-pub use rejoin::Rejoin;
+pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};

@@ -1,8 +1,20 @@
 //! What a server that cannot start from its own data takes from another.
 
-use raft_types::{ClusterId, EntryId, ServerId};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
 
+use raft_types::{ClusterId, EntryId, ServerId, Time};
+
+use super::sources::{Failure, PATIENCE_MAX, Sources};
 use crate::core::{RestoreError, SnapshotMeta};
+
+/// How long a rejoin waits for a source. After that the start fails, and a process supervisor has to repeat it.
+const TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Ends a rejoin even if discovery keeps returning new addresses.
+const SOURCES_MAX: usize = 1024;
+const ERRORS_MAX: usize = 32;
 
 /// In a rejoin, a server that cannot start from its own data copies another's state. This is what is left of its data.
 #[derive(Clone, Debug)]
@@ -35,5 +47,127 @@ impl Rejoin {
         }
         RestoreError::check(self.log_base.unwrap_or_default(), meta.last)
             .map_err(|_| "its state is older than this server's log")
+    }
+}
+
+/// Decides which source a rejoin asks next, and when it gives up.
+///
+/// It gives up only once every source has failed after the deadline, so that a source that fails slowly cannot use up
+/// the time of the others.
+#[derive(Clone, Debug)]
+pub struct RejoinAttempts {
+    sources: Sources,
+    deadline: Time,
+    not_before: Time,
+    /// The sources that have failed after the deadline.
+    exhausted: BTreeSet<String>,
+    errors: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RejoinStep<'a, T> {
+    /// Store this source's snapshot if it passes [`Rejoin::check`], which ends the rejoin. Otherwise call
+    /// [`RejoinAttempts::failed`].
+    Fetch {
+        source: &'a T,
+        patience: Duration,
+    },
+    Wait(Duration),
+    /// No other server is known, and none can be discovered.
+    Alone,
+    GiveUp {
+        errors: Vec<String>,
+    },
+}
+
+impl RejoinAttempts {
+    #[must_use]
+    pub fn new(now: Time) -> Self {
+        Self {
+            sources: Sources::default(),
+            deadline: now + TIMEOUT,
+            not_before: now,
+            exhausted: BTreeSet::new(),
+            errors: BTreeSet::new(),
+        }
+    }
+
+    /// `may_discover` is whether a later call may have other candidates.
+    #[must_use]
+    pub fn next<'a, T: fmt::Display>(
+        &self,
+        now: Time,
+        candidates: &'a [T],
+        may_discover: bool,
+    ) -> RejoinStep<'a, T> {
+        if candidates.is_empty() && !may_discover {
+            return RejoinStep::Alone;
+        }
+        if now < self.not_before {
+            return RejoinStep::Wait(self.not_before.since(now));
+        }
+        let remaining: Vec<&T> =
+            candidates.iter().filter(|source| !self.exhausted.contains(&source.to_string())).collect();
+        match self.sources.next(&remaining).filter(|_| self.exhausted.len() < SOURCES_MAX) {
+            Some((&source, patience)) => RejoinStep::Fetch { source, patience },
+            None if now < self.deadline => RejoinStep::Wait(RETRY_PAUSE),
+            None => RejoinStep::GiveUp { errors: self.errors.iter().cloned().collect() },
+        }
+    }
+
+    pub fn failed(&mut self, now: Time, source: &impl fmt::Display, failure: Failure) {
+        if failure.timed_out && self.sources.patience(source) < PATIENCE_MAX {
+            // It may need longer to take its snapshot.
+            self.deadline = now + TIMEOUT;
+            self.exhausted.clear();
+        } else if now >= self.deadline {
+            self.exhausted.insert(source.to_string());
+        }
+        self.sources.failed(source, &failure);
+        self.not_before = now + RETRY_PAUSE;
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.insert(failure.text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the attempts of a rejoin in which each fails after `seconds`, and when it gives up.
+    fn turns(candidates: &[&str], seconds: u64, timed_out: bool) -> (String, Time) {
+        let mut now = Time::default();
+        let mut attempts = RejoinAttempts::new(now);
+        let mut turns = Vec::new();
+        loop {
+            match attempts.next(now, candidates, true) {
+                RejoinStep::Fetch { source, patience } => {
+                    turns.push(format!("{source}{}", patience.as_secs()));
+                    now = now + Duration::from_secs(seconds);
+                    attempts.failed(now, source, Failure { text: String::new(), timed_out });
+                }
+                RejoinStep::Wait(pause) => now = now + pause,
+                RejoinStep::Alone | RejoinStep::GiveUp { .. } => return (turns.join(" "), now),
+            }
+        }
+    }
+
+    #[test]
+    fn every_source_gets_a_turn_after_the_deadline() {
+        assert_eq!(turns(&["a", "b", "c"], 60, false).0, "a20 b20 c20");
+        assert_eq!(turns(&["a", "b", "c"], 10, false).0, "a20 b20 c20 a20");
+    }
+
+    #[test]
+    fn timeouts_extend_a_rejoin_up_to_a_limit() {
+        assert_eq!(turns(&["a"], 20, true).0, "a20 a40 a80 a160 a320 a640 a1280");
+    }
+
+    #[test]
+    fn rejoin_without_sources_waits_only_for_discovery() {
+        let start = Time::default();
+        assert_eq!(turns(&[], 0, false).1, start + TIMEOUT);
+        assert_eq!(RejoinAttempts::new(start).next::<&str>(start, &[], false), RejoinStep::Alone);
     }
 }

@@ -35,9 +35,16 @@ struct Attempts {
 impl Sources {
     /// Returns the first of the candidates that has failed least often, and how long to wait for its progress.
     pub fn next<'a, T: fmt::Display>(&self, candidates: &'a [T]) -> Option<(&'a T, Duration)> {
-        let attempts = |source: &T| self.0.get(&source.to_string()).copied().unwrap_or_default();
-        let source = candidates.iter().min_by_key(|source| attempts(source).failures)?;
-        Some((source, PATIENCE * (1 << attempts(source).timeouts.min(DOUBLINGS_MAX))))
+        let source = candidates.iter().min_by_key(|source| self.attempts(source).failures)?;
+        Some((source, self.patience(source)))
+    }
+
+    pub(super) fn patience(&self, source: &impl fmt::Display) -> Duration {
+        PATIENCE * (1 << self.attempts(source).timeouts.min(DOUBLINGS_MAX))
+    }
+
+    fn attempts(&self, source: &impl fmt::Display) -> Attempts {
+        self.0.get(&source.to_string()).copied().unwrap_or_default()
     }
 
     pub fn failed(&mut self, source: &impl fmt::Display, failure: &Failure) {
