@@ -25,6 +25,8 @@
 //! **Without a restart**, `Raft::recover` does the same on a running server, and `Raft::join_recovered` moves the other
 //! survivors to its cluster.
 
+mod short_log;
+
 use std::fmt;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -36,6 +38,7 @@ use raft_types::{
 use serde::Deserialize;
 
 use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId, landmark};
+pub use self::short_log::{ShortLog, accept_short_log};
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
+use raft::recovery::{ShortLog, accept_short_log};
 use raft::storage::{
     DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
 };
@@ -253,4 +254,96 @@ fn scrub_stops_reading_a_snapshot_that_the_server_deletes() {
     };
     scrubber.check(&file, remove).unwrap();
     assert_eq!(chunks, 1);
+}
+
+/// A disk whose log lacks its last write, as if the segments were copied before `synced`.
+fn hot_copy() -> MemoryFileSystem {
+    let fs = populated_disk();
+    let mut log = directory(&fs).unwrap().log(LogOptions::default()).unwrap();
+    log.recover().unwrap();
+    let last = files(&fs, "data/log".as_ref()).pop().unwrap();
+    let length = fs.file_len(&last).unwrap();
+    log.write(&[vote(2, "b")]).unwrap();
+    drop(log);
+    fs.open(&last).unwrap().set_len(length).unwrap();
+    fs.crash(&mut KEEP_UNSYNCED.clone());
+    fs
+}
+
+#[test]
+fn short_log_never_starts_with_its_old_vote() {
+    let accept = |fs: &MemoryFileSystem| accept_short_log(&mut directory(fs)?, true, 7);
+    let copy = hot_copy();
+    for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
+        for operations in 0.. {
+            let fs = copy.image();
+            fs.stop_after(Some(operations));
+            let is_done = accept(&fs).is_ok();
+            fs.crash(&mut crash);
+            if !is_done && start(&fs).is_err() {
+                assert_eq!(accept(&fs).unwrap(), ShortLog::LosesVote);
+            }
+            let (_, log, _) = start(&fs).unwrap();
+            assert_eq!((log.hard_state.incarnation.0, log.entries.len()), (7, 10), "after {operations}");
+            if is_done {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn only_an_intact_log_or_a_sole_member_keeps_its_vote() {
+    let grown = hot_copy();
+    let configuration = Configuration::new(vec![Server::voter("a", "a:1"), Server::voter("b", "b:1")]);
+    directory(&grown)
+        .unwrap()
+        .snapshots(2)
+        .unwrap()
+        .store_checkpoint(&SnapshotMeta { configuration, ..meta(8) })
+        .unwrap();
+    for (fs, knows_others, expected) in [
+        (populated_disk(), true, ShortLog::Unchanged),
+        (hot_copy(), false, ShortLog::KeepsVote),
+        (grown, false, ShortLog::LosesVote),
+    ] {
+        assert_eq!(accept_short_log(&mut directory(&fs).unwrap(), knows_others, 7).unwrap(), expected);
+        assert_eq!(start(&fs).unwrap().1.hard_state.incarnation.0 == 7, expected == ShortLog::LosesVote);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn linked_stores_stay_in_place_through_interrupted_repairs() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    for store in ["log", "snapshots"] {
+        std::fs::create_dir_all(root.path().join(store).join("lost+found")).unwrap();
+        std::os::unix::fs::symlink(root.path().join(store), data.join(store)).unwrap();
+    }
+    let mut directory = DataDirectory::open(&data).unwrap();
+    let mut log = directory.log(LogOptions::default()).unwrap();
+    log.recover().unwrap();
+    log.write(&[vote(1, "a"), append(1, 1..=3, 10)]).unwrap();
+    drop(log);
+
+    // This fails after the snapshots were replaced, and before the log is.
+    std::fs::create_dir(data.join("log/log.first")).unwrap();
+    directory.replace_damaged(&meta(30), &mut &b"newer"[..], "first").unwrap_err();
+    assert!(directory.log(LogOptions::default()).unwrap().recover().unwrap_err().is_damage());
+
+    directory.replace_damaged(&meta(20), &mut &b"newer"[..], "second").unwrap();
+    assert_eq!(directory.log(LogOptions::default()).unwrap().recover().unwrap(), Recovered::default());
+    assert_eq!(directory.snapshots(2).unwrap().latest().unwrap().unwrap().last, meta(20).last);
+    for kept in
+        ["log/lost+found", "log/log.second/00000000000000000001.log", "snapshots/snapshots.second/1-30-0"]
+    {
+        assert!(data.join(kept).exists() && root.path().join(kept).exists(), "{kept}");
+    }
+
+    // A new server must not adopt what is on the volumes.
+    drop(directory);
+    std::fs::remove_file(data.join("identity")).unwrap();
+    assert!(matches!(DataDirectory::open(&data), Err(StorageError::Foreign { .. })));
 }

@@ -7,6 +7,8 @@
 //!   log/            the log (see `wal.rs`)
 //!   snapshots/      snapshots in hashicorp/raft's layout (see `snapshot_file.rs`)
 //! ```
+//!
+//! `log` and `snapshots` may be mount points or symbolic links.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use std::sync::Arc;
 use raft_types::ServerId;
 use serde::{Deserialize, Serialize};
 
-use super::fs::{FileSystem, LockGuard, StdFileSystem, read_file, replace_file};
+use super::fs::{FileSystem, LockGuard, StdFileSystem, is_store_entry, read_file, replace_file};
 use super::{FileLog, FileSnapshots, LogOptions, Scrubber, SnapshotStore, StorageError};
 use crate::core::SnapshotMeta;
 
@@ -23,6 +25,10 @@ const MAGIC: &str = "raft data directory";
 const FORMAT: u32 = 1;
 /// Names allowed in a directory that counts as empty: our own initial files, and `lost+found` from mkfs.
 const IGNORED: [&str; 3] = ["lock", "identity.tmp", "lost+found"];
+/// The directories of the stores, in the order in which a repair replaces them.
+const STORES: [&str; 2] = ["snapshots", "log"];
+/// An empty file that passes for the last segment, so that every release finds the log damaged while it exists.
+const REPLACING: &str = "09999999999999999999.log";
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
 
 /// The identity file, a JSON object. Unknown fields can only come from a newer format, which has a higher
@@ -77,7 +83,14 @@ impl DataDirectory {
             other => other.map_err(|error| StorageError::io("list", path.display(), error))?,
         };
         let has_identity = names.iter().any(|name| name == "identity");
-        if !has_identity && let Some(name) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) {
+        let is_empty_store = |name: &str| {
+            STORES.contains(&name)
+                && fs.list(&path.join(name)).is_ok_and(|names| names.iter().all(|name| name == "lost+found"))
+        };
+        if !has_identity
+            && let Some(name) =
+                names.iter().find(|name| !IGNORED.contains(&name.as_str()) && !is_empty_store(name))
+        {
             return Err(StorageError::Foreign {
                 path: path.display().to_string(),
                 detail: format!("it has no identity file but holds {name:?}"),
@@ -188,7 +201,8 @@ impl DataDirectory {
     }
 
     /// Replaces a damaged log or snapshot with a snapshot from another server. The old directories stay, as
-    /// `log.SUFFIX` and `snapshots.SUFFIX`. No store may be open.
+    /// `log.SUFFIX` and `snapshots.SUFFIX`. A mount point or a symbolic link stays in place, and gets a subdirectory of
+    /// that name. No store may be open.
     ///
     /// The server then starts a new [incarnation](raft_types::Incarnation), and does not vote until a leader admits it.
     /// So take the snapshot after a leader has confirmed its quorum. The directory is never empty, so the server cannot
@@ -203,15 +217,9 @@ impl DataDirectory {
         suffix: &str,
     ) -> Result<(), StorageError> {
         let failed = |error| StorageError::io("replace the data in", self.path.display(), error);
-        let ignore_missing = |result: io::Result<()>| match result {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-            _ => Ok(()),
-        };
-        // Snapshots are replaced first: in the other order, a crash could leave a directory without any state.
-        let names = ["snapshots", "log"];
-        let new = names.map(|name| self.path.join(format!("{name}.new")));
+        let new = STORES.map(|name| self.on_volume_of(name, "new"));
         for path in &new {
-            ignore_missing(self.fs.remove_dir_all(path))?;
+            ignore_missing(self.fs.remove_dir_all(path)).map_err(failed)?;
             self.create_subdirectory(path)?;
         }
         let mut sink =
@@ -221,15 +229,46 @@ impl DataDirectory {
         }
         sink.finish()?;
         FileLog::new(Arc::clone(&self.fs), &new[1], LogOptions::default()).initialise()?;
-        for (name, new) in names.iter().zip(&new) {
-            let path = self.path.join(name);
-            ignore_missing(self.fs.rename(&path, &path.with_extension(suffix)))?;
-            (self.fs.sync_dir(&self.path))
-                .and_then(|()| self.fs.rename(new, &path))
-                .and_then(|()| self.fs.sync_dir(&self.path))
+        // A mixture of old and new files could look intact, and let the server vote without its entries.
+        let log = self.path.join("log");
+        self.create_subdirectory(&log)?;
+        self.fs.create(&log.join(REPLACING)).and_then(|_| self.fs.sync_dir(&log)).map_err(failed)?;
+        STORES.iter().try_for_each(|name| self.replace_store(name, suffix)).map_err(failed)?;
+        for directory in [log, self.on_volume_of("log", suffix)] {
+            ignore_missing(self.fs.remove_file(&directory.join(REPLACING)))
+                .and_then(|()| self.fs.sync_dir(&directory))
                 .map_err(failed)?;
         }
         Ok(())
+    }
+
+    /// Returns a path `STORE.SUFFIX` that a rename from that store can reach.
+    fn on_volume_of(&self, store: &str, suffix: &str) -> PathBuf {
+        let path = self.path.join(store);
+        let parent = if self.fs.is_mount_or_link(&path) { &path } else { &self.path };
+        parent.join(format!("{store}.{suffix}"))
+    }
+
+    /// Moves a store's files to `STORE.SUFFIX`, and those in `STORE.new` into their place.
+    fn replace_store(&self, store: &str, suffix: &str) -> io::Result<()> {
+        let path = self.path.join(store);
+        let [old, new] = [suffix, "new"].map(|suffix| self.on_volume_of(store, suffix));
+        if !self.fs.is_mount_or_link(&path) {
+            ignore_missing(self.fs.rename(&path, &old))?;
+            self.fs.sync_dir(&self.path)?;
+            self.fs.rename(&new, &path)?;
+            return self.fs.sync_dir(&self.path);
+        }
+        self.fs.create_dir(&old)?;
+        self.fs.sync_dir(&path)?;
+        for (from, to) in [(&path, &old), (&new, &path)] {
+            for name in self.fs.list(from)?.iter().filter(|name| is_store_entry(name) && *name != REPLACING) {
+                self.fs.rename(&from.join(name), &to.join(name))?;
+            }
+            self.fs.sync_dir(to)?;
+            self.fs.sync_dir(from)?;
+        }
+        self.fs.remove_dir_all(&new)
     }
 
     fn create_subdirectory(&self, path: &Path) -> Result<(), StorageError> {
@@ -247,6 +286,13 @@ impl DataDirectory {
         replace_file(self.fs.as_ref(), &path, text.as_bytes()).map_err(failed)?;
         self.identity = identity;
         Ok(())
+    }
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 

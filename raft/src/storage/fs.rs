@@ -61,6 +61,13 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Any I/O error; nothing was renamed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Returns whether a directory is a mount point or a symbolic link, which must stay in place. If so,
+    /// [`FileSystem::rename`] must also move entries between it and its subdirectories. False by default.
+    fn is_mount_or_link(&self, path: &Path) -> bool {
+        let _ = path;
+        false
+    }
+
     /// Removes a file.
     ///
     /// # Errors
@@ -124,6 +131,13 @@ pub trait File: Send {
 
 /// Holds a lock of [`FileSystem::try_lock`] until it is dropped.
 pub trait LockGuard: fmt::Debug + Send + Sync {}
+
+/// Whether an entry of `log` or `snapshots` belongs to the store. A volume of its own also holds `lost+found`, and what
+/// repairs have left as `WORD.SUFFIX`.
+pub(super) fn is_store_entry(name: &str) -> bool {
+    let has_suffix = name.contains('.') && !name.ends_with(".tmp");
+    name.starts_with(|first: char| first.is_ascii_digit()) || !(has_suffix || name == "lost+found")
+}
 
 /// Reads a whole file. The allocation is sized by the file's length, never by a length stored in it.
 ///
@@ -243,6 +257,22 @@ impl FileSystem for StdFileSystem {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn is_mount_or_link(&self, path: &Path) -> bool {
+        // A bind mount may have its parent's device number. Linux refuses a rename across mounts before it looks for
+        // the file.
+        const ABSENT: &str = ".no-such-file";
+        #[cfg(unix)]
+        if let [Ok(own), Ok(parent)] = [path, &path.join("..")].map(fs::metadata) {
+            use std::os::unix::fs::MetadataExt as _;
+            if own.dev() != parent.dev() {
+                return true;
+            }
+        }
+        path.is_symlink()
+            || fs::rename(path.join(ABSENT), path.with_file_name(ABSENT))
+                .is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

@@ -320,7 +320,7 @@ pub enum StorageError {
     },
     /// Data that was durable is corrupt. Nothing was changed; restore the server from its peers.
     #[error(
-        "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: remove the data directory and join it again as a new server, or restore a backup if no other server has the data"
+        "{path} is corrupt at byte {offset}: {detail}; the server must not vote with it: keep these files, and join a new server with another data directory, or restore a backup if no other server has the data"
     )]
     Corrupt {
         /// The corrupt file.
@@ -354,6 +354,9 @@ pub enum StorageError {
     },
 }
 
+/// How the detail of a short log begins. It has no variant of its own, because callers match on `Corrupt`.
+const SHORT_LOG: &str = "the log ends there, but had been synced";
+
 impl StorageError {
     /// Wraps an I/O error.
     pub fn io(action: &'static str, path: impl fmt::Display, source: io::Error) -> Self {
@@ -372,6 +375,13 @@ impl StorageError {
             }
             _ => false,
         }
+    }
+
+    /// Returns whether the only damage found is that the log has lost its end, as in a copy of a running server's files.
+    /// See [`accept_short_log`](crate::recovery::accept_short_log).
+    #[must_use]
+    pub fn is_short_log(&self) -> bool {
+        matches!(self, Self::Corrupt { detail, .. } if detail.starts_with(SHORT_LOG))
     }
 
     /// Returns whether the disk is full or the user's quota is exceeded.

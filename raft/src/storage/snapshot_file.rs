@@ -34,7 +34,7 @@ use raft_types::EntryId;
 pub(super) use self::check::check_directory;
 use self::meta::StoredMeta;
 use super::directory::sync_parents;
-use super::fs::{File, FileSystem, LockGuard, StdFileSystem};
+use super::fs::{File, FileSystem, LockGuard, StdFileSystem, is_store_entry};
 use super::{RETAINED_MIN, SnapshotSink, SnapshotStore, StorageError, is_full};
 use crate::core::SnapshotMeta;
 use crate::fence::Record;
@@ -209,7 +209,8 @@ impl FileSnapshots {
     }
 
     fn names(&self) -> Result<Vec<String>, StorageError> {
-        self.fs.list(&self.directory).map_err(|error| self.failed("list", error))
+        let names = self.fs.list(&self.directory).map_err(|error| self.failed("list", error))?;
+        Ok(names.into_iter().filter(|name| is_store_entry(name)).collect())
     }
 
     /// All readable snapshots, newest first: by term, then index, then name. It fails if a newer one may be intact but

@@ -224,6 +224,17 @@ impl FileLog {
         Ok(())
     }
 
+    /// Recovers a log that has lost its end. It counts as short until [`Self::forget_lost_end`].
+    pub(crate) fn recover_short(&mut self) -> Result<Recovered, StorageError> {
+        watermark::raise(&*self.fs, &self.directory)?;
+        self.watermark.is_suspended = true;
+        self.recover()
+    }
+
+    pub(crate) fn forget_lost_end(self) -> Result<(), StorageError> {
+        watermark::remove(&*self.fs, &self.directory)
+    }
+
     fn segment_path(&self, sequence: u64) -> PathBuf {
         segment_path(&self.directory, sequence)
     }

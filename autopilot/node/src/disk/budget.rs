@@ -51,6 +51,26 @@ fn total(paths: &[PathBuf]) -> u64 {
     paths.iter().map(|path| volume::size_of(path)).sum()
 }
 
+fn freed_by(paths: &[PathBuf]) -> u64 {
+    paths.iter().map(|path| volume::freed_by(path)).sum()
+}
+
+/// Returns the space that was freed, or `None` after a failure.
+fn delete(path: &Path) -> Option<u64> {
+    let bytes = volume::freed_by(path);
+    files::remove(path)
+        .inspect_err(|error| tracing::debug!(path = %path.display(), %error, "cannot delete to make room"))
+        .ok()?;
+    tracing::warn!(path = %path.display(), "deleted to make room on the data disk");
+    Some(bytes)
+}
+
+fn no_room(needed: u64, directory: &Path) -> io::Error {
+    let mebibytes = needed.div_ceil(1 << 20);
+    let text = format!("the snapshot needs {mebibytes} MiB in {}: free some disk space", directory.display());
+    io::Error::new(io::ErrorKind::StorageFull, text)
+}
+
 impl Budget {
     pub(crate) fn new(data_dir: &Path) -> Arc<Self> {
         Arc::new(Self { data_dir: data_dir.to_owned(), ..Self::default() })
@@ -103,7 +123,11 @@ impl Budget {
     fn expendable(&self) -> Vec<PathBuf> {
         // Two disks may have had the same free space by chance.
         let backups = self.backups().filter(|directory| directory.locate(&self.data_dir));
-        [evidence::list(&self.data_dir), backups.map(|it| it.expendable()).unwrap_or_default()].concat()
+        let mut evidence = evidence::list(&self.data_dir);
+        for store in volume::STORES.iter().filter_map(|store| volume::separate(&self.data_dir, store)) {
+            evidence.retain(|path| !path.starts_with(&store));
+        }
+        [evidence, backups.map(|it| it.expendable()).unwrap_or_default()].concat()
     }
 
     /// Deletes files while space `is_short`, unless all of them together have less than `gain_min` bytes.
@@ -114,7 +138,7 @@ impl Budget {
     ) -> io::Result<Usage> {
         let usage = self.measure()?;
         let paths = if is_short(&usage) { self.expendable() } else { Vec::new() };
-        if paths.is_empty() || total(&paths) < gain_min(&usage) {
+        if paths.is_empty() || freed_by(&paths) < gain_min(&usage) {
             return Ok(usage);
         }
         // Locked only now, because listing the backups may hang.
@@ -126,21 +150,35 @@ impl Budget {
             if bytes > 0 && !is_short(&usage) {
                 break;
             }
-            match files::remove(&path) {
-                Ok(()) => {
-                    tracing::warn!(path = %path.display(), "deleted to make room on the data disk");
-                    *last_eviction = Some(Instant::now());
-                    usage.free += bytes;
-                }
-                Err(error) => tracing::debug!(path = %path.display(), %error, "cannot delete to make room"),
+            if let Some(freed) = delete(&path) {
+                *last_eviction = Some(Instant::now());
+                usage.free += freed;
             }
         }
         Ok(usage)
     }
 
+    /// Deletes the evidence on a store's own volume until `needed` bytes are free there. Returns whether they are.
+    fn evict_from(&self, store: &Path, needed: u64) -> io::Result<bool> {
+        let mut free = volume::free(store)?;
+        let paths = if free < needed { evidence::list(&self.data_dir) } else { Vec::new() };
+        for path in paths.iter().filter(|path| path.starts_with(store)) {
+            if free < needed {
+                free += delete(path).unwrap_or(0);
+            }
+        }
+        Ok(free >= needed)
+    }
+
     /// Makes room for the log, the next snapshot and the next backup.
     pub(super) fn enforce(&self) -> io::Result<Usage> {
-        self.delete_if_crowded(0)
+        let usage = self.delete_if_crowded(0)?;
+        for (store, bytes) in [("log", 0), ("snapshots", usage.next_snapshot())] {
+            if let Some(store) = volume::separate(&self.data_dir, store) {
+                self.evict_from(&store, bytes + usage.reserve_target())?;
+            }
+        }
+        Ok(usage)
     }
 
     /// Soon after a deletion, it deletes more only if there is little headroom beyond `urgent_bytes`.
@@ -160,6 +198,11 @@ impl Budget {
         Ok(usage.headroom().saturating_sub(usage.reserve_target() / 2))
     }
 
+    /// Returns the space that further backups can take before old ones give way.
+    pub(crate) fn spare(&self) -> io::Result<u64> {
+        Ok(self.measure()?.spare())
+    }
+
     /// Whether a snapshot, its archive and its replacement fit beside the next snapshot without displacing anything.
     pub(crate) fn has_room_for_evidence(&self) -> io::Result<bool> {
         Ok(self.measure()?.free >= 4 * self.next_snapshot_bytes()? + MARGIN_BYTES)
@@ -170,18 +213,31 @@ impl Budget {
         let (budget, needed) = (Arc::clone(self), bytes.saturating_add(MARGIN_BYTES));
         let missing = move |usage: &Usage| needed.saturating_sub(usage.free);
         let usage = files::unblock(move || budget.evict(missing, |usage| missing(usage) > 0)).await?;
-        if missing(&usage) == 0 {
-            return Ok(());
-        }
-        let (mebibytes, path) = (needed.div_ceil(1 << 20), self.data_dir.display());
-        let text = format!("the snapshot needs {mebibytes} MiB in {path}: free some disk space");
-        Err(io::Error::new(io::ErrorKind::StorageFull, text))
+        if missing(&usage) == 0 { Ok(()) } else { Err(no_room(needed, &self.data_dir)) }
     }
 
-    /// Like [`Self::make_room`], for a snapshot of this server's state.
+    /// Makes room in the snapshot store, which may have a volume of its own.
+    pub(crate) async fn make_room_for_snapshot(self: &Arc<Self>, bytes: u64) -> io::Result<()> {
+        let budget = Arc::clone(self);
+        let needed = bytes.saturating_add(MARGIN_BYTES);
+        let on_own_volume = move || match volume::separate(&budget.data_dir, "snapshots") {
+            Some(store) if !budget.evict_from(&store, needed)? => Err(no_room(needed, &store)),
+            store => Ok(store.is_some()),
+        };
+        if files::unblock(on_own_volume).await? { Ok(()) } else { self.make_room(bytes).await }
+    }
+
+    /// Makes room for a snapshot of this server's state.
     pub(crate) async fn make_room_for_own(self: &Arc<Self>) -> io::Result<()> {
         let budget = Arc::clone(self);
-        self.make_room(files::unblock(move || budget.next_snapshot_bytes()).await?).await
+        self.make_room_for_snapshot(files::unblock(move || budget.next_snapshot_bytes()).await?).await
+    }
+
+    /// Whether a snapshot of this server's state fits without displacing anything.
+    pub(crate) fn has_room_for_own(&self) -> io::Result<bool> {
+        let store = volume::separate(&self.data_dir, "snapshots");
+        Ok(volume::free(store.as_ref().unwrap_or(&self.data_dir))?
+            >= self.next_snapshot_bytes()? + MARGIN_BYTES)
     }
 
     /// Estimates the size of the next snapshot. A state machine on disk may have taken none, so its files count
@@ -194,8 +250,49 @@ impl Budget {
         let mut others = evidence::list(&self.data_dir);
         others.extend(["log", "snapshots", volume::RESERVE_FILE].map(|name| self.data_dir.join(name)));
         others.extend(self.backups().map(|directory| directory.config.dir.clone()));
-        let database: Vec<_> =
-            volume::children(&self.data_dir).filter(|path| !others.contains(path)).collect();
+        let database: Vec<_> = volume::children(&self.data_dir)
+            .filter(|path| !others.contains(path) && !evidence::is_set_aside(path))
+            .collect();
         Ok(usage.next_snapshot().max(total(&database)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of a sparse file, far above any concurrent change of the free space.
+    const HUGE: u64 = 1 << 40;
+
+    /// Returns whether a repair gets the space of this file.
+    async fn gives_way(name: &str, is_linked: bool) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        files::create(&path).unwrap().set_len(HUGE).unwrap();
+        if is_linked {
+            std::fs::hard_link(&path, dir.path().join("original")).unwrap();
+        }
+        let needed = volume::free(dir.path()).unwrap() + HUGE / 2;
+        let has_room = Budget::new(dir.path()).make_room(needed).await.is_ok();
+        assert_eq!(path.exists(), !has_room, "{name}");
+        has_room
+    }
+
+    #[tokio::test]
+    async fn evidence_gives_way_but_data_that_was_set_aside_does_not() {
+        for name in ["snapshot.damaged-1/state.bin", "log/log.damaged-1/1.log", "notes.damaged"] {
+            assert!(gives_way(name, false).await, "{name}");
+        }
+        for name in
+            ["set-aside-1/backup.snap", "set-aside-1/log.damaged-1", "set-aside-1.damaged", "notes.redb"]
+        {
+            assert!(!gives_way(name, false).await, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn deleting_a_hard_link_makes_no_room() {
+        assert!(!gives_way("snapshot.damaged-1/state.bin", true).await);
     }
 }

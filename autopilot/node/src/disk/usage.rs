@@ -93,6 +93,11 @@ impl Usage {
         self.headroom() < self.next_snapshot().saturating_sub(begun) + 4 * self.reserve_target()
     }
 
+    /// The space that is left before the disk is crowded.
+    pub(super) fn spare(&self) -> u64 {
+        self.headroom().saturating_sub(self.next_snapshot() + 4 * self.reserve_target())
+    }
+
     /// Whether to take a snapshot early, because as much log again would cause a shortage.
     pub(super) fn is_log_too_long(&self, threshold: u64) -> bool {
         let Demand { log, state, .. } = self.demand;

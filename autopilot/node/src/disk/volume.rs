@@ -11,6 +11,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use super::usage::{Demand, ReserveAction, Usage};
 
 pub(super) const RESERVE_FILE: &str = "reserve";
+/// The subdirectories that may be on volumes of their own.
+pub(super) const STORES: [&str; 2] = ["log", "snapshots"];
 
 fn size_and_free(path: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(path)?;
@@ -44,10 +46,24 @@ pub(crate) fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<
 
 /// The size of a file, or of all files below a directory.
 pub(crate) fn size_of(path: &Path) -> u64 {
+    sum_files(path, fs::Metadata::len)
+}
+
+/// The space that deleting a file or a directory frees. A file with another hard link frees none.
+pub(super) fn freed_by(path: &Path) -> u64 {
+    sum_files(path, |file| if file.nlink() > 1 { 0 } else { file.len() })
+}
+
+fn sum_files(path: &Path, bytes: fn(&fs::Metadata) -> u64) -> u64 {
     let size = |it: fs::Metadata| {
-        if it.is_dir() { children(path).map(|child| size_of(&child)).sum() } else { it.len() }
+        if it.is_dir() { children(path).map(|child| sum_files(&child, bytes)).sum() } else { bytes(&it) }
     };
     fs::symlink_metadata(path).map_or(0, size)
+}
+
+/// Returns the directory of a store, if it does not draw on the space of the data disk.
+pub(super) fn separate(data_dir: &Path, store: &str) -> Option<PathBuf> {
+    Some(data_dir.join(store)).filter(|path| !share_space(path, data_dir).unwrap_or(true))
 }
 
 pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
@@ -59,6 +75,9 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
         let (bytes, name) =
             (size_of(&path.join("state.bin")), path.file_name().unwrap_or_default().to_string_lossy());
         let index = name.split('-').nth(1).and_then(|index| index.parse().ok());
+        if !name.starts_with(|first: char| first.is_ascii_digit()) {
+            continue;
+        }
         if !name.ends_with(".tmp") {
             usage.snapshots += bytes;
             usage.largest_snapshot = usage.largest_snapshot.max(bytes);
@@ -113,7 +132,7 @@ impl Write for SpaceCheckedWriter<'_> {
 
 pub(crate) fn log_options(data_dir: &Path) -> LogOptions {
     let mut options = LogOptions::default();
-    if let Ok((size @ 1.., _)) = size_and_free(data_dir) {
+    if let Ok((size @ 1.., _)) = size_and_free(&data_dir.join("log")).or_else(|_| size_and_free(data_dir)) {
         options.segment_bytes = Usage { size, ..Usage::default() }.segment_bytes();
     }
     options

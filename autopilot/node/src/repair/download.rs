@@ -67,7 +67,7 @@ impl Download {
         let download = async {
             let mut response = Response::new(self, self.request(kind.query()).await?);
             let meta = response.header().await?;
-            self.budget.make_room(meta.size).await?;
+            self.budget.make_room_for_snapshot(meta.size).await?;
             let ((sender, chunks), size) = (mpsc::sync_channel(CHUNKS_QUEUED_MAX), meta.size);
             let stored = store(meta, StateReader { chunks: Some(chunks), current: Bytes::new() });
             let (received, stored) = tokio::join!(response.forward(size, sender), stored);

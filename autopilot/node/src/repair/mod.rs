@@ -10,6 +10,7 @@ pub(crate) mod rebuild;
 pub(crate) mod record;
 pub(crate) mod rejoin;
 pub(crate) mod scrub;
+pub(crate) mod short_log;
 pub(crate) mod task;
 pub(crate) mod transfer;
 pub(crate) mod verify;

@@ -1,22 +1,20 @@
 //! Repairs data that is found damaged at startup, with a snapshot from the cluster.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft::core::SnapshotMeta;
-use raft::repair::{Failure, PATIENCE_MAX, Rejoin, Sources};
+use raft::repair::{Failure, Rejoin, RejoinAttempts, RejoinStep};
 use raft::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore, StorageError};
-use raft::{ServerId, StartError};
+use raft::{ServerId, StartError, Time};
 use tokio::time::Instant;
 
 use super::download::{Download, StateReader};
 use super::identity::IdentityCopy;
-use super::record;
 use super::transfer::SnapshotKind;
+use super::{record, short_log};
 use crate::config::AgentConfig;
 use crate::discovery::Discovery;
 use crate::disk::budget::Budget;
@@ -24,28 +22,31 @@ use crate::disk::evidence;
 use crate::files;
 use crate::peer_client::{PeerClient, known_peers};
 
-/// How long startup waits for a source. After that it fails, and a process supervisor has to restart the server.
-const TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RESTORE: &str = "keep this directory, and restore a backup into a new cluster";
+const RECOVER: &str = "if too few servers are intact, run `autopilot operator raft recover` on one, or restore a \
+                       backup into a new cluster";
 
 /// A failure to start that the cluster's data can repair.
 pub(crate) struct Damage {
     pub(crate) text: String,
     /// The log is readable, but may be an older copy, so its vote cannot be trusted.
     log_is_behind: bool,
+    /// The log has only lost its end.
+    log_is_short: bool,
 }
 
 impl Damage {
     pub(crate) fn of(error: &StartError, data_dir: &Path) -> Option<Self> {
         match error {
             StartError::Storage(error) if error.is_damage() => {
-                Some(Self { text: describe(error), log_is_behind: false })
+                Some(Self { text: describe(error), log_is_behind: false, log_is_short: error.is_short_log() })
             }
             // Beside a directory that never joined a cluster, the database may be the only copy of another's data.
             StartError::ForeignState { applied } if IdentityCopy::load(data_dir)?.cluster.is_some() => {
                 Some(Self {
                     text: format!("the log lacks entry {applied}, which the state machine has applied"),
                     log_is_behind: true,
+                    log_is_short: false,
                 })
             }
             _ => None,
@@ -69,53 +70,50 @@ pub(crate) async fn run(
         base => Some(base?).filter(|_| !damage.log_is_behind),
     };
     // An interrupted repair leaves its download there, which would take the space for this one.
-    let leftover = config.data_dir.join("snapshots.new");
+    let leftover = evidence::place_for(&config.data_dir, "snapshots").join("snapshots.new");
     let _ = files::unblock(|| std::fs::remove_dir_all(leftover)).await;
     let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
-    let (directory, mut sources) = (Arc::new(Mutex::new(directory)), Sources::default());
-    let (mut deadline, mut errors) = (Instant::now() + TIMEOUT, BTreeSet::new());
-    while Instant::now() < deadline {
+    let directory = Arc::new(Mutex::new(directory));
+    let started = Instant::now();
+    let now = || Time::default() + started.elapsed();
+    let mut attempts = RejoinAttempts::new(now());
+    let (obstacle, last_resort) = loop {
         let candidates = known_peers::peers(config, discovery, &[]).await;
-        if candidates.is_empty() && discovery.is_empty() {
-            return Err("it knows no other server to copy the data from: restore a backup".into());
-        }
         let known = candidates.iter().filter_map(|peer| peer.id.as_deref().map(ServerId::from));
         let rejoin = Rejoin { log_base, cluster, known: known.chain([id.clone()]).collect() };
-        if let Some((from, patience)) = sources.next(&candidates) {
-            let download = Download {
-                budget: Arc::clone(budget),
-                peers: peers.clone(),
-                cluster,
-                from: from.clone(),
-                patience,
-            };
-            let failure = match attempt(config, &download, rejoin, Arc::clone(&directory)).await {
-                Ok(text) => {
-                    return Ok((
-                        Arc::into_inner(directory).expect("the attempt has ended").into_inner(),
-                        text,
-                    ));
+        match attempts.next(now(), &candidates, !discovery.is_empty()) {
+            RejoinStep::Fetch { source, patience } => {
+                let budget = Arc::clone(budget);
+                let download =
+                    Download { budget, peers: peers.clone(), cluster, from: source.clone(), patience };
+                match attempt(config, &download, rejoin, Arc::clone(&directory)).await {
+                    Ok(text) => {
+                        let directory = Arc::into_inner(directory).expect("the attempt has ended");
+                        return Ok((directory.into_inner(), text));
+                    }
+                    Err(failure) => attempts.failed(now(), source, failure),
                 }
-                Err(failure) => failure,
-            };
-            if failure.timed_out && patience < PATIENCE_MAX {
-                deadline = Instant::now() + TIMEOUT;
             }
-            sources.failed(from, &failure);
-            errors.insert(failure.text);
+            RejoinStep::Wait(pause) => tokio::time::sleep(pause).await,
+            RejoinStep::Alone => {
+                break ("it knows no other server to copy the data from".to_owned(), RESTORE);
+            }
+            RejoinStep::GiveUp { errors } => break (describe_failures(&rejoin, &errors), RECOVER),
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-    let needed = if log_base.is_some() {
+    };
+    let advice =
+        if damage.log_is_short { short_log::advice(&config.data_dir) } else { last_resort.to_owned() };
+    Err(format!("{obstacle}; {advice}").into())
+}
+
+fn describe_failures(rejoin: &Rejoin, errors: &[String]) -> String {
+    let needed = if rejoin.keeps_log() {
         "a server with an intact state runs"
     } else {
         "its cluster has a leader with a quorum"
     };
-    Err(format!(
-        "the repair failed ({}); start it again once that is fixed and {needed}; if too few servers are intact, run \
-         `autopilot operator raft recover` on one, or restore a backup into a new cluster",
-        Vec::from_iter(errors).join("; ")
-    ).into())
+    let errors = if errors.is_empty() { "no other server was found".to_owned() } else { errors.join("; ") };
+    format!("the repair failed ({errors}); start it again once that is fixed and {needed}")
 }
 
 async fn attempt(
@@ -169,7 +167,9 @@ fn replace_all(
     let suffix = evidence::damaged_suffix();
     directory.replace_damaged(meta, state, &suffix)?;
     evidence::prune(directory.path());
-    Ok(format!("with a new incarnation; the old files are in {}/*.{suffix}", directory.path().display()))
+    let [log, snapshots] = ["log", "snapshots"]
+        .map(|name| evidence::place_for(directory.path(), name).join(format!("{name}.{suffix}")));
+    Ok(format!("with a new incarnation; the old files are in {} and {}", log.display(), snapshots.display()))
 }
 
 /// Describes damage without the advice to repair it manually.

@@ -119,26 +119,46 @@ fn evict(file: &StoredFile) {
 
 /// Rewrites the damaged file, and returns a description of what was done.
 async fn repair(replica: &Replica, file: Option<StoredFile>) -> io::Result<String> {
-    let (raft, data_dir) = (&replica.raft, replica.config.data_dir.clone());
-    let (name, what) = match file.as_ref().map(|file| file.kind) {
-        Some(StoredKind::Snapshot) => ("snapshot", "snapshot"),
-        Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
-        _ => ("segment", "log"),
+    let (name, what, store) = match file.as_ref().map(|file| file.kind) {
+        Some(StoredKind::Snapshot) => ("snapshot", "snapshot", "snapshots"),
+        Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint", "snapshots"),
+        _ => ("segment", "log", "log"),
     };
-    let saved_path = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
-    let link = move || {
-        let linked = file.as_ref().map(|file| link_all(&file.path, &saved_path).map(|()| saved_path));
-        evidence::prune(&data_dir);
-        Ok((file, linked.and_then(Result::ok)))
+    let budget = Arc::clone(&replica.budget);
+    let damaged = file.clone();
+    let save = move || {
+        let path = evidence::place_for(&budget.data_dir, store)
+            .join(format!("{name}.{}", evidence::damaged_suffix()));
+        match damaged {
+            // It is of no use to a restart, and a link would keep its space.
+            Some(file) if file.kind == StoredKind::Snapshot && !budget.has_room_for_own()? => {
+                remove_snapshot(&file.path)?
+            }
+            Some(file) => drop(link_all(&file.path, &path)),
+            None => {}
+        }
+        evidence::prune(&budget.data_dir);
+        Ok(path)
     };
-    let (file, saved_path) = files::unblock(link).await?;
+    let saved_path = files::unblock(save).await?;
+    if let Err(error) = rewrite(replica, file).await {
+        // The next attempt may need to free the space of the damaged file.
+        let _ = files::unblock(move || files::remove(&saved_path)).await;
+        return Err(error);
+    }
+    let saved = if saved_path.exists() {
+        format!("; the old {name} is {}", saved_path.display())
+    } else {
+        String::new()
+    };
+    Ok(format!("the server wrote its {what} again from its state{saved}"))
+}
+
+async fn rewrite(Replica { raft, budget, .. }: &Replica, file: Option<StoredFile>) -> io::Result<()> {
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
-            if replica.budget.make_room_for_own().await.is_err() {
-                // The damaged snapshot is of no use to a restart.
-                let path = path.clone();
-                files::unblock(move || remove_snapshot(&path)).await?;
-            }
+            // The size is an estimate, so the snapshot may fit anyway.
+            let _ = budget.make_room_for_own().await;
             raft.retake_snapshot().await.map_err(io::Error::other)?;
             files::unblock(move || remove_snapshot(&path)).await?;
         }
@@ -152,10 +172,7 @@ async fn repair(replica: &Replica, file: Option<StoredFile>) -> io::Result<Strin
         },
         _ => raft.rewrite_log().await.map_err(io::Error::other)?,
     }
-    let saved_path = saved_path
-        .filter(|path| path.exists())
-        .map_or_else(String::new, |saved_path| format!("; the old {name} is {}", saved_path.display()));
-    Ok(format!("the server wrote its {what} again from its state{saved_path}"))
+    Ok(())
 }
 
 /// Preserves a damaged file or directory for diagnosis. It uses hard links, so that nothing has to be read.

@@ -21,6 +21,7 @@ use crate::recovery::peers_file::{self, Survivor};
 use crate::repair::events::{Events, Repair};
 use crate::repair::record;
 use crate::repair::rejoin::{self, Damage};
+use crate::repair::short_log;
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
@@ -40,7 +41,18 @@ type Machine = Box<dyn StateMachine>;
 
 impl RaftStart {
     pub(super) async fn run(self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
-        let raft = self.start(directory, machine).await?;
+        let path = &self.config.data_dir;
+        let accepted = short_log::accept_if_forced(directory).await;
+        let directory = accepted.map_err(|cause| StartError::DataDir { path: path.clone(), cause })?;
+        let mut started = self.start(directory, machine).await;
+        if let Err(
+            StartError::Raft(raft::StartError::Storage(error))
+            | StartError::Recovery { cause: RecoverError::Storage(error), .. },
+        ) = &mut started
+        {
+            short_log::advise(error, path);
+        }
+        let raft = started?;
         if record::load(&self.config.data_dir).diverged.is_some() {
             raft.set_quarantined(true).await;
         }

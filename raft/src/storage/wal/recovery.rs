@@ -90,7 +90,9 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     let tail = replay.last_segment(fs, last)?;
     let first_needed = replay.first_segment;
     replay.check(&log.directory, *first)?;
-    watermark::check(fs, &tail.path, (last.0, tail.end))?;
+    if !log.watermark.is_suspended {
+        watermark::check(fs, &tail.path, (last.0, tail.end))?;
+    }
     let (log_state, recovered) = replay.finish(log);
 
     let (file, preallocated) = repair_tail(log, &tail)?;

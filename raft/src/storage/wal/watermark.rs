@@ -9,8 +9,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::super::StorageError;
-use super::super::fs::{File, FileSystem, read_file};
+use super::super::fs::{File, FileSystem, read_file, replace_file};
+use super::super::{SHORT_LOG, StorageError};
 use super::evicted::Position;
 
 const NAME: &str = "synced";
@@ -33,6 +33,8 @@ pub(super) struct Watermark {
     file: Option<Box<dyn File>>,
     position: Position,
     unsynced: u32,
+    /// The file is neither checked nor written, so that a short log stays recognizable while it is being accepted.
+    pub(super) is_suspended: bool,
 }
 
 impl Watermark {
@@ -45,6 +47,7 @@ impl Watermark {
         }
         drop(lengths);
         if end != self.position
+            && !self.is_suspended
             && let Err(error) = self.store(fs, directory, end)
         {
             tracing::debug!(%error, "cannot record how far the log is synced");
@@ -89,6 +92,19 @@ pub(super) fn check(fs: &dyn FileSystem, last_segment: &Path, end: Position) -> 
         read => decode(&read.map_err(|error| StorageError::io("read", path.display(), error))?),
     };
     let Some((segment, offset)) = synced.filter(|synced| *synced > end) else { return Ok(()) };
-    let detail = format!("the log ends there, but had been synced up to byte {offset} of segment {segment}");
+    let detail = format!("{SHORT_LOG} up to byte {offset} of segment {segment}");
     Err(StorageError::Corrupt { path: last_segment.display().to_string(), offset: end.1, detail })
+}
+
+/// Moves the mark beyond any position, so that no later write makes a short log look complete.
+pub(super) fn raise(fs: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
+    let path = directory.join(NAME);
+    replace_file(fs, &path, &encode((u64::MAX, 0)))
+        .map_err(|error| StorageError::io("write", path.display(), error))
+}
+
+pub(super) fn remove(fs: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
+    let path = directory.join(NAME);
+    let removed = fs.remove_file(&path).and_then(|()| fs.sync_dir(directory));
+    removed.map_err(|error| StorageError::io("remove", path.display(), error))
 }

@@ -208,3 +208,50 @@ fn lost_database_is_repaired_from_peers() {
     cluster.wait_until_stable();
     App::Notes.assert_write_count(&cluster, writes);
 }
+
+/// Stops all servers, and leaves one with log segments that were copied before five more writes. Follows the advice of
+/// its failed start. Returns the number of writes in the copy, and in all.
+fn start_hot_copy(cluster: &mut Cluster, server: usize, flags: &[&str]) -> (usize, usize) {
+    let agent = &cluster.agents[server];
+    let copied = App::Agent.write_up_to(agent, 5);
+    let segment = files_matching(&agent.data.join("log"), ".log").pop().expect("a segment");
+    agent.signal("STOP");
+    let bytes = std::fs::read(&segment).expect("a segment");
+    agent.signal("CONT");
+    let all = App::Agent.write_up_to(agent, copied + 5);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    std::fs::write(segment, bytes).expect("a segment");
+
+    let error = String::from_utf8(run(cluster.agents[server].command().args(flags)).stderr).expect("text");
+    let file = cluster.agents[server].data.join("log.force");
+    assert!(error.contains(&*file.to_string_lossy()), "{error}");
+    std::fs::write(&file, "").expect("a new file");
+    cluster.agents[server].start(&[]);
+    assert!(!file.exists());
+    (copied, all)
+}
+
+#[test]
+fn hot_copy_of_the_only_server_starts_as_advised() {
+    let mut cluster = App::Agent.start(1);
+    let (copied, _) = start_hot_copy(&mut cluster, 0, &[]);
+    App::Agent.assert_write_count(&cluster, copied);
+}
+
+#[test]
+#[ignore = "slow"]
+fn hot_copy_that_starts_as_advised_rejoins_or_can_be_recovered() {
+    for do_peers_return in [true, false] {
+        let mut cluster = App::Agent.start(3);
+        let copy = cluster.leader();
+        // The flag saves the wait for the peers.
+        let (copied, all) = start_hot_copy(&mut cluster, copy, &["--repair-at-start=false"]);
+        if do_peers_return {
+            (1..3).for_each(|offset| cluster.restart((copy + offset) % 3));
+            cluster.wait_until_stable();
+        } else {
+            wait_for("the recovery", || cluster.agents[copy].cli(&["operator", "raft", "recover", "--yes"]));
+        }
+        App::Agent.assert_write_count(&cluster, if do_peers_return { all } else { copied });
+    }
+}
