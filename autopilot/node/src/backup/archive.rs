@@ -44,11 +44,19 @@ pub(crate) fn write(
     application: &Application,
     cancelled: &CancellationToken,
 ) -> io::Result<u64> {
+    write_with(path, &Meta::new(&meta, application, unix_ms()), state, cancelled)
+}
+
+pub(super) fn write_with(
+    path: &Path,
+    meta: &Meta,
+    state: SnapshotState,
+    cancelled: &CancellationToken,
+) -> io::Result<u64> {
     /// The file is synced in steps of this size, so that it delays an fsync of the Raft log only briefly.
     const SYNC_BYTES: usize = 1 << 20;
     let write = || {
-        let now = unix_ms();
-        let mut packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)?;
+        let mut packer = Packer::new(meta, state, unix_ms() / 1000)?;
         let (mut file, mut buffer, mut has_more) = (files::create(path)?, Vec::new(), true);
         while has_more {
             if cancelled.is_cancelled() {

@@ -1,7 +1,7 @@
 //! Takes one scheduled backup and delivers it, that is, passes it to `backup.command`. Dropping the future cancels it.
 
 use std::fs::{DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use autopilot_operator::api::repair::Backup;
 use autopilot_operator::clock::unix_ms;
+use raft::Raft;
 use raft::core::SnapshotMeta;
 use raft::transport::SnapshotState;
 use tokio::sync::{Mutex, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::directory::{Directory, marker_of};
-use super::{archive, command, unpack};
+use super::directory::{Directory, lineage_file_of, marker_of};
+use super::lineage::{Lineage, Position};
+use super::{Meta, archive, command, unpack};
 use crate::disk::volume;
 use crate::files;
 use crate::replica::Replica;
@@ -28,11 +30,13 @@ pub(super) struct Attempts {
     in_use: Arc<Mutex<()>>,
     /// The next attempt within an interval passes this file to the command again.
     undelivered: Option<Backup>,
+    /// Set if the last backup found room for fewer than `retain`.
+    pub(super) shortage: Option<String>,
 }
 
 impl Attempts {
     pub(super) fn new(replica: Arc<Replica>, directory: Arc<Directory>) -> Self {
-        Self { replica, directory, in_use: Arc::default(), undelivered: None }
+        Self { replica, directory, in_use: Arc::default(), undelivered: None, shortage: None }
     }
 
     /// Calls `waits_for` before each blocking stage, so that a timeout can name it.
@@ -55,10 +59,16 @@ impl Attempts {
             }
             waits_for(config.dir.display().to_string());
         }
-        self.in_directory(move |directory| {
-            files::remove(&marker_of(&path)).and_then(|()| directory.prune(Some(&path)))
-        })
-        .await?;
+        update_position(&self.replica.raft, &self.directory).await;
+        let budget = Arc::clone(&self.replica.budget);
+        let size = backup.size.max(1);
+        let prune = move |directory: &Directory| {
+            files::remove(&marker_of(&path))?;
+            directory.prune(Some(&path))?;
+            let free = if directory.is_on_data_disk() { budget.spare() } else { volume::free(&config.dir) };
+            Ok(free.ok().and_then(|free| directory.shortage(free / size)))
+        };
+        self.shortage = self.in_directory(prune).await?;
         Ok(backup)
     }
 
@@ -77,42 +87,80 @@ impl Attempts {
             result.await.map_err(io::Error::other)?
         };
         run.await.map_err(|error| {
-            let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-            let remedy =
-                if is_full { "; free some space, use another disk, or lower backup.retain" } else { "" };
+            let remedy = if is_full(&error) {
+                "; free some space, use another disk, or lower backup.retain"
+            } else {
+                ""
+            };
             format!("{}: {error}{remedy}", self.directory.config.dir.display())
         })
     }
 
     async fn take(&self) -> Result<Backup, String> {
+        loop {
+            if let Some(backup) = self.try_take().await? {
+                return Ok(backup);
+            }
+        }
+    }
+
+    /// Returns `None` if the volume was full and an old backup has given way. Only writing a compressed archive shows
+    /// whether it fits.
+    async fn try_take(&self) -> Result<Option<Backup>, String> {
         let (mut backup, replica) = (Backup::default(), Arc::clone(&self.replica));
         (backup.time_unix_ms, backup.cluster) = (unix_ms(), self.directory.cluster.clone());
         let snapshot = archive::open_current(&replica.raft).await.map_err(|error| error.to_string())?;
         (backup.index, backup.node) = (snapshot.0.last.index.0, replica.config.node_name.clone());
+        if !update_position(&replica.raft, &self.directory).await {
+            return Err("the server is fenced, or its log conflicts with the leader's".to_owned());
+        }
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
         self.in_directory(move |directory| {
             let path = directory.path_of(backup.time_unix_ms, backup.index)?;
-            (backup.file, backup.size) =
-                (path.display().to_string(), write(&replica, directory, snapshot, &path, &cancelled)?);
-            Ok(backup)
+            backup.file = path.display().to_string();
+            backup.size = match write(&replica, directory, snapshot, &path, &cancelled) {
+                // On the data disk, the budget has already deleted what it may.
+                Err(error) if is_full(&error) && !directory.is_on_data_disk() && directory.give_way()? => {
+                    return Ok(None);
+                }
+                size => size?,
+            };
+            Ok(Some(backup))
         })
         .await
     }
+}
+
+/// Gives the directory this server's history. Returns whether the server may take and delete backups.
+pub(super) async fn update_position(raft: &Raft, directory: &Directory) -> bool {
+    let side = raft.side().await;
+    let metrics = raft.current_metrics();
+    let side = side.ok().filter(|_| metrics.superseded_by.is_none() && metrics.conflict.is_none());
+    let is_undisputed = side.is_some();
+    *directory.position.lock() = side.map_or(Position::Disputed, |side| Position::At(Box::new(side.history)));
+    is_undisputed
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Writes a backup and reads it back. Returns its size.
 fn write(
     replica: &Replica,
     directory: &Directory,
-    snapshot: (SnapshotMeta, SnapshotState),
+    (snapshot, state): (SnapshotMeta, SnapshotState),
     path: &Path,
     cancelled: &CancellationToken,
 ) -> io::Result<u64> {
     DirBuilder::new().recursive(true).mode(0o700).create(&directory.config.dir)?;
     let temporary = directory.new_temporary(&replica.cluster.id)?;
-    make_room(replica, directory, snapshot.0.size)?;
-    let size = archive::write(&temporary, snapshot, &replica.application, cancelled)?;
+    make_room(replica, directory, snapshot.size)?;
+    let lineage = Lineage { cluster_name: directory.name.clone(), history: snapshot.history() };
+    let meta =
+        Meta { lineage: Some(lineage.clone()), ..Meta::new(&snapshot, &replica.application, unix_ms()) };
+    let size = archive::write_with(&temporary, &meta, state, cancelled)?;
     let finish = || {
         let file = File::open(&temporary)?;
         // Read the disk, and not the page cache.
@@ -123,6 +171,9 @@ fn write(
         // A backup of the same second and index is the same backup, and may have been delivered.
         if directory.config.command.is_some() && !path.exists() {
             files::create(&marker_of(path))?;
+            let mut copy = files::create(&lineage_file_of(path))?;
+            copy.write_all(files::encode_record(&lineage).as_bytes())?;
+            copy.sync_all()?;
         }
         files::rename(&temporary, path)
     };

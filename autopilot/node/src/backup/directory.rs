@@ -1,47 +1,130 @@
-//! One cluster's files in the directory of scheduled backups, which servers and clusters may share. All calls block.
+//! The directory of scheduled backups, which servers and clusters may share. All calls block.
 //!
 //! ```text
 //! APPLICATION-CLUSTER-TIME-INDEX.snap           a backup; the command may give it other extensions
 //! .APPLICATION-CLUSTER-TIME-INDEX.undelivered   empty; exists until the command has succeeded for that backup
+//! .APPLICATION-CLUSTER-TIME-INDEX.lineage       a copy from meta.json, if a command may make the archive unreadable
 //! .APPLICATION-SERVER-RANDOM.tmp                being written
 //! ```
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use raft::{ClusterId, ServerId};
+use parking_lot::Mutex;
+use raft::{ClusterId, EntryId, History, Relation, ServerId};
 
 use super::archive;
+use super::lineage::{self, Branch, Lineage, Position};
+use super::unpack::peek;
 use crate::config::BackupConfig;
 use crate::disk::volume;
 use crate::files;
 
 const UNDELIVERED: &str = "undelivered";
+const LINEAGE: &str = "lineage";
 
 pub(crate) struct Directory {
     pub(crate) config: BackupConfig,
     application: String,
     pub(super) cluster: String,
+    /// The configured `cluster_name`.
+    pub(super) name: Option<String>,
+    pub(super) position: Mutex<Position>,
+    /// What the last listing has read, because a full disk is listed many times a second.
+    lineages: Mutex<BTreeMap<Key, Option<Arc<Lineage>>>>,
     is_on_data_disk: AtomicBool,
     /// The index of the backup that must not give way; 0 for none.
     pinned: AtomicU64,
 }
 
-#[derive(Default)]
-struct StoredBackup {
+/// The parts of a file name. The log index orders backups, because clocks may be wrong.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
     index: u64,
+    time: String,
+    cluster: Option<ClusterId>,
+}
+
+#[derive(Clone, Default)]
+struct StoredBackup {
+    key: Key,
     files: Vec<PathBuf>,
     /// Present if it is undelivered.
     marker: Option<PathBuf>,
+    lineage_file: Option<PathBuf>,
+    lineage: Option<Arc<Lineage>>,
+}
+
+/// The backups that this server may delete, oldest first.
+#[derive(Default)]
+struct Listing {
+    own: Vec<StoredBackup>,
+    forked: Vec<StoredBackup>,
+}
+
+impl Listing {
+    /// Returns the own backups but the best one: undelivered before delivered, and old before new.
+    fn own_but_best(&self) -> Vec<StoredBackup> {
+        let mut backups: Vec<_> = self.own.iter().filter(|backup| backup.exists()).cloned().collect();
+        backups.sort_by_key(StoredBackup::is_delivered);
+        backups.pop();
+        backups
+    }
+
+    /// Returns the forked backups but the newest, and the newest delivered one, of each branch.
+    fn forked_but_newest(&self) -> impl Iterator<Item = StoredBackup> {
+        self.forked.iter().enumerate().filter_map(|(position, backup)| {
+            let later = &self.forked[position + 1..];
+            later.iter().any(|later| later.supersedes(backup)).then(|| backup.clone())
+        })
+    }
 }
 
 impl StoredBackup {
-    /// The marker comes last, so that a partly deleted backup does not count as delivered.
+    const fn exists(&self) -> bool {
+        !self.files.is_empty()
+    }
+
+    const fn is_delivered(&self) -> bool {
+        self.marker.is_none()
+    }
+
+    fn supersedes(&self, older: &Self) -> bool {
+        let continues = match (&self.lineage, &older.lineage) {
+            (Some(new), Some(old)) => {
+                matches!(new.history.compare(&old.history), Relation::Same | Relation::Ahead)
+            }
+            (None, None) => self.key.cluster == older.key.cluster,
+            _ => false,
+        };
+        continues && self.exists() && (self.is_delivered() || !older.is_delivered())
+    }
+
+    /// Fails if a lineage may exist, but cannot be read now.
+    fn read_lineage(&self) -> io::Result<Option<Lineage>> {
+        if let Some(path) = &self.lineage_file {
+            File::open(path)?;
+            if let Some(lineage) = files::read_record(path) {
+                return Ok(Some(lineage));
+            }
+        }
+        for path in self.files.iter().filter(|path| path.is_file()) {
+            match File::open(path).and_then(peek) {
+                Ok(meta) => return Ok(meta.lineage),
+                Err(error) if error.raw_os_error().is_some() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// The hidden files come last, so that a partly deleted backup keeps its lineage and does not count as delivered.
     fn into_paths(self) -> impl Iterator<Item = PathBuf> {
-        self.files.into_iter().chain(self.marker)
+        self.files.into_iter().chain(self.marker).chain(self.lineage_file)
     }
 
     fn remove(self) -> io::Result<()> {
@@ -55,16 +138,32 @@ pub(super) fn cluster_name(cluster: Option<ClusterId>) -> String {
 
 /// Returns the file that marks a backup as undelivered.
 pub(super) fn marker_of(backup: &Path) -> PathBuf {
-    backup.with_file_name(format!(".{}.{UNDELIVERED}", backup.file_stem().unwrap_or_default().display()))
+    hidden_file(backup, UNDELIVERED)
+}
+
+pub(super) fn lineage_file_of(backup: &Path) -> PathBuf {
+    hidden_file(backup, LINEAGE)
+}
+
+fn hidden_file(backup: &Path, extension: &str) -> PathBuf {
+    backup.with_file_name(format!(".{}.{extension}", backup.file_stem().unwrap_or_default().display()))
 }
 
 impl Directory {
-    pub(crate) fn new(config: BackupConfig, application: &str, cluster: Option<ClusterId>) -> Arc<Self> {
+    pub(crate) fn new(
+        config: BackupConfig,
+        application: &str,
+        cluster: Option<ClusterId>,
+        name: Option<String>,
+    ) -> Arc<Self> {
         let (application, cluster) = (application.to_owned(), cluster_name(cluster));
         Arc::new(Self {
             config,
             application,
             cluster,
+            name,
+            position: Mutex::new(Position::Starting),
+            lineages: Mutex::default(),
             is_on_data_disk: AtomicBool::new(false),
             pinned: AtomicU64::new(0),
         })
@@ -103,74 +202,127 @@ impl Directory {
         Ok(self.config.dir.join(format!(".{}-{server}-{:08x}.tmp", self.application, rand::random::<u32>())))
     }
 
-    /// Returns the backups, oldest first. The log index orders them, because clocks may be wrong.
-    fn list(&self) -> Vec<StoredBackup> {
-        let prefix = format!("{}-{}-", self.application, self.cluster);
-        let mut backups = BTreeMap::<(u64, String), StoredBackup>::new();
-        let parse = |path: &Path| {
-            let name = path.file_name()?.to_str()?;
-            let hidden = name.strip_prefix('.').and_then(|name| name.strip_prefix(&prefix));
-            let (time, rest) = hidden.or_else(|| name.strip_prefix(&prefix))?.split_once('-')?;
-            let (index, extension) = rest.split_once('.').unwrap_or((rest, ""));
-            // Without a command, it was the operator who renamed a file.
-            let is_ours = match hidden {
-                Some(_) => extension == UNDELIVERED,
-                None => (extension == "snap" || self.config.command.is_some()) && !path.is_dir(),
-            };
-            is_ours.then_some(((index.parse().ok()?, time.to_owned()), hidden.is_some()))
-        };
+    /// Splits the name of one of this application's backups into its key and its extension.
+    fn parse<'a>(&self, name: &'a str) -> Option<(Key, &'a str)> {
+        let (cluster, rest) = name.strip_prefix(&self.application)?.strip_prefix('-')?.split_once('-')?;
+        let cluster = if cluster == cluster_name(None) { None } else { Some(ClusterId::parse(cluster)?) };
+        let (time, rest) = rest.split_once('-')?;
+        let (index, extension) = rest.split_once('.').unwrap_or((rest, ""));
+        Some((Key { index: index.parse().ok()?, time: time.to_owned(), cluster }, extension))
+    }
+
+    /// Returns the backups of all clusters, without those that cannot be read.
+    fn scan(&self) -> Vec<StoredBackup> {
+        let mut backups = BTreeMap::<Key, StoredBackup>::new();
         for path in volume::children(&self.config.dir) {
-            match parse(&path) {
-                Some((key, true)) => backups.entry(key).or_default().marker = Some(path),
-                Some((key, false)) => backups.entry(key).or_default().files.push(path),
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let hidden = name.strip_prefix('.');
+            let Some((key, extension)) = self.parse(hidden.unwrap_or(&name)) else { continue };
+            // Without a command, it was the operator who renamed a file.
+            let is_archive = extension == "snap" || self.config.command.is_some();
+            match (hidden, extension) {
+                (Some(_), UNDELIVERED) => backups.entry(key).or_default().marker = Some(path),
+                (Some(_), LINEAGE) => backups.entry(key).or_default().lineage_file = Some(path),
+                (None, _) if is_archive && !path.is_dir() => backups.entry(key).or_default().files.push(path),
+                _ => {}
+            }
+        }
+        let mut known = self.lineages.lock().clone();
+        let with_lineage = |(key, backup): (Key, StoredBackup)| {
+            let lineage = known.remove(&key).or_else(|| Some(backup.read_lineage().ok()?.map(Arc::new)))?;
+            Some(StoredBackup { key, lineage, ..backup })
+        };
+        let backups: Vec<_> = backups.into_iter().filter_map(with_lineage).collect();
+        let complete = backups.iter().filter(|it| it.exists() && it.is_delivered());
+        *self.lineages.lock() = complete.map(|it| (it.key.clone(), it.lineage.clone())).collect();
+        backups
+    }
+
+    fn list(&self) -> Listing {
+        let backups = self.scan();
+        let position = self.position.lock().clone();
+        let mut listing = Listing::default();
+        for backup in backups {
+            let Key { index, cluster, .. } = backup.key;
+            let branch = match (&position, &backup.lineage) {
+                (_, Some(lineage)) if lineage.cluster_name != self.name => None,
+                (Position::Disputed, _) => None,
+                // A repair at startup may need the space, and cannot tell which branch is its own.
+                (Position::Starting, _) => (cluster_name(cluster) == self.cluster).then_some(Branch::Forked),
+                (Position::At(own), Some(lineage)) => lineage::branch(&lineage.history, true, own),
+                (Position::At(own), None) => {
+                    lineage::branch(&History::new(cluster, EntryId::new(0, index)), false, own)
+                }
+            };
+            match branch {
+                Some(Branch::Own) => listing.own.push(backup),
+                Some(Branch::Forked) => listing.forked.push(backup),
                 None => {}
             }
         }
-        backups.into_iter().map(|((index, _), backup)| StoredBackup { index, ..backup }).collect()
+        listing
     }
 
-    /// Deletes each backup that has `retain` newer ones. Against a delivered backup, only delivered ones count.
+    /// Deletes each own backup that has `retain` newer ones. Against a delivered backup, only delivered ones count.
     ///
     /// `added` is kept, but has no priority in the order, or two servers could delete each other's backup.
     pub(super) fn prune(&self, added: Option<&Path>) -> io::Result<()> {
         let (mut newer, mut newer_delivered, mut result) = (0, 0, Ok(()));
-        for (position, backup) in self.list().into_iter().rev().enumerate() {
-            let (exists, is_delivered) = (!backup.files.is_empty(), backup.marker.is_none());
+        for (position, backup) in self.list().own.into_iter().rev().enumerate() {
+            let (exists, is_delivered) = (backup.exists(), backup.is_delivered());
             let is_added =
                 backup.files.iter().any(|path| path.file_name() == added.and_then(Path::file_name));
             let rank = match (is_delivered, exists) {
-                (true, _) => newer_delivered,
+                (true, true) => newer_delivered,
                 (false, true) => newer,
-                (false, false) => position,
+                (_, false) => position,
             };
             if rank >= self.config.retain && !is_added {
                 result = result.and(backup.remove());
             }
             newer += usize::from(exists);
-            newer_delivered += usize::from(is_delivered);
+            newer_delivered += usize::from(is_delivered && exists);
         }
         result
     }
 
-    /// Returns the backups but the best one: undelivered before delivered, and old before new.
-    fn all_but_best(&self) -> Vec<StoredBackup> {
-        let mut backups = self.list();
-        backups.retain(|backup| !backup.files.is_empty());
-        backups.sort_by_key(|backup| backup.marker.is_none());
-        backups.pop();
-        backups
-    }
-
     /// Deletes the oldest undelivered backup, unless it is the only backup. Returns whether there was one.
     pub(super) fn remove_undelivered(&self) -> io::Result<bool> {
-        let oldest = self.all_but_best().into_iter().find(|backup| backup.marker.is_some());
+        let oldest = self.list().own_but_best().into_iter().find(|backup| backup.marker.is_some());
         Ok(oldest.map(StoredBackup::remove).transpose()?.is_some())
+    }
+
+    /// Deletes one backup from a full volume, and returns whether it could. Own backups give way only to make up for
+    /// the forked ones that must stay.
+    pub(super) fn give_way(&self) -> io::Result<bool> {
+        let listing = self.list();
+        let own =
+            if listing.forked.iter().any(StoredBackup::exists) { listing.own_but_best() } else { Vec::new() };
+        let first = listing.forked_but_newest().chain(own).next();
+        Ok(first.map(StoredBackup::remove).transpose()?.is_some())
+    }
+
+    /// Describes the shortage if forked backups leave room for fewer than `retain`, given the number that still fit.
+    pub(super) fn shortage(&self, fitting: u64) -> Option<String> {
+        let listing = self.list();
+        let kept = listing.forked.iter().rev().find_map(|backup| backup.files.first())?;
+        let reusable =
+            listing.own.iter().cloned().chain(listing.forked_but_newest()).filter(StoredBackup::exists);
+        let room = fitting.saturating_add(reusable.count() as u64);
+        let retain = self.config.retain;
+        (room < retain as u64).then(|| {
+            format!(
+                "has room for only {room} of {retain} backups, because it keeps the newest backup of each forked \
+                 history, such as {}; move that to another disk, or add space",
+                kept.display()
+            )
+        })
     }
 
     /// Returns the files of the backup that is being written or delivered.
     pub(crate) fn in_progress(&self) -> Vec<PathBuf> {
         let mut paths: Vec<_> = self.temporaries("").collect();
-        let newest = self.list().pop().filter(|backup| backup.marker.is_some());
+        let newest = self.list().own.pop().filter(|backup| backup.marker.is_some());
         paths.extend(newest.into_iter().flat_map(StoredBackup::into_paths));
         paths
     }
@@ -182,105 +334,15 @@ impl Directory {
 
     /// Returns the files that may give way to the server's data, in that order.
     pub(crate) fn expendable(&self) -> Vec<PathBuf> {
-        let mut backups = self.all_but_best();
-        backups.retain(|backup| backup.index != self.pinned.load(Ordering::Relaxed));
+        let listing = self.list();
+        let mut backups: Vec<_> = listing.forked_but_newest().chain(listing.own_but_best()).collect();
+        backups.retain(|backup| backup.key.index != self.pinned.load(Ordering::Relaxed));
         // The newest may be on its way, or may have been delivered just now.
-        let newest = self.list().pop().unwrap_or_default().files;
-        backups.retain(|backup| !backup.files.iter().any(|path| newest.contains(path)));
+        let newest = listing.own.iter().rfind(|backup| backup.exists() || !backup.is_delivered());
+        backups.retain(|backup| newest.is_none_or(|newest| newest.key != backup.key));
         backups.into_iter().flat_map(StoredBackup::into_paths).collect()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    /// Creates the files `app-none-NAME`. A name that ends in `?` is undelivered.
-    fn directory(retain: usize, command: Option<&str>, names: &str) -> (tempfile::TempDir, Arc<Directory>) {
-        let dir = tempfile::tempdir().unwrap();
-        for name in names.split(' ') {
-            let path = dir.path().join(format!("app-none-{}", name.trim_end_matches('?')));
-            files::create(&path).unwrap();
-            if name.ends_with('?') {
-                files::create(&marker_of(&path)).unwrap();
-            }
-        }
-        let command = command.map(str::to_owned);
-        let config = BackupConfig { interval: Duration::ZERO, dir: dir.path().to_owned(), retain, command };
-        (dir, Directory::new(config, "app", None))
-    }
-
-    fn names(paths: Vec<PathBuf>) -> String {
-        let name = |path: PathBuf| Some(path.file_name()?.to_str()?.strip_prefix("app-none-")?.to_owned());
-        Vec::from_iter(paths.into_iter().filter_map(name)).join(" ")
-    }
-
-    fn remaining(directory: &Directory) -> String {
-        let mut paths: Vec<_> = volume::children(&directory.config.dir).collect();
-        paths.sort();
-        names(paths)
-    }
-
-    fn pruned(retain: usize, command: Option<&str>, names: &str) -> String {
-        let (dir, directory) = directory(retain, command, names);
-        let foreign = dir.path().join("app-other-T-0.snap");
-        files::create(&foreign).unwrap();
-        directory.prune(None).unwrap();
-        assert!(foreign.exists());
-        remaining(&directory)
-    }
-
-    #[test]
-    fn retention_is_per_cluster_and_by_index() {
-        assert_eq!(
-            pruned(2, None, "B-100.snap C-101.snap Z-9.snap A-99.snap notes.txt"),
-            "B-100.snap C-101.snap notes.txt"
-        );
-    }
-
-    #[test]
-    fn undelivered_backups_displace_only_each_other() {
-        let after = pruned(2, Some("upload"), "T-1.snap T-2.snap T-3.snap? T-4.snap? T-5.snap?");
-        assert_eq!(after, "T-1.snap T-2.snap T-4.snap T-5.snap");
-        assert_eq!(pruned(1, Some("upload"), "T-1.snap T-2.snap? T-3.snap"), "T-3.snap");
-    }
-
-    #[test]
-    fn retention_covers_files_that_the_command_renames() {
-        let files = "T-1.enc T-2.snap.gz T-2.snap.sha256 T-3.snap.gz T-3.snap.sha256";
-        assert_eq!(pruned(1, Some("encrypt"), files), "T-3.snap.gz T-3.snap.sha256");
-        assert_eq!(pruned(1, None, files), files);
-    }
-
-    #[test]
-    fn backup_that_is_restored_does_not_give_way() {
-        let (_dir, directory) = directory(3, None, "T-1.snap T-2.snap T-3.snap");
-        directory.pin(Some(1));
-        assert_eq!(names(directory.expendable()), "T-2.snap");
-    }
-
-    #[test]
-    fn simultaneous_backups_keep_the_newest() {
-        let (dir, directory) = directory(1, None, "T-9.snap T-10.snap");
-        for added in ["app-none-T-9.snap", "app-none-T-10.snap"] {
-            directory.prune(Some(&dir.path().join(added))).unwrap();
-        }
-        assert_eq!(remaining(&directory), "T-10.snap");
-    }
-
-    #[test]
-    fn newest_delivered_backup_never_gives_way() {
-        let (_dir, directory) = directory(9, Some("upload"), "T-1.snap T-2.snap T-3.snap? T-4.snap?");
-        assert_eq!(names(directory.expendable()), "T-3.snap T-1.snap");
-        while directory.remove_undelivered().unwrap() {}
-        assert_eq!(remaining(&directory), "T-1.snap T-2.snap");
-    }
-
-    #[test]
-    fn only_backup_is_kept_even_if_undelivered() {
-        let (_dir, directory) = directory(9, Some("upload"), "T-1.snap?");
-        assert!(directory.expendable().is_empty() && !directory.remove_undelivered().unwrap());
-    }
-}
+mod tests;

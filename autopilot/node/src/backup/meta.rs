@@ -4,6 +4,7 @@ use raft::Suffrage;
 use raft::core::SnapshotMeta;
 use serde::{Deserialize, Serialize};
 
+use super::lineage::Lineage;
 use crate::application::Application;
 
 pub(super) const META: &str = "meta.json";
@@ -42,6 +43,9 @@ pub struct Meta {
     /// Whether the application has decoded the state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) decoded: bool,
+    /// Set in scheduled backups, for their retention.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lineage: Option<Lineage>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +103,7 @@ impl Meta {
             },
             program_version: application.version.clone(),
             decoded: application.checks_snapshots,
+            lineage: None,
         }
     }
 }

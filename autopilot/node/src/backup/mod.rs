@@ -8,6 +8,7 @@ mod attempt;
 mod command;
 pub(crate) mod directory;
 pub(crate) mod endpoints;
+mod lineage;
 mod meta;
 mod pack;
 pub(crate) mod schedule;

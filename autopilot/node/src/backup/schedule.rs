@@ -16,7 +16,7 @@ use raft::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::attempt::Attempts;
+use super::attempt::{Attempts, update_position};
 use super::directory::{Directory, cluster_name};
 use super::status::BackupStatus;
 use crate::cluster_client::ClusterClient;
@@ -40,6 +40,7 @@ const STAGGER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Schedule {
     replica: Arc<Replica>,
+    cluster_name: Option<String>,
     /// Each update cancels the current attempt.
     config: watch::Sender<Option<BackupConfig>>,
     status: Mutex<BackupStatus>,
@@ -52,10 +53,15 @@ impl std::fmt::Debug for Schedule {
 }
 
 impl Schedule {
-    pub(crate) fn new(replica: Arc<Replica>, config: Option<BackupConfig>) -> Self {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        config: Option<BackupConfig>,
+        cluster_name: Option<String>,
+    ) -> Self {
         let last = files::read_record(&replica.config.data_dir.join(FILE));
         let schedule = Self {
             replica,
+            cluster_name,
             config: watch::Sender::default(),
             status: Mutex::new(BackupStatus { last, ..BackupStatus::default() }),
         };
@@ -74,6 +80,7 @@ impl Schedule {
         let interval = config.as_ref().map_or(0, |config| config.interval.as_millis());
         (status.interval_ms, status.since_unix_ms) = (u64::try_from(interval).unwrap_or(u64::MAX), unix_ms());
         status.failure = None;
+        status.shortage = None;
         self.config.send_replace(config);
         true
     }
@@ -145,14 +152,28 @@ impl Schedule {
             let destination = config.as_ref().map(|config| (config.dir.clone(), config.command.clone()));
             let is_moved = std::mem::replace(&mut previous, destination.clone())
                 .is_some_and(|old| Some(old) != destination);
-            let directory = config.map(|config| Directory::new(config, &application.name, cluster));
+            let directory = config
+                .map(|config| Directory::new(config, &application.name, cluster, self.cluster_name.clone()));
+            if let Some(directory) = &directory {
+                update_position(raft, directory).await;
+            }
             budget.set_backups(directory.clone());
             let was_interrupted = self.status.lock().end_attempt();
             let at_once = is_moved || was_interrupted || self.status().recent_failure(unix_ms()).is_some();
             let take_backups = async {
                 let Some(directory) = directory else { return std::future::pending().await };
-                self.take_backups(Attempts::new(Arc::clone(&self.replica), directory), at_once, &others)
-                    .await;
+                let attempts = Attempts::new(Arc::clone(&self.replica), Arc::clone(&directory));
+                // The disk budget may delete backups at any time, also during a long upload.
+                let follow_history = async {
+                    loop {
+                        sleep(TICK).await;
+                        update_position(raft, &directory).await;
+                    }
+                };
+                tokio::select! {
+                    () = self.take_backups(attempts, at_once, &others) => {}
+                    () = follow_history => {}
+                }
             };
             tokio::select! {
                 () = take_backups => {}
@@ -178,7 +199,10 @@ impl Schedule {
                 continue;
             }
             // Without a quorum the state may be out of date. The read also fails in a quarantine.
-            if raft.linearizable_read().await.is_err() || attempts.directory.cluster != self.cluster() {
+            if raft.linearizable_read().await.is_err()
+                || !update_position(raft, &attempts.directory).await
+                || attempts.directory.cluster != self.cluster()
+            {
                 quorum_since = Instant::now();
                 continue;
             }
@@ -216,6 +240,7 @@ impl Schedule {
         };
         if let Ok(backup) = &result {
             tracing::info!(file = backup.file, bytes = backup.size, "took a backup");
+            self.status.lock().shortage = attempts.shortage.take().map(|text| (unix_ms(), text));
             // The others learn of it first, so that a backup that this server reports is known after a failover.
             self.announce(backup).await;
             self.record_backup(Some(backup.clone())).await;

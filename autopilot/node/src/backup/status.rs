@@ -27,6 +27,9 @@ pub(crate) struct BackupStatus {
     pub(crate) is_slow: bool,
     /// The time and the error of its last attempt, if that failed.
     pub(crate) failure: Option<(u64, String)>,
+    /// When its last backup found room for fewer than `retain`, and a description.
+    #[serde(skip)]
+    pub(crate) shortage: Option<(u64, String)>,
 }
 
 impl BackupStatus {
@@ -65,7 +68,14 @@ impl BackupStatus {
     /// Returns the error of the last attempt. It expires after two intervals, because another server may have taken
     /// over the backups.
     pub(crate) fn recent_failure(&self, now: u64) -> Option<&str> {
-        let (time, text) = self.failure.as_ref()?;
+        self.if_recent(self.failure.as_ref()?, now)
+    }
+
+    pub(crate) fn recent_shortage(&self, now: u64) -> Option<&str> {
+        self.if_recent(self.shortage.as_ref()?, now)
+    }
+
+    fn if_recent<'a>(&self, (time, text): &'a (u64, String), now: u64) -> Option<&'a str> {
         (now.saturating_sub(*time) <= self.interval_ms.saturating_mul(2)).then_some(text)
     }
 

@@ -107,6 +107,13 @@ pub fn unpack<T>(
     }
 }
 
+/// Reads only the metadata, and does not verify it.
+pub(super) fn peek(archive: impl Read) -> io::Result<Meta> {
+    let mut archive = Archive::new(GzDecoder::new(BufReader::new(archive)));
+    let first = archive.entries()?.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    Ok(serde_json::from_reader(BufReader::new(first.take(TEXT_BYTES_MAX)))?)
+}
+
 fn text(file: &mut Entry<'_, impl Read>) -> Result<Vec<u8>, ArchiveError> {
     if file.size() > TEXT_BYTES_MAX {
         return Err(damaged("a metadata file is too large"));

@@ -66,6 +66,7 @@ impl Report {
                     .recent_failure(unix_ms())
                     .map(|error| format!("the last backup on {name} failed: {error}")),
             ),
+            (notes::BACKUP_CROWDED, backup.recent_shortage(unix_ms()).map(|text| format!("{name} {text}"))),
             (
                 notes::BACKUP_SLOW,
                 backup.is_slow.then(|| {

@@ -46,7 +46,11 @@ impl Maintenance {
         let (replica, events) = (Arc::clone(replica), startup_parts.events.clone());
         let check_interval = settings.check_interval();
         let (repairer, inbox) = Repairer::new(&replica, check_interval);
-        let schedule = Arc::new(Schedule::new(Arc::clone(&replica), settings.backup.clone()));
+        let schedule = Arc::new(Schedule::new(
+            Arc::clone(&replica),
+            settings.backup.clone(),
+            settings.cluster_name.clone(),
+        ));
         let conditions = Arc::new(Conditions {
             replica: Arc::clone(&replica),
             repairer,

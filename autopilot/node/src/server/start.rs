@@ -203,9 +203,8 @@ async fn start_replica<T>(
     let (events, queue) = Events::new();
     let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
     let cluster = identity.as_ref().and_then(|copy| copy.cluster);
-    budget.set_backups(
-        settings.backup.clone().map(|backup| Directory::new(backup, &application.name, cluster)),
-    );
+    let backups = |backup| Directory::new(backup, &application.name, cluster, settings.cluster_name.clone());
+    budget.set_backups(settings.backup.clone().map(backups));
     if let Some(copy) = identity.filter(|_| may_repair) {
         // After a failure, opening the directory reports what is wrong with it.
         let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();

@@ -136,3 +136,48 @@ fn reload_cancels_a_hanging_command_and_tries_a_new_directory() {
         wait_for_text(&cluster.agents[0], "/v1/operator/autopilot/state", directory.to_str().unwrap(), true);
     }
 }
+
+/// The command makes the archives unreadable, as encryption does.
+#[test]
+fn retention_continues_after_a_rollback_and_a_recovery() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [directory, image] = ["backups", "image"].map(|name| dir.path().join(name));
+    let mut cluster = Cluster::start_with(1, |_, agent| {
+        agent.flags.push(format!("--backup-dir={}", directory.display()));
+        let flags =
+            ["--backup-interval=1s", "--backup-retain=1", "--backup-command=echo >\"$1.enc\" && rm \"$1\""];
+        agent.flags.extend(flags.map(str::to_owned));
+    });
+    let agent = &mut cluster.agents[0];
+    let backups = || files_matching(&directory, ".enc");
+    let wait_until_replaced = |old: &[PathBuf], kept: &[PathBuf]| {
+        wait_for("one new backup in place of the old ones", || {
+            let own: Vec<_> = backups().into_iter().filter(|path| !kept.contains(path)).collect();
+            if own.len() == 1 && !old.contains(&own[0]) { Ok(own) } else { Err(format!("{own:?}")) }
+        })
+    };
+    agent.kill();
+    assert!(
+        std::process::Command::new("cp").arg("-a").args([&agent.data, &image]).status().unwrap().success()
+    );
+    agent.start(&[]);
+    App::Agent.write_up_to(agent, 1);
+    wait_until_replaced(&backups(), &[]);
+    agent.kill();
+    let forked = backups();
+
+    std::fs::remove_dir_all(&agent.data).unwrap();
+    std::fs::rename(image, &agent.data).unwrap();
+    agent.start(&[]);
+    // The new branch overtakes the old one, so that indexes do not tell them apart.
+    App::Agent.write_up_to(agent, 20);
+    wait_until_replaced(&backups(), &forked);
+    agent.kill();
+
+    let past = backups();
+    let peers = serde_json::json!([{"id": agent.name, "address": agent.raft}]);
+    std::fs::write(agent.data.join("peers.json"), peers.to_string()).unwrap();
+    agent.start(&[]);
+    wait_until_replaced(&past, &forked);
+    assert!(forked.iter().all(|path| path.exists()), "{forked:?}");
+}
