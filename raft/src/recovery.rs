@@ -25,6 +25,7 @@
 //! **Without a restart**, `Raft::recover` does the same on a running server, and `Raft::join_recovered` moves the other
 //! survivors to its cluster.
 
+pub(crate) mod kept_log;
 mod short_log;
 
 use std::fmt;
@@ -37,8 +38,8 @@ use raft_types::{
 };
 use serde::Deserialize;
 
-use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId, landmark};
 pub use self::short_log::{ShortLog, accept_short_log};
+use crate::core::{Entry, EntryKind, HardState, RestoreError, SnapshotMeta, Write, WriteId, landmark};
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::storage::{

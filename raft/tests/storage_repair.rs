@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
 use raft::recovery::{ShortLog, accept_short_log};
+use raft::repair::KeptLog;
 use raft::storage::{
     DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
 };
@@ -346,4 +347,16 @@ fn linked_stores_stay_in_place_through_interrupted_repairs() {
     drop(directory);
     std::fs::remove_file(data.join("identity")).unwrap();
     assert!(matches!(DataDirectory::open(&data), Err(StorageError::Foreign { .. })));
+}
+
+#[test]
+fn kept_log_knows_its_terms_and_what_is_committed() {
+    let fs = populated_disk();
+    let mut committing = append(3, 13..=14, 10);
+    committing.commit = Some(LogIndex(12));
+    start(&fs).unwrap().0.write(&[vote(3, "a"), append(2, 11..=12, 10), committing]).unwrap();
+    let mut directory = directory(&fs).unwrap();
+    let mut log = directory.log(LogOptions::default()).unwrap();
+    let kept = KeptLog::read(&mut log, &directory.snapshots(2).unwrap()).unwrap().unwrap();
+    assert_eq!((kept.committed, kept.history.last()), (EntryId::new(2, 12), EntryId::new(3, 14)));
 }

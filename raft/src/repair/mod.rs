@@ -18,3 +18,5 @@ pub use rebuild::{RebuildPlan, RebuildStep};
 pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};
+
+pub use crate::recovery::kept_log::KeptLog;

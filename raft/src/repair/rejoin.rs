@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use raft_types::{ClusterId, EntryId, ServerId, Time};
+use raft_types::{ClusterId, History, Relation, ServerId, Time};
 
 use super::sources::{Failure, PATIENCE_MAX, Sources};
 use crate::core::{RestoreError, SnapshotMeta};
+use crate::recovery::kept_log::KeptLog;
 
 /// How long a rejoin waits for a source. After that the start fails, and a process supervisor has to repeat it.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -19,8 +20,8 @@ const ERRORS_MAX: usize = 32;
 /// In a rejoin, a server that cannot start from its own data copies another's state. This is what is left of its data.
 #[derive(Clone, Debug)]
 pub struct Rejoin {
-    /// The entry before the first one of the log, if the log is intact.
-    pub log_base: Option<EntryId>,
+    /// The log, if it is intact.
+    pub log: Option<KeptLog>,
     /// A directory from an early release does not record its cluster.
     pub cluster: Option<ClusterId>,
     /// This server and those that it knew.
@@ -32,7 +33,7 @@ impl Rejoin {
     /// Otherwise it has forgotten its promises: it needs the state of a leader with a quorum, and a new incarnation.
     #[must_use]
     pub const fn keeps_log(&self) -> bool {
-        self.log_base.is_some()
+        self.log.is_some()
     }
 
     /// # Errors
@@ -45,9 +46,23 @@ impl Rejoin {
         if !is_own_cluster {
             return Err("it belongs to another cluster");
         }
-        RestoreError::check(self.log_base.unwrap_or_default(), meta.last)
-            .map_err(|_| "its state is older than this server's log")
+        let Some(log) = &self.log else { return Ok(()) };
+        if conflicts(log, &meta.history()) {
+            return Err(
+                "its history has forked from this server's log, which may hold the only copy of some writes; to \
+                        join it without them, keep this data directory and start with an empty one",
+            );
+        }
+        RestoreError::check(log.base, meta.last).map_err(|_| "its state is older than this server's log")
     }
+}
+
+/// A snapshot may replace an uncommitted tail, unless a term was used twice.
+fn conflicts(log: &KeptLog, snapshot: &History) -> bool {
+    let mut committed = log.history.clone().in_cluster(snapshot.cluster());
+    committed.truncate_after(log.committed);
+    log.history.reused_term(snapshot).is_some()
+        || matches!(committed.compare(snapshot), Relation::Forked { .. })
 }
 
 /// Decides which source a rejoin asks next, and when it gives up.
@@ -133,7 +148,35 @@ impl RejoinAttempts {
 
 #[cfg(test)]
 mod tests {
+    use raft_types::{Configuration, EntryId, LogIndex, Server};
+
     use super::*;
+
+    /// Has ten entries for each term and mark.
+    fn history(terms: &[(u64, u32)]) -> History {
+        let mut history = History::default();
+        for (term, mark) in terms.iter().flat_map(|term| [*term; 10]) {
+            history.append(EntryId::new(term, history.last().index.0 + 1), mark);
+        }
+        history
+    }
+
+    #[test]
+    fn kept_log_refuses_a_snapshot_of_a_forked_history() {
+        let members = Configuration::new(vec![Server::voter("a", "a")]);
+        for (committed, second_term, is_accepted) in [
+            (EntryId::new(2, 15), (2, 6), true),
+            (EntryId::new(2, 15), (2, 0), true),
+            (EntryId::new(2, 15), (3, 7), false),
+            (EntryId::new(1, 10), (3, 7), true),
+            (EntryId::new(1, 10), (2, 7), false),
+        ] {
+            let log = KeptLog { base: EntryId::new(1, 5), history: history(&[(1, 5), (2, 6)]), committed };
+            let rejoin = Rejoin { log: Some(log), cluster: None, known: vec!["a".into()] };
+            let meta = SnapshotMeta::new(history(&[(1, 5), second_term, (4, 8)]), &members, LogIndex(1));
+            assert_eq!(rejoin.check(&meta).is_ok(), is_accepted, "{committed} {second_term:?}");
+        }
+    }
 
     /// Returns the attempts of a rejoin in which each fails after `seconds`, and when it gives up.
     fn turns(candidates: &[&str], seconds: u64, timed_out: bool) -> (String, Time) {

@@ -97,6 +97,10 @@ impl Evicted {
         Some(Self { base, last, summary, cursor: base.index, fs, directory, segments, current: None })
     }
 
+    pub(crate) fn history(&self) -> &[Entry] {
+        &self.summary.history
+    }
+
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index <= self.base.index {
             return (index == self.base.index).then_some(self.base.term);
@@ -153,10 +157,6 @@ impl Evicted {
 impl Evicted {
     pub(crate) fn configurations(&self) -> &[(LogIndex, Configuration)] {
         &self.summary.configurations
-    }
-
-    pub(crate) fn history(&self) -> &[Entry] {
-        &self.summary.history
     }
 
     /// Estimates the size of the entries after `index`. It is at least 1.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft::digest::{Digest, Verdict};
 use raft::repair::plan::{self, Action, Response};
-use raft::repair::{Comparison, Effect, RebuildPlan, RebuildStep, Rejoin, Repair, View};
-use raft::storage::{LogOptions, LogStore, SnapshotStore};
+use raft::repair::{Comparison, Effect, KeptLog, RebuildPlan, RebuildStep, Rejoin, Repair, View};
+use raft::storage::{LogOptions, SnapshotStore};
 use raft::transport::MemoryNetwork;
 use raft::{ClusterId, Configuration, Raft, Role, Server, ServerId, StartError};
 use rand::RngExt;
@@ -96,12 +96,10 @@ impl World {
 
     async fn rejoin(&mut self, host: usize) {
         let mut directory = self.hosts[host].directory();
-        let log = directory.log(LogOptions::default()).and_then(|mut log| log.recover_lazily(0));
-        let rejoin = Rejoin {
-            log_base: log.ok().map(|log| log.base()),
-            cluster: self.hosts[host].cluster,
-            known: Vec::new(),
-        };
+        let log = directory
+            .log(LogOptions::default())
+            .and_then(|mut log| KeptLog::read(&mut log, &directory.snapshots(2)?));
+        let rejoin = Rejoin { log: log.ok().flatten(), cluster: self.hosts[host].cluster, known: Vec::new() };
         for (_, source) in self.reachable(host) {
             let fetched = fetch(&source, !rejoin.keeps_log()).await;
             let Some((meta, mut state)) = fetched.filter(|(meta, _)| rejoin.check(meta).is_ok()) else {
