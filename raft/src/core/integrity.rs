@@ -56,10 +56,13 @@ impl RaftCore {
 
     pub(super) fn stop_if_fenced(&mut self) {
         let own = self.cluster();
+        let was_fenced = self.integrity.fence.is_some();
         self.integrity.fence = self.integrity.record.fences.iter().find(|it| Some(it.fenced) == own).cloned();
-        if self.integrity.fence.is_some() {
+        if self.integrity.fence.is_some() && !was_fenced {
             self.become_follower(self.hard_state.term, None);
             self.set_leader(None);
+            // The write carries the commit index, which no leader will repeat after a restart.
+            self.save_vote(self.hard_state.voted_for.clone());
         }
     }
 

@@ -47,13 +47,17 @@ fn next_acknowledgement(rest: &mut &[u8]) -> Option<(ServerId, Incarnation, LogI
 }
 
 /// Whether a history needs this entry even if it does not begin a term.
-pub(crate) fn has_acknowledgements(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Barrier && entry.extensions.starts_with(ACKNOWLEDGEMENTS)
+pub(crate) fn is_needed(entry: &Entry) -> bool {
+    matches!(entry.kind, EntryKind::Configuration(_))
+        || (entry.kind == EntryKind::Barrier && entry.extensions.starts_with(ACKNOWLEDGEMENTS))
 }
 
 /// Extends a history with its next entry.
 pub(crate) fn append(history: &mut History, id: EntryId, kind: &EntryKind, extensions: &[u8]) {
     history.append(id, marks(kind, extensions).map_or(0, |(mark, _)| mark));
+    if let EntryKind::Configuration(configuration) = kind {
+        configuration.all_servers().for_each(|server| history.readmit(&server.id));
+    }
     // They cover only committed entries, so they hold even if this entry is truncated.
     if let Some(mut rest) = extensions.strip_prefix(ACKNOWLEDGEMENTS).filter(|_| *kind == EntryKind::Barrier)
     {

@@ -115,7 +115,7 @@ pub struct Prefix {
     pub evicted_bytes: usize,
     /// The configurations among those entries.
     pub configurations: Vec<(LogIndex, Configuration)>,
-    /// Of those entries, at least the first of each term and the barriers. Commands need no data.
+    /// Of those entries, at least the first of each term, the configurations and the barriers. Commands need no data.
     pub history: Vec<Entry>,
     /// The stored [`RaftCore::fence_record`].
     pub fence: Record,

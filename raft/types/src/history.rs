@@ -223,11 +223,14 @@ impl History {
 
     pub fn acknowledge(&mut self, new: Acknowledgement) {
         let all = &mut self.acknowledgements;
-        all.retain(|(id, incarnation, index)| {
-            *id != new.0 || (*incarnation != new.1 && *index != Self::LEFT)
-        });
+        all.retain(|(id, incarnation, _)| *id != new.0 || *incarnation != new.1);
         all.drain(..(all.len() + 1).saturating_sub(ACKNOWLEDGEMENTS_MAX));
         all.push(new);
+    }
+
+    /// Forgets that a server had left, because it is a member again.
+    pub fn readmit(&mut self, server: &ServerId) {
+        self.acknowledgements.retain(|(id, _, index)| id != server || *index != Self::LEFT);
     }
 
     /// Whether this incarnation of a server is recorded to have stored `index`, or to have left on request.
@@ -303,11 +306,12 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgement_counts_for_one_incarnation_and_ends_a_leave() {
+    fn acknowledgement_counts_for_one_incarnation_and_a_leave_until_readmission() {
         let mut history = History::default();
         let server = |incarnation| (ServerId::from("a"), Incarnation(incarnation));
         history.acknowledge(("a".into(), Incarnation(0), History::LEFT));
         assert!(history.has_acknowledged(&server(2), LogIndex(99)));
+        history.readmit(&"a".into());
         history.acknowledge(("a".into(), Incarnation(1), LogIndex(5)));
         let known = [(1, 5), (1, 6), (2, 5)]
             .map(|(it, index)| history.has_acknowledged(&server(it), LogIndex(index)));

@@ -90,8 +90,11 @@ pub fn decide(
 ) -> Result<Plan, String> {
     let own = responses.get(own).and_then(Response::report).filter(|own| own.has_data());
     let own = own.ok_or("this server has no data to recover from; ask a survivor that has")?;
-    let is_related =
-        |other: &&Report| other.has_data() && (other.is_same_cluster(own) || other.is_relative(own));
+    // A recovery that has been fenced was a mistake or a drill.
+    let is_undone = |other: &Report| other.is_superseded && other.recoveries() > own.recoveries();
+    let is_related = |other: &&Report| {
+        other.has_data() && (other.is_same_cluster(own) || (other.is_relative(own) && !is_undone(other)))
+    };
     let view = ClusterView {
         responses,
         related: responses.values().filter_map(Response::report).filter(is_related).collect(),

@@ -139,3 +139,14 @@ fn current_release_is_preferred_among_equal_logs() {
     let earlier = Report { records_ancestor: false, ..report('a', "ABCDE", 1, (2, 9)) };
     assert_eq!(plan(&[earlier, report('b', "ABCDE", 1, (2, 9))], &[]).unwrap().source.id.as_str(), "b");
 }
+
+#[test]
+fn fenced_recovery_is_not_resumed() {
+    let original = ClusterId::bootstrapped(7 << 32);
+    let undone =
+        Report { is_superseded: true, ..report('b', "B", original.successor(0).0, (3 + RECOVERY_TERMS, 10)) };
+    assert_eq!(
+        plan(&[report('a', "ABC", original.0, (3, 50)), undone], &[]).unwrap().source.id.as_str(),
+        "a"
+    );
+}

@@ -43,7 +43,7 @@ impl EvictedSummary {
     pub(super) fn push(&mut self, entry: Entry) {
         (self.count, self.bytes) = (self.count + 1, self.bytes + entry.size());
         let begins_term = self.terms.pop_if(|last| last.term == entry.id.term).is_none();
-        if begins_term || landmark::has_acknowledgements(&entry) {
+        if begins_term || landmark::is_needed(&entry) {
             self.history.push(Entry { data: bytes::Bytes::new(), ..entry.clone() });
         }
         self.terms.push(entry.id);
