@@ -50,16 +50,19 @@ pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
 /// A server cannot compute the digest of its state, so it is not compared.
 /// Remedy: fix the reported error.
 pub(crate) const DIGEST_FAILS: &str = "digest-fails";
-/// The leader lacks an entry that a server has committed, so acknowledged writes are lost.
-/// Remedy: to keep that server's data, stop the others and run `operator raft recover` on it; otherwise move its data
-/// directory aside.
+/// The leader lacks an entry that a server has committed, so acknowledged writes are missing.
+/// Remedy: against that server, run `operator raft keep` to continue with its data, or `operator raft rejoin` to set it
+/// aside.
 pub(crate) const LOG_CONFLICT: &str = "log-conflict";
 /// A server keeps data from before a repair.
 /// Remedy: check the machine, then delete the named files.
 pub(crate) const OLD_DATA: &str = "old-data";
 /// Servers from the other side of a recovery are running as a separate cluster.
-/// Remedy: shut down the side that you no longer use.
+/// Remedy: choose a side with `operator raft keep`, and move the fenced servers to it with `operator raft rejoin`.
 pub(crate) const RELATED_CLUSTER: &str = "related-cluster";
+/// A server keeps the data that it had before it changed sides, which may exist nowhere else.
+/// Remedy: move the named directory to safe storage.
+pub(crate) const DATA_SET_ASIDE: &str = "data-set-aside";
 
 // Table: policies
 
@@ -98,3 +101,5 @@ pub(crate) const DATA_DAMAGED: &str = "data-damaged";
 pub(crate) const STATE_AGREES: &str = "state-agrees";
 /// An operator recovered the cluster from quorum loss.
 pub(crate) const QUORUM_LOST: &str = "quorum-lost";
+/// An operator chose between two histories of the cluster, or moved a server from one to the other.
+pub(crate) const HISTORY_FORKED: &str = "history-forked";

@@ -6,6 +6,7 @@ use std::time::Duration;
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Reply};
 use raft::core::Role;
+use raft::fence::{Fence, Reason, Split};
 use raft::{Raft, ReadError};
 
 /// Consul's header for the requested mode: `leader`, `consistent` or `stale`.
@@ -46,17 +47,41 @@ pub(crate) fn local<T>(raft: &Raft, query: impl FnOnce() -> T) -> Result<T, ApiE
 
 pub(crate) fn check_sound(raft: &Raft) -> Result<(), ApiError> {
     let metrics = raft.current_metrics();
-    match metrics.superseded_by {
-        Some(successor) => Err(ApiError::Unavailable(superseded(successor))),
+    match &metrics.fence {
+        Some(fence) => Err(ApiError::Unavailable(fenced(fence))),
         None if metrics.quarantined => Err(ReadError::Quarantined.into()),
         None => Ok(()),
     }
 }
 
-pub(crate) fn superseded(successor: raft::ClusterId) -> String {
+/// Whether the local state is intact, but is not served because of a fence. An operator can still back it up.
+pub(crate) fn is_only_fenced(raft: &Raft) -> bool {
+    let metrics = raft.current_metrics();
+    metrics.fence.is_some() && !metrics.quarantined
+}
+
+/// Explains a fence, and what an operator can do.
+pub(crate) fn fenced(Fence { continues, reason, split, .. }: &Fence) -> String {
+    let cause = match reason {
+        Reason::Recovered => format!("its cluster was recovered as cluster {continues}"),
+        Reason::Chosen(_) => format!("an operator chose cluster {continues}"),
+        _ => format!("it was recovered from data of cluster {continues}, which still has a quorum"),
+    };
+    let split = split.as_ref().map_or_else(String::new, |Split { at, fenced_entries, continuing_entries, .. }| {
+        format!(
+            "; from index {at} on, this side had committed {fenced_entries} entries and that one {continuing_entries} when \
+             they met"
+        )
+    });
+    let more = match reason {
+        Reason::Recovered => "; if the recovery was interrupted, repeat it",
+        Reason::Chosen(_) => "",
+        _ => "; to use a copy on its own, stop it and run `operator raft detach`",
+    };
     format!(
-        "this server no longer serves, because its cluster was recovered as cluster {successor}; to rejoin, clear its data \
-         directory, or repeat the recovery if that was interrupted"
+        "this server is fenced and keeps its data, because {cause}{split}. Against it, `autopilot snapshot save --stale FILE` \
+         saves a backup, `operator raft rejoin` sets its data aside and joins that cluster, and `operator raft keep` stops \
+         that cluster so that this side continues{more}"
     )
 }
 

@@ -37,7 +37,10 @@ impl Replica {
         let faults = [
             (self.progress.failure.get().is_some(), "the state machine has failed"),
             (metrics.storage_failed, "storage has failed"),
-            (metrics.superseded_by.is_some(), "its cluster was replaced in a recovery"),
+            (
+                metrics.superseded_by.is_some(),
+                "it is fenced: its cluster was replaced in a recovery, or is a copy",
+            ),
             (metrics.conflict.is_some(), "its committed entries conflict with the leader's"),
             (metrics.quarantined, QUARANTINED),
         ];

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use autopilot_operator::Operator;
 use autopilot_operator::clock::unix_ms;
+use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes, Source};
 use axum::body::Body;
 use axum::http::Method;
@@ -70,7 +71,10 @@ impl Source for Packer<SnapshotState> {
 async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let raft = &backups.replica.raft;
     let consistency = call.params.consistency()?;
-    let ((), read_source) = read::read(raft, consistency, || Ok(())).await?;
+    let read_source = match consistency {
+        Consistency::Stale if read::is_only_fenced(raft) => read::ReadBy::Local,
+        _ => read::read(raft, consistency, || Ok(())).await?.1,
+    };
     let snapshot_error =
         |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
     let last = archive::take_snapshot(raft).await?;

@@ -76,8 +76,9 @@ impl NodeGateway {
         let serves_locally = match endpoint.place {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere => {
+                let is_backup_of_fenced = call.path == "/v1/snapshot" && crate::read::is_only_fenced(raft);
                 call.params.consistency()? == Consistency::Stale
-                    && crate::read::check_sound(raft).is_ok()
+                    && (crate::read::check_sound(raft).is_ok() || is_backup_of_fenced)
                     && call.params.max_stale()?.is_none_or(|limit| staleness(raft) <= limit)
             }
             _ => false,

@@ -18,8 +18,8 @@ impl Membership {
 
 /// Returns the cause and the remedy; `None` if the client can only wait.
 pub(crate) fn cause(membership: &Membership) -> Option<String> {
-    if let Some(successor) = membership.cluster.raft.current_metrics().superseded_by {
-        return Some(crate::read::superseded(successor));
+    if let Some(fence) = &membership.cluster.raft.current_metrics().fence {
+        return Some(crate::read::fenced(fence));
     }
     let members = membership.cluster.members.list();
     let configuration = membership.cluster.raft.configuration().configuration;

@@ -9,12 +9,13 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use raft::repair::plan::{self, Action, Plan, Report};
 use raft::repair::{Failure, PATIENCE_MAX};
-use raft::{EntryId, RepairError, ServerAddress, ServerId};
+use raft::{EntryId, Relation, RepairError, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{report, summary};
+use super::relatives::Relatives;
+use super::{meeting, report, set_aside, summary};
 use crate::backup::archive;
 use crate::peer_client::Peer;
 use crate::repair::download::Download;
@@ -26,37 +27,36 @@ use crate::replica::Replica;
 
 const PATH: &str = "/v1/operator/raft/recover";
 /// How long a step waits for a busy server, and the recovery for the first leader.
-const TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// An instruction to one survivor, which is valid only while its log ends at `expected`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Step {
-    id: ServerId,
-    expected: EntryId,
-    by: String,
-    action: Action,
+pub(super) struct Step {
+    pub(super) id: ServerId,
+    pub(super) expected: EntryId,
+    pub(super) by: String,
+    pub(super) action: Action,
 }
 
 pub(crate) struct Recoverer {
-    replica: Arc<Replica>,
-    repairer: Repairer,
-    events: Events,
-    /// Held while this server coordinates a recovery.
+    pub(super) replica: Arc<Replica>,
+    pub(super) repairer: Repairer,
+    pub(super) events: Events,
+    pub(super) relatives: Arc<Relatives>,
+    /// Held while this server coordinates a recovery, or changes or chooses a side.
     running: Mutex<()>,
     /// Held while this server executes a step.
     stepping: Mutex<()>,
 }
 
 /// There is no leader, so the receiving server handles each request.
-pub(crate) fn all(replica: Arc<Replica>, repairer: Repairer, events: Events) -> Vec<Endpoint> {
-    let recoverer =
-        Recoverer { replica, repairer, events, running: Mutex::default(), stepping: Mutex::default() };
+pub(crate) fn all(recoverer: &Arc<Recoverer>) -> Vec<Endpoint> {
     let show = async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &it.plan(&call).await?.1));
     let report =
         async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &report::own(&it.replica)));
-    Routes::new(Arc::new(recoverer))
+    Routes::new(Arc::clone(recoverer))
         .route(Method::GET, PATH, Place::Local, Permission::Operate, show)
         .route(Method::POST, PATH, Place::Local, Permission::Operate, |it: Arc<Recoverer>, call| {
             detached(it.recover(call))
@@ -69,17 +69,39 @@ pub(crate) fn all(replica: Arc<Replica>, repairer: Repairer, events: Events) -> 
 }
 
 /// A client that disconnects must not interrupt the work.
-async fn detached(
+pub(super) async fn detached(
     work: impl Future<Output = Result<Reply, ApiError>> + Send + 'static,
 ) -> Result<Reply, ApiError> {
     tokio::spawn(work).await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))?
 }
 
-fn refused(reason: &str) -> ApiError {
+pub(super) fn refused(reason: &str) -> ApiError {
     ApiError::Conflict(format!("nothing was changed: {reason}"))
 }
 
 impl Recoverer {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        repairer: Repairer,
+        events: Events,
+        relatives: Arc<Relatives>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica,
+            repairer,
+            events,
+            relatives,
+            running: Mutex::default(),
+            stepping: Mutex::default(),
+        })
+    }
+
+    pub(super) fn begin(&self) -> Result<MutexGuard<'_, ()>, ApiError> {
+        self.running
+            .try_lock()
+            .map_err(|_| ApiError::Busy("a recovery is running; nothing was changed".to_owned()))
+    }
+
     /// The parameter `lost` names the servers that the operator declares lost.
     async fn plan(&self, call: &Call) -> Result<(Plan, RecoveryPlan), ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
@@ -95,10 +117,7 @@ impl Recoverer {
         let confirmed = call.params.get("plan").ok_or_else(|| {
             ApiError::BadRequest(format!("Missing plan: confirm with the ID from GET {PATH}"))
         })?;
-        let _running = self
-            .running
-            .try_lock()
-            .map_err(|_| ApiError::Busy("a recovery is running; nothing was changed".to_owned()))?;
+        let _running = self.begin()?;
         let (plan, summary) = self.plan(&call).await?;
         if summary.id != confirmed {
             return Err(refused("the plan is no longer the confirmed one; review it again"));
@@ -155,10 +174,10 @@ impl Recoverer {
         Ok(Reply::json(&call, &true))
     }
 
-    async fn take_step(&self, Step { id, expected, by, action }: Step) -> Result<(), Failure> {
+    pub(super) async fn take_step(&self, Step { id, expected, by, action }: Step) -> Result<(), Failure> {
         let replica = &*self.replica;
         let _stepping = self.stepping.try_lock().map_err(|_| "it is still taking a step of a recovery")?;
-        if id != replica.cluster.id || replica.raft.current_metrics().leader.is_some() {
+        if id != replica.cluster.id || replica.raft.side().await?.has_leader {
             return Err("it is not the leaderless server of the plan".into());
         }
         let text = match &action {
@@ -172,8 +191,8 @@ impl Recoverer {
                     names.join(", ")
                 )
             }
-            Action::Join { source, .. } => {
-                let saved_state = old_state::save(replica).await;
+            Action::Join { source, address, .. } => {
+                let saved_state = self.save_before_join(&self.peer(source, address)?).await?;
                 format!("it took the recovered state of {}; {saved_state}", replica.cluster.name(source))
             }
         };
@@ -187,6 +206,19 @@ impl Recoverer {
         self.repairer.send(Request::Recovered).await;
         self.events.report_as(Repair::Recovered, &by, &text);
         Ok(())
+    }
+
+    /// Says where the old data is. Committed entries that the source lacks may exist nowhere else, so they must be kept.
+    async fn save_before_join(&self, source: &Peer) -> Result<String, Failure> {
+        let source = meeting::ask(&self.replica, source).await.ok_or("the source does not respond")?;
+        if !matches!(
+            self.replica.raft.side().await?.history.compare(&source.side.history),
+            Relation::Forked { .. }
+        ) {
+            return Ok(old_state::save(&self.replica).await);
+        }
+        let path = set_aside::save(&self.replica).await?;
+        Ok(format!("its old data is in {}", self.relatives.set_aside.lock().insert(path).display()))
     }
 
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.

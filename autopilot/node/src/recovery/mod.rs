@@ -1,8 +1,11 @@
-//! Recovery from quorum loss. `raft::repair::plan` makes the decisions.
+//! Recovery from quorum loss. `raft::repair::plan` and `raft::fence` make the decisions.
 
 pub(crate) mod endpoints;
+pub(crate) mod meeting;
 pub(crate) mod peers_file;
 pub(crate) mod relatives;
 
 mod report;
+mod set_aside;
+pub(crate) mod sides;
 mod summary;

@@ -8,12 +8,12 @@ use autopilot_operator::api::repair::Backup;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::duration;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 
 use super::handle::Repairer;
 use crate::backup::schedule::Schedule;
 use crate::backup::status::BackupStatus;
 use crate::notes;
+use crate::recovery::relatives::Relatives;
 use crate::replica::Replica;
 use crate::reports::fetch::fetch;
 
@@ -21,8 +21,7 @@ pub(crate) struct Conditions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) repairer: Repairer,
     pub(crate) schedule: Arc<Schedule>,
-    /// The warning about running servers from the other side of a recovery.
-    pub(crate) relatives: Arc<Mutex<Option<String>>>,
+    pub(crate) relatives: Arc<Relatives>,
 }
 
 impl Conditions {
@@ -65,8 +64,10 @@ impl Conditions {
         let Replica { raft, budget, config, .. } = &*self.replica;
         let name = &config.node_name;
         let conflict = raft.current_metrics().conflict.map(|index| format!(
-            "acknowledged writes are lost: the leader lacks the committed entry {index} of {name}, which keeps its data; to \
-             continue with that, stop the others and run `operator raft recover` on {name}; otherwise move its data directory aside"
+            "acknowledged writes are missing: the leader lacks the entry {index} of {name}, which has committed up to {} and \
+             keeps its data; against {name}, run `operator raft keep` to continue with that data, or `operator raft rejoin` \
+             to set it aside",
+            raft.current_metrics().commit_index
         ));
         let evidence = budget.newest_evidence.lock().clone().map(|path| {
             format!(
@@ -74,10 +75,17 @@ impl Conditions {
                 path.display()
             )
         });
+        let set_aside = self.relatives.set_aside.lock().clone().map(|path| {
+            format!(
+                "{name} keeps writes that this cluster may lack in {}; move that directory to safe storage",
+                path.display()
+            )
+        });
         let findings = [
             (notes::LOG_CONFLICT, conflict),
             (notes::OLD_DATA, evidence),
-            (notes::RELATED_CLUSTER, self.relatives.lock().clone()),
+            (notes::RELATED_CLUSTER, self.relatives.warning.lock().clone()),
+            (notes::DATA_SET_ASIDE, set_aside),
         ];
         findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))
     }

@@ -35,6 +35,8 @@ pub(crate) enum Repair {
     Rebuilt,
     Released,
     Recovered,
+    Kept,
+    ChangedSides,
     /// The server lost leadership because of a fault.
     SteppedDown,
 }
@@ -49,6 +51,8 @@ impl Repair {
             Self::Rebuilt => ("rebuilt", notes::STATE_DIVERGED),
             Self::Released => ("released", notes::STATE_AGREES),
             Self::Recovered => ("recovered", notes::QUORUM_LOST),
+            Self::Kept => ("kept", notes::HISTORY_FORKED),
+            Self::ChangedSides => ("rejoined", notes::HISTORY_FORKED),
             Self::SteppedDown => ("stepped-down", "leader-unhealthy"),
         }
     }

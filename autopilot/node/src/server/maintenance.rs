@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use crate::backup::schedule::Schedule;
 use crate::config::ServerConfig;
 use crate::recovery;
+use crate::recovery::endpoints::Recoverer;
 use crate::repair::conditions::Conditions;
 use crate::repair::events::{self, Event, Events};
 use crate::repair::handle::{Inbox, Repairer};
@@ -69,7 +70,13 @@ impl Maintenance {
     }
 
     pub(super) fn endpoints(&self, operator: &Arc<Operator>) -> Vec<Endpoint> {
-        let repairer = &self.conditions.repairer;
+        let Conditions { repairer, relatives, .. } = &*self.conditions;
+        let recoverer = Recoverer::new(
+            Arc::clone(&self.replica),
+            repairer.clone(),
+            self.events.clone(),
+            Arc::clone(relatives),
+        );
         [
             transfer::endpoints(&self.replica),
             events::endpoints(operator),
@@ -77,7 +84,8 @@ impl Maintenance {
             self.verifier.endpoints(),
             repairer.endpoints(),
             rebuild::endpoints(&self.replica),
-            recovery::endpoints::all(Arc::clone(&self.replica), repairer.clone(), self.events.clone()),
+            recovery::endpoints::all(&recoverer),
+            recovery::sides::endpoints(&recoverer),
         ]
         .concat()
     }
@@ -100,7 +108,7 @@ impl Maintenance {
                 supervisor,
                 inbox,
             )),
-            Box::pin(recovery::relatives::run(Arc::clone(replica), Arc::clone(&conditions.relatives))),
+            Box::pin(Arc::clone(&conditions.relatives).run(Arc::clone(replica))),
             Box::pin(events::report_step_downs(Arc::clone(replica), self.events.clone())),
             Box::pin(
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),

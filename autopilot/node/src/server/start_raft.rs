@@ -94,11 +94,13 @@ impl RaftStart {
     fn builder(&self, directory: &mut DataDirectory, machine: Machine) -> Result<RaftBuilder, StartError> {
         let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
         let mut builder = Raft::builder(self.id.clone(), machine);
+        // Release 0.1.2 records its fence only here.
         if let Some((cluster, successor)) = record::load(&self.config.data_dir).superseded {
             builder = builder.superseded(cluster, successor);
         }
         Ok(builder
             .config(self.config.raft.clone())
+            .meeting_timeout(crate::recovery::meeting::TIMEOUT)
             .log_store(directory.log(volume::log_options(directory.path())).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
             .transport(SharedTransport::new(Arc::clone(&self.transport), Arc::clone(&self.partition)))

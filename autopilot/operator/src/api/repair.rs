@@ -93,3 +93,27 @@ pub struct LostServer {
     pub address: String,
     pub voter: bool,
 }
+
+/// The response of `operator/raft/keep`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct KeepPlan {
+    /// The name of the server whose side continues.
+    pub node: String,
+    /// What the choice does to the other side.
+    pub warnings: Vec<String>,
+}
+
+/// The response of `operator/raft/rejoin`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct Rejoined {
+    /// The cluster that the server now belongs to.
+    pub cluster: String,
+    /// The directory on the server that holds its old data.
+    pub set_aside: String,
+    /// Whether the leader has admitted it yet.
+    pub admitted: bool,
+}

@@ -4,6 +4,7 @@ mod backups;
 mod damage;
 mod divergence;
 mod recovery;
+mod sides;
 
 use std::path::{Path, PathBuf};
 

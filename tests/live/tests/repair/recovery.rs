@@ -53,9 +53,7 @@ fn one_of_three_recovers(app: App) {
         cluster.agents[1].request("GET", "/readyz", b"").and_then(|it| it.ok()).expect_err("not ready");
     assert!(readiness.contains("replaced in a recovery"), "{readiness}");
     cluster.restart(0);
-    cluster.agents[1].kill();
-    std::fs::remove_dir_all(&cluster.agents[1].data).expect("failed to remove");
-    cluster.restart(1);
+    wait_for("the rejoin", || cluster.agents[1].cli(&["operator", "raft", "rejoin"]));
     cluster.agents[0].kill();
     cluster.restart(0);
     app.assert_write_count(&cluster, writes);

@@ -9,6 +9,7 @@ mod raft;
 mod recover;
 mod replay;
 mod restart;
+mod sides;
 mod verify;
 
 use clap::Subcommand;

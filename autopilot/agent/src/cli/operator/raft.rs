@@ -8,6 +8,7 @@ use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 use clap::{Args, Subcommand};
 
 use super::recover::{self, RecoverArgs};
+use super::sides::{self, KeepArgs, SideArgs};
 use super::verify;
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
@@ -51,6 +52,10 @@ pub(crate) enum RaftCommand {
     },
     /// Recover from a permanent loss of quorum, using the most complete log of the survivors
     Recover(RecoverArgs),
+    /// Continue with the data of this fenced or conflicting server, and fence the other side
+    Keep(KeepArgs),
+    /// Set the data of this fenced or conflicting server aside, and join the other side
+    Rejoin(SideArgs),
 }
 
 /// Selects one peer.
@@ -73,6 +78,8 @@ pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, Co
         }
         RaftCommand::Verify { keep, common } => verify::run(common, keep.as_deref(), palette),
         RaftCommand::Recover(args) => recover::run(args, palette),
+        RaftCommand::Keep(args) => sides::keep(args),
+        RaftCommand::Rejoin(args) => sides::rejoin(args),
         RaftCommand::TransferLeader { id, common } => {
             transfer(&common.client()?, id.as_deref(), common.format())
         }

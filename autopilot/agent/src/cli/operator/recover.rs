@@ -42,7 +42,7 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, Comma
     }
     // Standard output holds only the result.
     let _ = writeln!(io::stderr(), "{text}");
-    if !args.yes && !is_confirmed() {
+    if !args.yes && !is_confirmed("recover") {
         return Err(CommandError::Aborted(
             "the recovery was not confirmed, and nothing was changed; type yes, or pass --yes".to_owned(),
         ));
@@ -56,8 +56,8 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, Comma
     ))
 }
 
-fn is_confirmed() -> bool {
-    let _ = write!(io::stderr(), "Type yes to recover: ");
+pub(super) fn is_confirmed(action: &str) -> bool {
+    let _ = write!(io::stderr(), "Type yes to {action}: ");
     let mut input = String::new();
     io::stdin().read_line(&mut input).is_ok() && input.trim() == "yes"
 }

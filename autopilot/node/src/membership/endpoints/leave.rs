@@ -47,6 +47,8 @@ pub(super) async fn remove_when_safe(
                 // Keep the server from being added again before it restarts. If this fails, autopilot's own record of
                 // the removal keeps it out until that record expires.
                 let _ = membership.exclude_server(&id).await;
+                // Its data is only a copy from now on, so recovering it must not stop this cluster.
+                let _ = membership.cluster.raft.record_acknowledgements(vec![id.clone()]).await;
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
