@@ -21,7 +21,7 @@ pub(crate) const BACKUP_FAILING: &str = "backup-failing";
 /// Remedy: check what it waits for; `autopilot reload` starts it again.
 pub(crate) const BACKUP_SLOW: &str = "backup-slow";
 /// Backups of a forked history leave room for fewer than `backup.retain`.
-/// Remedy: move the named file to another disk, or add space.
+/// Remedy: make room for `retain` + 1, by adding space or moving the named file.
 pub(crate) const BACKUP_CROWDED: &str = "backup-crowded";
 /// No scheduled backup has succeeded for two intervals.
 /// Remedy: look for `backup-failing` and `backup-slow`.

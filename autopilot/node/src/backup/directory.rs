@@ -313,8 +313,9 @@ impl Directory {
         (room < retain as u64).then(|| {
             format!(
                 "has room for only {room} of {retain} backups, because it keeps the newest backup of each forked \
-                 history, such as {}; move that to another disk, or add space",
-                kept.display()
+                 history, such as {}; make room for {} backups, by adding space or moving that to another disk",
+                kept.display(),
+                retain.saturating_add(1)
             )
         })
     }
