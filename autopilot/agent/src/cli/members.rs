@@ -78,7 +78,7 @@ pub(super) fn single_server_note(members: &[Member]) -> Option<String> {
     (is_one("expect") && is_one("bootstrap")).then(|| {
         format!(
             "Note: {} is a single-server cluster (--bootstrap-expect 1); to add servers, \
-             start them without that flag, with an empty data directory and --join {}",
+             start them without that flag, with a new data directory and --join {}",
             member.name,
             address(member)
         )

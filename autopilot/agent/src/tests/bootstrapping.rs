@@ -88,3 +88,18 @@ async fn server_that_saw_a_lost_cluster_names_it_and_bootstraps_after_a_restart(
     cluster.add_expecting("b", 2).await;
     wait_for_voters(&cluster[0], 2).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_do_not_bootstrap_while_a_discovered_machine_is_silent() {
+    let mut cluster = Cluster::new(|config| config.bootstrap_expect = 2);
+    let ([a, b, silent], machines) = ([(); 3].map(|()| unused_address()), cluster.path("machines"));
+    std::fs::write(&machines, format!("{a} {b} {silent}")).expect("written");
+    for (name, gossip_addr) in [("a", a), ("b", b)] {
+        let join = vec![format!("exec=cat '{}'", machines.display())];
+        cluster.launch(AgentConfig { gossip_addr, join, ..cluster.config(name) }).await;
+    }
+    wait_for(&cluster[0], RAFT, |it| it.text().contains(&silent.to_string())).await;
+    assert!(!cluster[0].node().raft().has_state());
+    std::fs::write(&machines, format!("{a} {b}")).expect("written");
+    wait_for_voters(&cluster[0], 2).await;
+}

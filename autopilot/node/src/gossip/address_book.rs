@@ -2,42 +2,21 @@
 //!
 //! It depends only on the time and the member list; the gossip task polls it for addresses to contact. Entries outlast
 //! SWIM membership: they are persisted, and all are retried for as long as no peer responds.
+//!
+//! A clone shares its original's id, so gossip alone never changes the address of a current or former Raft member. Only
+//! the Raft configuration does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use super::identity::Profile;
 use super::member::{Liveness, MemberView};
 use super::peer_file::{KnownPeer, PEERS_MAX};
 
-/// Delay after the first attempt; doubles each time.
-const INITIAL_DELAY: Duration = Duration::from_millis(500);
-/// Maximum delay. A server with an empty disk waits slightly longer than this before it bootstraps a cluster alone, so
-/// that its former peers can reach it first.
-const MAX_DELAY: Duration = Duration::from_secs(4);
-
-/// An exponential backoff schedule.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Retry {
-    next: Instant,
-    delay: Duration,
-}
-
-impl Retry {
-    pub(super) const fn at(now: Instant) -> Self {
-        Self { next: now, delay: INITIAL_DELAY }
-    }
-
-    /// Returns whether an attempt is due, and if so schedules the next.
-    pub(super) fn take_attempt(&mut self, now: Instant) -> bool {
-        let due = self.next <= now;
-        if due {
-            self.next = now + self.delay;
-            self.delay = (self.delay * 2).min(MAX_DELAY);
-        }
-        due
-    }
-}
+/// Limit on the addresses that one poll returns; any more take turns. There is no backoff, because servers that return
+/// with empty disks must hear from their cluster before they bootstrap another.
+const CALLS_MAX: usize = 32;
 
 #[derive(Debug)]
 struct Entry {
@@ -48,7 +27,7 @@ struct Entry {
     failed: bool,
     /// When it was last seen alive, or when this server started.
     last_contact: Instant,
-    retry: Retry,
+    last_call: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -60,8 +39,10 @@ pub(super) struct AddressBook {
     entries: BTreeMap<String, Entry>,
     /// Servers that left gracefully and are not retried.
     left: BTreeSet<String>,
-    /// Raft members never seen in gossip, with a gossip address guessed from their host.
-    guessed_addresses: BTreeMap<String, (SocketAddr, Retry)>,
+    /// Raft members never seen in gossip, with a gossip address guessed from their host, and the last call to it.
+    guessed_addresses: BTreeMap<String, (SocketAddr, Option<Instant>)>,
+    /// The Raft addresses of the members of the Raft configuration.
+    raft_members: BTreeMap<String, SocketAddr>,
 }
 
 impl AddressBook {
@@ -74,17 +55,18 @@ impl AddressBook {
     ) -> Self {
         let reachable = peers.iter().filter(|peer| peer.gossip.is_ipv4() == local_address.is_ipv4());
         let entries = reachable.map(|peer| {
-            let entry = Entry {
-                peer: peer.clone(),
-                alive: false,
-                failed: false,
-                last_contact: now,
-                retry: Retry::at(now),
-            };
+            let entry =
+                Entry { peer: peer.clone(), alive: false, failed: false, last_contact: now, last_call: None };
             (peer.id.clone(), entry)
         });
-        let (left, guessed_addresses) = (BTreeSet::new(), BTreeMap::new());
-        Self { local_address, forget_after, entries: entries.collect(), left, guessed_addresses }
+        Self {
+            local_address,
+            forget_after,
+            entries: entries.collect(),
+            left: BTreeSet::new(),
+            guessed_addresses: BTreeMap::new(),
+            raft_members: BTreeMap::new(),
+        }
     }
 
     /// Returns the addresses to persist.
@@ -94,13 +76,20 @@ impl AddressBook {
 
     /// Applies the current member list. Returns whether the addresses changed.
     pub(super) fn update(&mut self, now: Instant, members: &[MemberView]) -> bool {
-        for entry in self.entries.values_mut() {
-            entry.alive = false;
+        let mut changed = false;
+        for Entry { peer, alive, .. } in self.entries.values_mut() {
+            *alive = false;
+            if let Some(address) = self.raft_members.get(&peer.id) {
+                let unconfirmed = peer.raft != Some(*address);
+                changed |= std::mem::replace(&mut peer.unconfirmed, unconfirmed) != unconfirmed;
+            }
         }
         self.left.clear();
-        let mut changed = false;
         for member in members.iter().filter(|member| member.gossip != self.local_address) {
             let id = &member.profile.id;
+            if self.is_displaced(&member.profile) {
+                continue;
+            }
             if member.liveness == Liveness::Left {
                 if self.entries.get(id).is_some_and(|entry| entry.failed) {
                     continue;
@@ -117,6 +106,7 @@ impl AddressBook {
                 raft: member.profile.raft,
                 http: member.profile.http,
                 format: self.entries.get(id).and_then(|entry| entry.peer.format),
+                unconfirmed: self.member_address(id).is_none(),
             };
             let before = self.entries.len();
             if alive {
@@ -129,13 +119,13 @@ impl AddressBook {
             }
             let entry = self.entries.entry(id.clone()).or_insert_with(|| {
                 changed = true;
-                Entry { peer: peer.clone(), alive, failed: false, last_contact: now, retry: Retry::at(now) }
+                Entry { peer: peer.clone(), alive, failed: false, last_contact: now, last_call: None }
             });
             changed |= entry.peer != peer;
             entry.peer = peer;
             (entry.alive, entry.failed) = (alive, !alive);
             if alive {
-                (entry.last_contact, entry.retry) = (now, Retry::at(now));
+                (entry.last_contact, entry.last_call) = (now, None);
             }
         }
         self.guessed_addresses.retain(|id, _| !self.entries.contains_key(id) && !self.left.contains(id));
@@ -144,16 +134,40 @@ impl AddressBook {
 
     /// Applies the Raft configuration. Unknown members are assumed to gossip on their Raft host, at the same port as
     /// this server.
-    pub(super) fn follow_raft(&mut self, now: Instant, servers: &[(String, SocketAddr)]) {
+    pub(super) fn follow_raft(&mut self, servers: &[(String, SocketAddr)]) {
+        self.raft_members = servers.iter().cloned().collect();
         let mut before = std::mem::take(&mut self.guessed_addresses);
         for (id, raft) in servers.iter().take(PEERS_MAX) {
             let gossip = SocketAddr::new(raft.ip(), self.local_address.port());
             let unknown = !self.entries.contains_key(id) && !self.left.contains(id);
             if unknown && gossip != self.local_address && gossip.is_ipv4() == self.local_address.is_ipv4() {
                 let known = before.remove(id).filter(|(address, _)| *address == gossip);
-                self.guessed_addresses.insert(id.clone(), known.unwrap_or((gossip, Retry::at(now))));
+                self.guessed_addresses.insert(id.clone(), known.unwrap_or((gossip, None)));
             }
         }
+    }
+
+    pub(super) fn is_raft_member(&self, id: &str) -> bool {
+        self.raft_members.contains_key(id)
+    }
+
+    /// Returns the Raft address that a server has, or last had, as a member.
+    fn member_address(&self, id: &str) -> Option<SocketAddr> {
+        let former = || self.entries.get(id).filter(|entry| !entry.peer.unconfirmed)?.peer.raft;
+        self.raft_members.get(id).copied().or_else(former)
+    }
+
+    /// Returns whether a server has the id of a current or former member, but another address. It is a clone, or has
+    /// moved and the leader has not accepted that yet.
+    pub(super) fn is_displaced(&self, server: &Profile) -> bool {
+        self.member_address(&server.id).is_some_and(|address| server.raft != Some(address))
+    }
+
+    /// Returns whether a server is where it, or one of its name, was as a Raft member.
+    pub(super) fn is_at_member_address(&self, server: &Profile) -> bool {
+        let peers = self.entries.values().map(|entry| &entry.peer);
+        let ids = peers.filter(|peer| peer.name == server.name).map(|peer| &peer.id).chain([&server.id]);
+        ids.filter_map(|id| self.member_address(id)).any(|address| server.raft == Some(address))
     }
 
     /// Returns whether the server's format changed.
@@ -176,11 +190,13 @@ impl AddressBook {
         self.entries.remove(id).is_some()
     }
 
-    /// Makes this server due at the next poll, regardless of its backoff.
-    pub(super) fn expedite(&mut self, now: Instant, id: &str) {
-        let known = self.entries.get_mut(id).filter(|entry| !entry.alive).map(|entry| &mut entry.retry);
-        if let Some(retry) = known.or_else(|| self.guessed_addresses.get_mut(id).map(|(_, retry)| retry)) {
-            retry.next = retry.next.min(now);
+    /// Moves this server ahead of those that wait for their turn.
+    pub(super) fn expedite(&mut self, id: &str) {
+        let known = self.entries.get_mut(id).map(|entry| &mut entry.last_call);
+        if let Some(last_call) =
+            known.or_else(|| self.guessed_addresses.get_mut(id).map(|(_, last_call)| last_call))
+        {
+            *last_call = None;
         }
     }
 
@@ -192,19 +208,22 @@ impl AddressBook {
             self.entries.retain(|_, entry| entry.alive || now - entry.last_contact < forget_after);
         }
         let unresponsive = self.entries.values_mut().filter(|entry| !entry.alive);
-        let unresponsive =
-            unresponsive.filter_map(|entry| entry.retry.take_attempt(now).then_some(entry.peer.gossip));
-        let guessed_addresses = self.guessed_addresses.values_mut();
-        let guessed_addresses =
-            guessed_addresses.filter_map(|(address, retry)| retry.take_attempt(now).then_some(*address));
-        (unresponsive.chain(guessed_addresses).collect(), before != self.entries.len())
+        let unresponsive = unresponsive.map(|entry| (&mut entry.last_call, entry.peer.gossip));
+        let guessed = self.guessed_addresses.values_mut().map(|(address, last_call)| (last_call, *address));
+        let mut waiting: Vec<_> = unresponsive.chain(guessed).collect();
+        waiting.sort();
+        let mut due = Vec::new();
+        for (last_call, address) in waiting.into_iter().take(CALLS_MAX) {
+            *last_call = Some(now);
+            due.push(address);
+        }
+        (due, before != self.entries.len())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::Profile;
 
     const FORGET_AFTER: Duration = Duration::from_secs(1000);
 
@@ -220,6 +239,7 @@ mod tests {
             raft: Some(address_of(host, 8300)),
             http: Some(address_of(host, 8500)),
             format: None,
+            unconfirmed: false,
         }
     }
 
@@ -234,37 +254,58 @@ mod tests {
         (AddressBook::new(address_of(1, 8301), peers, FORGET_AFTER, start), start)
     }
 
-    /// Returns the attempts made within `seconds`, with times in milliseconds.
-    fn attempts(book: &mut AddressBook, start: Instant, seconds: u64) -> Vec<(u64, SocketAddr)> {
-        let poll_times = (0..=seconds * 2).map(|n| n * 500);
-        poll_times
-            .flat_map(|ms| {
-                let due = book.due(start + Duration::from_millis(ms)).0;
-                due.into_iter().map(move |address| (ms, address))
-            })
-            .collect()
+    #[test]
+    fn unresponsive_peer_is_called_at_every_poll_forever() {
+        let (mut book, start) = book(&[peer(2)]);
+        for poll in 0..10_000 {
+            assert_eq!(
+                book.due(start + Duration::from_millis(500) * poll),
+                (vec![address_of(2, 8301)], false)
+            );
+        }
     }
 
     #[test]
-    fn unresponsive_peer_is_retried_with_backoff_forever() {
-        let (mut book, start) = book(&[peer(2)]);
-        let times: Vec<u64> = attempts(&mut book, start, 20).into_iter().map(|(ms, _)| ms).collect();
-        assert_eq!(times, [0, 500, 1500, 3500, 7500, 11500, 15500, 19500]);
-        let much_later = start + FORGET_AFTER * 10;
-        assert_eq!(book.due(much_later), (vec![address_of(2, 8301)], false));
-        book.expedite(much_later, "n2");
-        assert_eq!(book.due(much_later).0, [address_of(2, 8301)], "an expedited peer is due at once");
+    fn many_unresponsive_peers_take_turns() {
+        let (mut book, now) = book(&(2..).take(2 * CALLS_MAX).map(peer).collect::<Vec<_>>());
+        let (first, second) = (book.due(now).0, book.due(now).0);
+        assert_eq!((first.len(), second.len()), (CALLS_MAX, CALLS_MAX));
+        assert!(first.iter().all(|address| !second.contains(address)));
+        book.expedite("n60");
+        assert_eq!(book.due(now).0[0], address_of(60, 8301));
+    }
+
+    #[test]
+    fn only_raft_makes_an_address_a_members() {
+        let (original, mut clone) = (member(2, Liveness::Alive), member(3, Liveness::Alive));
+        clone.profile.id = "n2".into();
+        let (mut current, now) = book(&[]);
+        // The host of n2 in the configuration, the server that gossip lists, and which of the two is known then.
+        for (configured, listed, expected) in [
+            (None, &original, [false, false]),
+            (Some(2), &original, [true, false]),
+            (Some(2), &clone, [true, false]),
+            (None, &clone, [true, false]),
+            (Some(3), &clone, [false, true]),
+        ] {
+            current.follow_raft(configured.map(|host| ("n2".to_owned(), address_of(host, 8300))).as_slice());
+            current.update(now, std::slice::from_ref(listed));
+            let restarted = book(&current.peers()).0;
+            for book in [&current, &restarted] {
+                assert_eq!([&original, &clone].map(|it| book.is_at_member_address(&it.profile)), expected);
+            }
+        }
     }
 
     #[test]
     fn live_and_departed_members_are_not_contacted() {
         let (mut book, now) = book(&[peer(2), peer(3), peer(4)]);
         let servers = [2, 3, 4, 5].map(|host| (format!("n{host}"), address_of(host, 8300)));
-        book.follow_raft(now, &servers);
+        book.follow_raft(&servers);
         let list = [member(1, Liveness::Alive), member(2, Liveness::Alive), member(3, Liveness::Left)];
         assert!(book.update(now, &list), "a member left");
         assert!(!book.update(now, &list), "the same list changes nothing");
-        book.follow_raft(now, &servers);
+        book.follow_raft(&servers);
         assert_eq!(book.due(now).0, [address_of(4, 8301), address_of(5, 8301)]);
         assert_eq!(book.peers(), [peer(2), peer(4)]);
         let later = now + FORGET_AFTER;
@@ -287,7 +328,7 @@ mod tests {
         for liveness in [Liveness::Alive, Liveness::Left] {
             book.update(now, &[member(2, liveness), member(3, Liveness::Alive)]);
         }
-        assert_eq!(book.due(now + MAX_DELAY).0, [], "a member that left gracefully is not retried");
+        assert_eq!(book.due(now).0, [], "a member that left gracefully is not retried");
     }
 
     #[test]
@@ -303,10 +344,10 @@ mod tests {
     fn unknown_raft_members_are_tried_at_their_host() {
         let (mut book, now) = book(&[]);
         let local = ("n1".to_owned(), address_of(1, 8300));
-        book.follow_raft(now, &[local.clone(), ("n2".to_owned(), address_of(2, 9300))]);
+        book.follow_raft(&[local.clone(), ("n2".to_owned(), address_of(2, 9300))]);
         assert_eq!(book.due(now).0, [address_of(2, 8301)]);
-        book.follow_raft(now, &[local]);
-        assert_eq!(book.due(now + MAX_DELAY).0, []);
+        book.follow_raft(&[local]);
+        assert_eq!(book.due(now).0, []);
     }
 
     #[test]

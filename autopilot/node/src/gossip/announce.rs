@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::address_book::Retry;
 use super::identity::Identity;
 
 /// Limit on announcements per round. The responses arrive together and must fit the buffer.
@@ -15,6 +14,32 @@ const BATCH_MAX: usize = 64;
 const OLDER_SERVER_DELAY: Duration = Duration::from_secs(2);
 /// Limit on tracked members. An untracked member gets another announcement.
 const TRACKED_MAX: usize = 4096;
+/// Delay after the first announcement; doubles each time.
+const INITIAL_DELAY: Duration = Duration::from_millis(500);
+const MAX_DELAY: Duration = Duration::from_secs(4);
+
+/// An exponential backoff schedule.
+#[derive(Clone, Copy, Debug)]
+struct Retry {
+    next: Instant,
+    delay: Duration,
+}
+
+impl Retry {
+    const fn at(now: Instant) -> Self {
+        Self { next: now, delay: INITIAL_DELAY }
+    }
+
+    /// Returns whether an attempt is due, and if so schedules the next.
+    fn take_attempt(&mut self, now: Instant) -> bool {
+        let due = self.next <= now;
+        if due {
+            self.next = now + self.delay;
+            self.delay = (self.delay * 2).min(MAX_DELAY);
+        }
+        due
+    }
+}
 
 #[derive(Debug)]
 struct PeerState {

@@ -76,10 +76,15 @@ impl ClusterMismatch {
 impl fmt::Display for ClusterMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { remote, local } = self;
+        let remedy = if remote.generations_after(*local).is_some() {
+            "a recovery has separated them: on each server that has stopped serving, run: autopilot operator raft rejoin"
+        } else {
+            "to move a server, stop it, move its data directory aside and start it with join, or join a server of the \
+             right cluster instead"
+        };
         write!(
             f,
-            "it belongs to cluster {remote}, this server to cluster {local}; nothing was changed; to move a server, \
-             stop it, clear its data directory and start it with join, or join a server of the right cluster instead"
+            "it belongs to cluster {remote}, this server to cluster {local}; nothing was changed; {remedy}"
         )
     }
 }
@@ -88,7 +93,7 @@ impl fmt::Display for ClusterMismatch {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Relative {
     pub(crate) http: SocketAddr,
-    /// Whether this server looks for its own cluster there. If not, it may be a copy that was recovered for a test.
+    /// Whether it is at a join address, or where it was as a Raft member. If not, it may be a recovered copy.
     pub(crate) is_at_known_address: bool,
 }
 

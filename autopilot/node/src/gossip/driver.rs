@@ -91,7 +91,7 @@ impl Driver {
                         let _ = done.send(());
                         return;
                     }
-                    Some(request) => self.gossip.handle(Instant::now(), request),
+                    Some(request) => self.gossip.handle(request),
                     // All handles were dropped.
                     None => return,
                 },

@@ -33,6 +33,9 @@ pub(crate) struct KnownPeer {
     /// The highest format that it supported when it was last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<u32>,
+    /// Whether only gossip has shown it at this address, and the Raft configuration has not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) unconfirmed: bool,
 }
 
 /// The contents of the file. Its `format` is [`FILE_FORMAT`], which is unrelated to the `format` of a peer.
@@ -111,6 +114,7 @@ mod tests {
             raft: Some(address),
             http: None,
             format: Some(2),
+            unconfirmed: port == 1,
         }
     }
 

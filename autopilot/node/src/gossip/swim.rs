@@ -124,8 +124,6 @@ pub(super) struct Gossip {
     relatives: cluster::Relatives,
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
-    /// The ids and Raft addresses of the members of the Raft configuration.
-    raft_members: BTreeMap<String, SocketAddr>,
     address_book: AddressBook,
     announcer: Announcer,
     /// The sending halves of [`Subscriptions`].
@@ -177,7 +175,6 @@ impl Gossip {
             foreign_peers: ForeignPeers::default(),
             relatives: Arc::default(),
             logged_addresses: BTreeSet::new(),
-            raft_members: BTreeMap::new(),
             address_book,
             announcer: Announcer::default(),
             member_list,
@@ -280,7 +277,7 @@ impl Gossip {
         }
     }
 
-    pub(super) fn handle(&mut self, now: Instant, request: Request) {
+    pub(super) fn handle(&mut self, request: Request) {
         match request {
             Request::Announce { to, refused } => {
                 self.pending_joins.retain(|(_, waiting)| !waiting.is_closed());
@@ -300,13 +297,12 @@ impl Gossip {
                 }
             }
             Request::FollowRaft { cluster, servers } => {
-                self.address_book.follow_raft(now, &servers);
-                self.raft_members = servers.into_iter().collect();
+                self.address_book.follow_raft(&servers);
                 // Members removed from Raft may now be pruned.
                 self.outbox.changed = true;
                 self.set_cluster(cluster);
             }
-            Request::Find(id) => self.address_book.expedite(now, &id),
+            Request::Find(id) => self.address_book.expedite(&id),
             Request::ForceLeave { id, forget } => self.force_leave(&id, forget),
             Request::Stop { .. } => unreachable!("handled by the task, which ends with it"),
         }
@@ -407,18 +403,20 @@ impl Gossip {
                 continue;
             }
             // While it is a Raft member, autopilot still needs to see that it left.
-            if forgotten::is_forgotten(identity) && !self.raft_members.contains_key(&profile.id) {
+            if forgotten::is_forgotten(identity) && !self.address_book.is_raft_member(&profile.id) {
                 forgotten.insert(profile.id.clone());
+                continue;
+            }
+            let candidate = view(now, member, &before);
+            // A clone that has stopped says nothing about its original.
+            if candidate.liveness != Liveness::Alive && self.address_book.is_displaced(profile) {
                 continue;
             }
             // Prefer a live identity regardless of generation: an earlier run's clock may have been ahead. Of two live
             // ones, the one at the member's Raft address is the original, and the other may be a clone.
-            let candidate = view(now, member, &before);
             let precedence = |identity: &Identity, candidate: &MemberView| {
-                let alive = candidate.liveness == Liveness::Alive;
-                let at_raft_address =
-                    self.raft_members.get(&profile.id).is_some_and(|at| identity.profile.raft == Some(*at));
-                (alive, alive && at_raft_address, identity.precedence_key())
+                let is_original = !self.address_book.is_displaced(&identity.profile);
+                (candidate.liveness == Liveness::Alive, is_original, identity.precedence_key())
             };
             let known =
                 members.get(profile.id.as_str()).map(|(identity, candidate)| precedence(identity, candidate));
@@ -567,7 +565,7 @@ mod tests {
     fn datagram_to_outdated_identity_is_accepted() {
         let mut gossip = gossip();
         let before = gossip.foca.identity().clone();
-        gossip.handle(Instant::now(), Request::Bootstrapped);
+        gossip.handle(Request::Bootstrapped);
         assert_ne!(*gossip.foca.identity(), before);
         gossip
             .receive(&datagram(&before, &[Member::alive(Identity::at(address_of(2), 1, 0))]), address_of(1));

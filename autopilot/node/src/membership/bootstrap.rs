@@ -3,7 +3,7 @@
 //! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The
 //! configuration lists the expected number of servers, by smallest id. They receive it through the log, and any others
 //! join as new servers. A server that has Raft state, or has seen a member of a cluster since it started, never
-//! initiates a bootstrap.
+//! initiates a bootstrap or agrees to one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,11 +20,12 @@ use crate::cluster_client::ClusterClient;
 use crate::discovery::Found;
 use crate::gossip::{JoinError, Liveness, MemberView};
 
-/// How long the same candidates must be seen, so that a late one is not left out.
+/// How long the same candidates must be seen, so that a late one is not left out. It also covers two calls of a
+/// cluster to its lost members, in case the candidates are those, with empty disks.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The settle time while some join addresses have not responded, because other new servers may know only those
 /// addresses and form a separate cluster. It also applies to a server that would bootstrap alone. That server may have
-/// lost its disk while its old cluster still runs, and the members of that cluster, which probe it every two seconds,
+/// lost its disk while its old cluster still runs, and the members of that cluster, which keep calling it,
 /// need time to reach it. If it has join addresses, one of them must respond first, however long that takes.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -200,6 +201,10 @@ async fn contact_join_addresses(membership: &Membership, all_contacted: &AtomicB
         let mut responses = JoinSet::new();
         let Found { addresses: names, is_complete: mut resolved } =
             membership.cluster.members.discovery.lookup().await;
+        if resolved {
+            let discovered = names.iter().filter(|name| !membership.replica.config.join.contains(name));
+            *membership.diagnostics.discovered.lock() = discovered.cloned().collect();
+        }
         for name in &names {
             let addresses = tokio::net::lookup_host(name).await;
             resolved &= addresses.is_ok();
@@ -342,8 +347,9 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         candidates: candidate_ids.to_vec(),
     };
     let report = |text: String| {
-        tracing::warn!("{text}");
-        *membership.diagnostics.bootstrap_objection.lock() = Some(text);
+        if membership.diagnostics.bootstrap_objection.lock().replace(text.clone()).as_ref() != Some(&text) {
+            tracing::warn!("{text}");
+        }
     };
     if let Err(objection) = agree(membership, &request) {
         report(format!("this server cannot bootstrap a cluster: {objection}"));

@@ -46,6 +46,10 @@ pub(crate) fn agree(membership: &Membership, request: &BootstrapRequest) -> Resu
     if membership.cluster.raft.has_state() {
         return Err("it is part of a cluster".to_owned());
     }
+    if let Some(name) = &*membership.diagnostics.seen_in_cluster.lock() {
+        return Err(format!("it has seen {name} in an existing cluster; its log says what to do"));
+    }
+    membership.check_discovered()?;
     membership.bootstrap_promise.lock().grant(
         request,
         membership.replica.config.bootstrap_expect,

@@ -33,8 +33,9 @@ pub(crate) async fn detect(replica: &Replica) -> String {
                 .is_some_and(|it| is_process(&it, duplicate.gossip, duplicate.generation()))
         {
             return format!(
-                "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, clear \
-                 it and restart this server; if both have the same --node-id, choose another",
+                "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, move \
+                 it aside to join as a new server, or make it a separate cluster with `autopilot operator raft detach`; \
+                 if both have the same --node-id, choose another",
                 duplicate.profile.name,
                 replica.cluster.id,
                 replica.config.data_dir.display()

@@ -1,5 +1,6 @@
 //! The state that the tasks and endpoints for joining and leaving share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use autopilot::{Autopilot, Supervisor};
@@ -14,6 +15,7 @@ use super::bootstrap_agreement::Promise;
 use super::departure::Departure;
 use crate::cluster_client::ClusterClient;
 use crate::formats::Formats;
+use crate::gossip::Liveness;
 use crate::replica::Replica;
 
 pub(crate) struct Membership {
@@ -34,6 +36,8 @@ pub(crate) struct Membership {
 pub(crate) struct Diagnostics {
     /// The name of a cluster member that this server saw while it waited to bootstrap.
     pub(super) seen_in_cluster: Mutex<Option<String>>,
+    /// The gossip addresses that join commands and functions have listed while this server waited to bootstrap.
+    pub(super) discovered: Mutex<BTreeSet<String>>,
     /// Why this server's last attempt to bootstrap with the current candidates failed.
     pub(super) bootstrap_objection: Mutex<Option<String>>,
     /// Who removed this server and why, if it knows of a removal.
@@ -63,6 +67,25 @@ impl Membership {
             bootstrap_promise: Mutex::default(),
             departure: Departure::default(),
         }
+    }
+
+    /// Objects to a bootstrap while join commands or functions list more machines than gossip has found. Unlike a fixed
+    /// list, they name machines that exist, so the silent ones may hold a cluster. Only the numbers are compared,
+    /// because a server may advertise another address than the listed one.
+    pub(super) fn check_discovered(&self) -> Result<(), String> {
+        let (members, mut listed) = (self.cluster.members.list(), self.diagnostics.discovered.lock().clone());
+        let alive: Vec<_> = members.iter().filter(|member| member.liveness == Liveness::Alive).collect();
+        if listed.len() <= alive.len() {
+            return Ok(());
+        }
+        for member in alive {
+            listed.remove(&member.gossip.to_string());
+        }
+        Err(format!(
+            "its join command lists machines that do not respond and may hold a cluster ({}); start or reconnect \
+             their servers, or, if they hold no data, leave them out of the command's output",
+            Vec::from_iter(listed).join(", ")
+        ))
     }
 
     /// Returns the running autopilot, which attributes its changes to the sender of this request.

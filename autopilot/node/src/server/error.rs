@@ -136,7 +136,7 @@ pub(super) fn port_error(
 fn advice(error: &StorageError) -> &'static str {
     match error {
         StorageError::Locked { .. } => "; stop that process or choose another data_dir",
-        StorageError::Foreign { .. } => "; choose an empty or new data_dir",
+        StorageError::Foreign { .. } => "; choose a new data_dir",
         StorageError::Io { .. } => "; check the path and its permissions",
         _ => "",
     }

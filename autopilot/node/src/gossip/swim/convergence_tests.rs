@@ -75,7 +75,7 @@ impl Simulation {
         let identity = Identity { profile, ..Identity::at(address, generation, 0) };
         let mut gossip = Gossip::new(self.now, identity, None, Vec::new());
         if number > 0 {
-            gossip.handle(self.now, Request::Join(vec![address_of(0)]));
+            gossip.handle(Request::Join(vec![address_of(0)]));
         }
         self.servers.insert(address, Server { gossip, next_announcement: self.now });
         self.flush(address);
@@ -140,8 +140,8 @@ impl Simulation {
     fn add_all_to_raft(&mut self) {
         for address in self.servers.keys().copied().collect::<Vec<_>>() {
             let gossip = &mut self.servers.get_mut(&address).expect("a running server").gossip;
-            gossip.handle(self.now, Request::FollowRaft { cluster: Some(ClusterId(1)), servers: Vec::new() });
-            gossip.handle(self.now, Request::Bootstrapped);
+            gossip.handle(Request::FollowRaft { cluster: Some(ClusterId(1)), servers: Vec::new() });
+            gossip.handle(Request::Bootstrapped);
             self.flush(address);
         }
     }
@@ -201,8 +201,14 @@ fn refuted_suspicion_keeps_the_identity() {
 impl Simulation {
     /// Starts a server at a numbered address, in place of any other, with no join addresses.
     fn replace(&mut self, number: u16, (id, name): (&str, &str), cluster_name: Option<&str>) {
-        let mut profile =
-            Profile { id: id.into(), name: name.into(), datacenter: "dc1".into(), ..Profile::default() };
+        let mut profile = Profile {
+            id: id.into(),
+            name: name.into(),
+            datacenter: "dc1".into(),
+            raft: Some(address_of(10_000 + number)),
+            http: Some(address_of(20_000 + number)),
+            ..Profile::default()
+        };
         labels::add(&mut profile, cluster_name, 0);
         let identity =
             Identity { profile, ..Identity::at(address_of(number), 1_800_000_000_000 + self.sent, 0) };
@@ -211,7 +217,7 @@ impl Simulation {
     }
 
     fn request(&mut self, number: u16, request: Request) {
-        self.servers.get_mut(&address_of(number)).expect("a running server").gossip.handle(self.now, request);
+        self.servers.get_mut(&address_of(number)).expect("a running server").gossip.handle(request);
         self.flush(address_of(number));
     }
 }
@@ -252,5 +258,62 @@ fn reconnect_admits_only_the_same_server() {
             let case = (cluster_name, successor, successor_cluster, joins, downtime);
             assert_eq!(alive_counts, if is_member { [3, 3] } else { [2, 1] }, "{case:?}");
         }
+    }
+}
+
+const CLUSTER: ClusterId = ClusterId::bootstrapped(7 << 32);
+
+impl Simulation {
+    /// Starts a server that joins the first one, with the data of a cluster of the first two.
+    fn start_with_data(&mut self, number: u16, id: &str, cluster: ClusterId) {
+        self.replace(number, (id, &format!("n{number}")), None);
+        let servers = [0, 1].map(|number| (format!("id{number}"), address_of(10_000 + number))).into();
+        self.request(number, Request::FollowRaft { cluster: Some(cluster), servers });
+        self.request(number, Request::Join((number > 0).then(|| address_of(0)).into_iter().collect()));
+        self.run(Duration::from_secs(2));
+    }
+
+    fn kill(&mut self, number: u16) {
+        self.servers.remove(&address_of(number));
+        self.run(Duration::from_secs(20));
+    }
+}
+
+#[test]
+fn refused_clone_is_not_taken_for_its_dead_original() {
+    let mut sim = Simulation::new(0);
+    for (number, id) in [(0, "id0"), (1, "id1"), (2, "id1")] {
+        sim.start_with_data(number, id, CLUSTER);
+    }
+    sim.kill(2);
+    sim.kill(1);
+    // The original is removed for its silence.
+    sim.request(0, Request::FollowRaft { cluster: Some(CLUSTER), servers: Vec::new() });
+    let published = sim.servers[&address_of(0)].gossip.published();
+    let dead = published.list.borrow()[1].clone();
+    assert_eq!(
+        (dead.profile.name.as_str(), dead.gossip, dead.liveness),
+        ("n1", address_of(1), Liveness::Failed)
+    );
+    assert_eq!(published.peers.borrow()[0].gossip, address_of(1));
+    for (number, is_known) in [(2, false), (1, true)] {
+        sim.start_with_data(number, "id1", CLUSTER.successor(1));
+        assert_eq!(published.relatives.lock()["id1"].is_at_known_address, is_known);
+        sim.kill(number);
+    }
+}
+
+#[test]
+fn survivor_finds_an_empty_server_within_one_announcement_interval() {
+    let mut sim = Simulation::new(0);
+    sim.start_with_data(0, "id0", CLUSTER);
+    sim.start_with_data(1, "id1", CLUSTER);
+    sim.kill(1);
+    sim.request(0, Request::FollowRaft { cluster: Some(CLUSTER.successor(1)), servers: Vec::new() });
+    for attempt in 0..8 {
+        sim.replace(1, (&format!("new{attempt}"), "n1"), None);
+        sim.run(ANNOUNCE_INTERVAL + LATENCY * 10);
+        assert_eq!(sim.alive_counts(), [2, 2]);
+        sim.kill(1);
     }
 }

@@ -122,8 +122,8 @@ impl Gossip {
     }
 
     fn record_relative(&self, Identity { address, profile, .. }: &Identity) {
-        let is_at_known_address = self.join_addresses.contains(address)
-            || self.address_book.expects(*address, &profile.id, &profile.name);
+        let is_at_known_address =
+            self.join_addresses.contains(address) || self.address_book.is_at_member_address(profile);
         let mut relatives = self.relatives.lock();
         if let Some(http) = profile.http.filter(|_| relatives.len() < cluster::RELATIVES_MAX) {
             relatives.insert(profile.id.clone(), cluster::Relative { http, is_at_known_address });
