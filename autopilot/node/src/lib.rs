@@ -103,4 +103,5 @@ pub use self::machine::{
 };
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;
+pub use self::recovery::detach::{DetachError, DetachRequest};
 pub use self::server::StartError;

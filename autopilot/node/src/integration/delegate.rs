@@ -145,6 +145,10 @@ impl ApplicationIntegration for Integration {
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         // Autopilot learns of leadership only after all earlier entries are applied here.
         let Some(replicated) = self.control.state().ledger else { return Ok(None) };
+        // A detached copy has discarded the ledger of its original.
+        if replicated.ledger.is_empty() {
+            return Ok(None);
+        }
         if let Err(error) = Ledger::decode(&replicated.ledger) {
             // Autopilot reports this and pauses. The next ledger overwrites this one, so keep a copy for operators.
             let copy = copy_unreadable(&self.data_dir, &replicated);

@@ -1,5 +1,6 @@
 //! Recovery from quorum loss. `raft::repair::plan` and `raft::fence` make the decisions.
 
+pub(crate) mod detach;
 pub(crate) mod endpoints;
 pub(crate) mod meeting;
 pub(crate) mod peers_file;

@@ -2,16 +2,18 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raft::storage::StorageError;
 use raft::transport::tls::TlsError;
 use raft::{EntryId, recovery};
 use thiserror::Error;
 
+use super::cluster_name;
 use crate::address::bind_advice;
 use crate::config::ConfigError;
 use crate::gossip::GossipError;
+use crate::recovery::detach::{self, DetachError};
 use crate::recovery::peers_file::FORCE_FILE;
 use crate::security::certificates::SettingError;
 
@@ -113,7 +115,7 @@ pub enum StartError {
     /// `peers.json` would replace a cluster that works. The file is kept.
     #[error(
         "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; nothing was changed. Remove \
-         the file, or stop that cluster first; to copy a cluster, restore a backup",
+         the file, or stop that cluster first; if this is a copy, remove the file and run: autopilot operator raft detach",
         .path.display()
     )]
     #[non_exhaustive]
@@ -123,6 +125,49 @@ pub enum StartError {
         /// The leader's name.
         leader: String,
     },
+    /// Both the server's `cluster_name` and its address have changed, so its data is taken for a copy.
+    #[error(
+        "data_dir {path}: this looks like a copy, because it last ran with {}, and now has {} and not a member's address; nothing \
+         was changed. To make it a separate cluster, run `autopilot operator raft detach --data-dir {path}`. Only if this is the \
+         original, and you are renaming its cluster, remove the file {}",
+        describe_name(.stored.as_deref()),
+        describe_name(.configured.as_deref()),
+        .path.join(cluster_name::FILE).display()
+    )]
+    #[non_exhaustive]
+    OtherClusterName {
+        /// The configured `data_dir`.
+        path: PathBuf,
+        /// The name with which the data last ran.
+        stored: Option<String>,
+        /// The configured `cluster_name`.
+        configured: Option<String>,
+    },
+    /// A [request to detach](crate::DetachRequest) the data was refused, or failed part of the way. It is kept, and the
+    /// next start tries again.
+    #[error("data_dir {}: cannot detach: {cause}{}", .path.display(), detach_advice(.cause, .path))]
+    #[non_exhaustive]
+    Detach {
+        /// The configured `data_dir`.
+        path: PathBuf,
+        /// The cause, which is part of the message.
+        cause: DetachError,
+    },
+}
+
+fn describe_name(name: Option<&str>) -> String {
+    name.map_or_else(|| "no cluster_name".to_owned(), |name| format!("the cluster_name {name:?}"))
+}
+
+/// Never suggests a withdrawal for what may be a copy, which would then start as a member of the original cluster.
+fn detach_advice(error: &DetachError, data_dir: &Path) -> String {
+    match error {
+        DetachError::Member { .. } | DetachError::NoData => format!(
+            "; nothing was changed. To withdraw the request, remove the file {}",
+            data_dir.join(detach::FILE).display()
+        ),
+        _ => String::new(),
+    }
 }
 
 pub(super) fn port_error(

@@ -2,6 +2,7 @@
 
 pub(crate) mod reload;
 
+mod cluster_name;
 mod data_dir;
 mod endpoints;
 mod error;

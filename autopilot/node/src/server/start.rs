@@ -48,6 +48,7 @@ use crate::membership::addresses::GossipAddresses;
 use crate::monitor::SecurityMonitor;
 use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
+use crate::recovery::detach;
 use crate::repair::events::{Events, Repair};
 use crate::repair::identity::IdentityCopy;
 use crate::replica::Replica;
@@ -201,15 +202,8 @@ async fn start_replica<T>(
     let settings @ ServerConfig { base: config, .. } = &setup.resolve();
     let may_repair = settings.repair_at_start.or(*repair_at_start).unwrap_or(false);
     let (events, queue) = Events::new();
-    let (budget, identity) = (Budget::new(&config.data_dir), IdentityCopy::load(&config.data_dir));
-    let cluster = identity.as_ref().and_then(|copy| copy.cluster);
-    let backups = |backup| Directory::new(backup, &application.name, cluster, settings.cluster_name.clone());
-    budget.set_backups(settings.backup.clone().map(backups));
-    if let Some(copy) = identity.filter(|_| may_repair) {
-        // After a failure, opening the directory reports what is wrong with it.
-        let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
-        repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
-    }
+    let budget = Budget::new(&config.data_dir);
+    apply_identity_copy(settings, application, &budget, may_repair, &events);
     let (directory, id, security) =
         data_dir::open(config, application, settings.security.clone(), &discovery)?;
     let scrubber = directory.scrubber();
@@ -221,6 +215,7 @@ async fn start_replica<T>(
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
         config: config.clone(),
+        cluster_name: settings.cluster_name.clone(),
         id,
         transport: Arc::clone(&transport),
         partition: Arc::clone(partition),
@@ -232,6 +227,8 @@ async fn start_replica<T>(
         may_repair,
     };
     let raft = runtime.run(start.run(directory, machine)).await?;
+    let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
+    finish_detach(&control, &config.data_dir).await?;
     let startup_parts =
         StartupParts { scrubber, identity: IdentityCopy::take(&config.data_dir), events, queue };
     if raft.has_state() {
@@ -244,7 +241,6 @@ async fn start_replica<T>(
     let gossip = gossip.with_partition(Arc::clone(partition));
     let members = start_gossip(settings, application, &raft, gossip, addresses, discovery).await?;
     address_provider.follow(&members);
-    let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
     budget.set_server(control.clone(), config.raft.snapshots_retained);
     let stopping = CancellationToken::new();
     let replica = Arc::new(Replica {
@@ -261,6 +257,40 @@ async fn start_replica<T>(
     });
     let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };
     Ok((started, http, state))
+}
+
+/// Tells the budget whose backups it may delete, and restores damaged identity files.
+fn apply_identity_copy(
+    settings @ ServerConfig { base: config, .. }: &ServerConfig,
+    application: &Application,
+    budget: &Budget,
+    may_repair: bool,
+    events: &Events,
+) {
+    let identity = IdentityCopy::load(&config.data_dir);
+    let cluster = identity.as_ref().and_then(|copy| copy.cluster);
+    // The backups of that cluster do not belong to a copy that is leaving it.
+    let backup = settings.backup.clone().filter(|_| !detach::is_requested(&config.data_dir));
+    budget.set_backups(
+        backup
+            .map(|backup| Directory::new(backup, &application.name, cluster, settings.cluster_name.clone())),
+    );
+    if let Some(copy) = identity.filter(|_| may_repair) {
+        // After a failure, opening the directory reports what is wrong with it.
+        let repairs = copy.restore(&config.data_dir, false).unwrap_or_default();
+        repairs.iter().for_each(|text| events.report(Repair::Rewritten, text));
+    }
+}
+
+/// Shuts Raft down if it fails.
+async fn finish_detach(control: &Control, data_dir: &Path) -> Result<(), StartError> {
+    if detach::is_requested(data_dir)
+        && let Err(error) = detach::finish(control, data_dir.to_owned()).await
+    {
+        control.raft.shutdown().await;
+        return Err(StartError::Detach { path: data_dir.to_owned(), cause: error.into() });
+    }
+    Ok(())
 }
 
 async fn bind(

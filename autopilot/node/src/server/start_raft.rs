@@ -1,14 +1,15 @@
-//! Starts Raft on the data directory. Before that, it applies an operator's `peers.json`. If the local data is damaged,
-//! it is replaced with a copy from the cluster.
+//! Starts Raft on the data directory. Before that, it applies an operator's `detach` or `peers.json`. If the local
+//! data is damaged, it is replaced with a copy from the cluster.
 
 use std::sync::Arc;
 
 use autopilot_operator::Metrics;
 use raft::recovery::{self, RecoverError};
 use raft::storage::{DataDirectory, LogOptions};
-use raft::transport::TcpTransport;
-use raft::{Executor, Raft, RaftBuilder, ServerId, StateMachine};
+use raft::transport::{TcpTransport, Transport};
+use raft::{Configuration, EntryId, Executor, Raft, RaftBuilder, Server, ServerId, StateMachine};
 
+use super::cluster_name;
 use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
@@ -17,6 +18,7 @@ use crate::disk::budget::Budget;
 use crate::disk::volume;
 use crate::partition::Partition;
 use crate::peer_client::PeerClient;
+use crate::recovery::detach::{self, DetachError};
 use crate::recovery::peers_file::{self, Survivor};
 use crate::repair::events::{Events, Repair};
 use crate::repair::record;
@@ -25,6 +27,7 @@ use crate::repair::short_log;
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
+    pub(super) cluster_name: Option<String>,
     pub(super) id: ServerId,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) partition: Arc<Partition>,
@@ -47,6 +50,7 @@ impl RaftStart {
         let mut started = self.start(directory, machine).await;
         if let Err(
             StartError::Raft(raft::StartError::Storage(error))
+            | StartError::Detach { cause: DetachError::Data(RecoverError::Storage(error)), .. }
             | StartError::Recovery { cause: RecoverError::Storage(error), .. },
         ) = &mut started
         {
@@ -60,6 +64,13 @@ impl RaftStart {
     }
 
     async fn start(&self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
+        let (directory, machine) = if detach::is_requested(&self.config.data_dir) {
+            let detached = self.detach(directory, machine).await;
+            detached.map_err(|cause| StartError::Detach { path: self.config.data_dir.clone(), cause })?
+        } else {
+            (self.check_cluster_name(directory).await?, machine)
+        };
+        cluster_name::store(&self.config.data_dir, self.cluster_name.clone());
         let directory = self.check_peers_file(directory).await?;
         let (mut directory, machine) = self.apply_peers_file(directory, machine).await?;
         let failure = match self.builder(&mut directory, machine)?.try_start().await {
@@ -111,21 +122,83 @@ impl RaftStart {
         StartError::Recovery { path: self.config.data_dir.clone(), cause }
     }
 
-    /// Refuses to apply `peers.json` if another surviving server leads, or has entries that would be lost.
-    async fn check_peers_file(&self, mut directory: DataDirectory) -> Result<DataDirectory, StartError> {
-        let (path, retained) = (self.config.data_dir.clone(), self.config.raft.snapshots_retained);
-        if !path.join(recovery::PEERS_FILE).exists() {
-            return Ok(directory);
-        }
+    /// Returns the last entry and the latest configuration.
+    async fn last_stored(
+        &self,
+        mut directory: DataDirectory,
+    ) -> Result<(DataDirectory, EntryId, Configuration), RecoverError> {
+        let retained = self.config.raft.snapshots_retained;
         let read = move || {
-            let stored = recovery::last_stored(
+            let (last, configuration) = recovery::last_stored(
                 &mut directory.log(LogOptions::default())?,
                 &directory.snapshots(retained)?,
             )?;
-            Ok((directory, stored))
+            Ok((directory, last, configuration))
         };
-        let read = tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic");
-        let (directory, (own, configuration)) = read.map_err(|cause| self.not_recovered(cause))?;
+        tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic")
+    }
+
+    fn is_at_member_address(&self, configuration: &Configuration) -> bool {
+        configuration.server(&self.id).is_some_and(|own| own.address == self.transport.local_address())
+    }
+
+    /// Refuses a copy that is meant for another cluster, before it can contact the original one. A member may change
+    /// its `cluster_name` or its address, but not both at once.
+    async fn check_cluster_name(&self, directory: DataDirectory) -> Result<DataDirectory, StartError> {
+        let (path, configured) = (self.config.data_dir.clone(), self.cluster_name.clone());
+        let Some(stored) = cluster_name::load(&path).filter(|stored| stored.name != configured) else {
+            return Ok(directory);
+        };
+        match self.last_stored(directory).await {
+            Ok((directory, _, members)) if members.is_empty() || self.is_at_member_address(&members) => {
+                Ok(directory)
+            }
+            Err(RecoverError::Storage(cause)) if !cause.is_damage() => {
+                Err(StartError::DataDir { path, cause })
+            }
+            // The copy of a running server may look damaged, and a repair would make it a member.
+            _ => Err(StartError::OtherClusterName { path, stored: stored.name, configured }),
+        }
+    }
+
+    async fn detach(
+        &self,
+        directory: DataDirectory,
+        mut machine: Machine,
+    ) -> Result<(DataDirectory, Machine), DetachError> {
+        if self.config.data_dir.join(recovery::PEERS_FILE).exists() {
+            return Err(DetachError::PeersFile);
+        }
+        let (mut directory, _, members) = self.last_stored(directory).await?;
+        if members.is_empty() {
+            return Err(DetachError::NoData);
+        }
+        if self.is_at_member_address(&members)
+            && let Some(peer) =
+                peers_file::furthest_survivor(&self.config, &self.discovery, &self.peers, &members).await
+        {
+            return Err(DetachError::Member { peer: peer.name });
+        }
+        if record::load(&self.config.data_dir).diverged.is_some() {
+            tracing::warn!(
+                "detaching the copy of a quarantined server, whose state differs from its cluster's"
+            );
+        }
+        let own = Server::voter(self.id.clone(), self.transport.local_address());
+        let retained = self.config.raft.snapshots_retained;
+        let apply =
+            move || detach::apply(&mut directory, retained, &mut machine, own).map(|()| (directory, machine));
+        tokio::task::spawn_blocking(apply).await.expect("reading the disk does not panic")
+    }
+
+    /// Refuses to apply `peers.json` if another surviving server leads, or has entries that would be lost.
+    async fn check_peers_file(&self, directory: DataDirectory) -> Result<DataDirectory, StartError> {
+        let path = self.config.data_dir.clone();
+        if !path.join(recovery::PEERS_FILE).exists() {
+            return Ok(directory);
+        }
+        let (directory, own, configuration) =
+            self.last_stored(directory).await.map_err(|cause| self.not_recovered(cause))?;
         // A server without data has no cluster id by which to recognize its peers, and its recovery fails anyway.
         if configuration.is_empty() {
             return Ok(directory);

@@ -1,6 +1,7 @@
 //! Damaged files, diverged state, scheduled backups and recovery from quorum loss, on real processes.
 
 mod backups;
+mod copies;
 mod damage;
 mod divergence;
 mod recovery;

@@ -2,6 +2,7 @@
 
 mod autopilot;
 mod configuration;
+mod detach;
 mod events;
 pub(super) mod overrides;
 mod plan;

@@ -7,6 +7,7 @@ use autopilot_operator::api::autopilot::Health;
 use autopilot_operator::api::{Member, RaftConfiguration, RaftServer};
 use clap::{Args, Subcommand};
 
+use super::detach::{self, DetachArgs};
 use super::recover::{self, RecoverArgs};
 use super::sides::{self, KeepArgs, SideArgs};
 use super::verify;
@@ -50,6 +51,8 @@ pub(crate) enum RaftCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
+    /// Make a copy of a data directory a separate cluster, for staging or a drill; works offline
+    Detach(DetachArgs),
     /// Recover from a permanent loss of quorum, using the most complete log of the survivors
     Recover(RecoverArgs),
     /// Continue with the data of this fenced or conflicting server, and fence the other side
@@ -76,6 +79,7 @@ pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, Co
         RaftCommand::RemovePeer { peer, force, by, common } => {
             remove(&common.client()?, peer, *force, by, common.format())
         }
+        RaftCommand::Detach(args) => detach::run(args),
         RaftCommand::Verify { keep, common } => verify::run(common, keep.as_deref(), palette),
         RaftCommand::Recover(args) => recover::run(args, palette),
         RaftCommand::Keep(args) => sides::keep(args),
