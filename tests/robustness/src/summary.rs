@@ -12,7 +12,7 @@ use crate::report::Report;
 const EXPECTED: [(&str, &str); 3] = [
     (
         "checked",
-        "acknowledged-writes applied-once backup-restores deposed-leader divergence drain healing hold linearizable maintenance porcupine-keys porcupine-locks quiet quorum readmission recovery refresh removal replacement replicas restart two-clusters",
+        "acknowledged-writes applied-once backup-restores copy deposed-leader divergence drain healing hold keep linearizable maintenance original porcupine-keys porcupine-locks quiet quorum readmission recovery refresh rejoin removal replacement replicas restart set-aside two-clusters",
     ),
     ("reads", "application lease log read-index"),
     (

@@ -151,7 +151,9 @@ impl Rebuilds {
                 }
                 cluster.journal.count(if is_damage { "state/file-repair" } else { "state/rebuild" });
                 cluster.journal.note(format_args!("{} set aside {name}", server.name));
-                let may_differ = truth.diverged || cluster.truth.commands.contains(&Command::Recover);
+                let may_differ = truth.diverged
+                    || cluster.truth.commands.contains(&Command::Recover)
+                    || cluster.roles.clusters.len() > 1;
                 if truth.integrity == Integrity::Intact && !(is_state && may_differ) {
                     let (code, why) = if is_damage && truth.was_damaged {
                         ("healing/damage-unnoticed", "it should have repaired its files long before")

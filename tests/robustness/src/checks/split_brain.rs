@@ -15,17 +15,18 @@ pub(super) fn check(cluster: &Cluster) {
             truth.working_since(&[a, b]).max(truth.gossip_broken[a][b]).max(truth.gossip_broken[b][a]);
         let both_serve =
             cluster.served(a).min(cluster.served(b)) > (since + DISCOVERY).max(cluster.now() - 5.0);
-        if both_serve
-            && !journal.has_violation(CODE)
-            && misses_write(cluster, a, b)
-            && misses_write(cluster, b, a)
-        {
-            let names = cluster.names(&[a, b]);
-            journal.violation(
-                CODE,
-                format!("{names} are connected, and each acknowledges writes that the other lacks"),
-            );
+        if both_serve && !journal.has_violation(CODE) {
+            check_pair(cluster, a, b);
         }
+    }
+}
+
+/// Checks two servers whose clusters have met.
+pub(crate) fn check_pair(cluster: &Cluster, a: usize, b: usize) {
+    if misses_write(cluster, a, b) && misses_write(cluster, b, a) {
+        let [a, b] = [a, b].map(|server| cluster.names(&[server]));
+        let message = format!("{a} and {b} have met, and each acknowledges writes that the other lacks");
+        cluster.journal.violation(CODE, message);
     }
 }
 

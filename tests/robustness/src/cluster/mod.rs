@@ -6,6 +6,7 @@ mod site;
 mod supervisor;
 mod truth;
 
-pub(crate) use site::{BACKUP_INTERVAL, ZONES};
+pub(crate) use server::{SET_ASIDE, copy};
+pub(crate) use site::{BACKUP_INTERVAL, SPARE, ZONES};
 pub(crate) use supervisor::Cluster;
 pub(crate) use truth::{Fault, Forfeit, Integrity};

@@ -10,7 +10,7 @@ pub(crate) struct Roles {
     pub(crate) views: BTreeMap<usize, View>,
     /// The view of the latest leader of the latest cluster.
     pub(crate) latest: View,
-    /// The cluster ids in order of appearance. Each recovery adds one.
+    /// The cluster ids in order of appearance or choice. Each recovery adds one.
     pub(crate) clusters: Vec<String>,
 }
 
@@ -34,6 +34,12 @@ impl Roles {
         {
             self.latest = view.clone();
         }
+    }
+
+    /// Takes this server's cluster and term for the latest, because the operator has gone back to them.
+    pub(crate) fn follow(&mut self, server: usize) {
+        self.latest = self.views[&server].clone();
+        self.clusters.sort_by_key(|id| *id == self.latest.cluster);
     }
 
     pub(crate) fn index(&self, id: &str) -> Option<usize> {

@@ -21,6 +21,10 @@ const USER: &str = "65534";
 const RESTART_DELAY: Seconds = 2.0;
 /// The time after which the supervisor follows SIGTERM with SIGKILL, besides `shutdown_wait`.
 const STOP_TIMEOUT: Seconds = 20.0;
+/// The prefix of the directories in which `rejoin` leaves a server's data.
+pub(crate) const SET_ASIDE: &str = "set-aside-";
+/// The directory, beside a server's configuration file, with the snapshot of its volume.
+const VOLUME_SNAPSHOT: &str = "volume-snapshot";
 
 pub(crate) struct Server {
     pub(crate) name: String,
@@ -50,6 +54,12 @@ pub(crate) fn grant(path: &Path) {
         // A running server may have deleted it.
         let _ = std::os::unix::fs::chown(path, user, user);
     }
+}
+
+/// Copies a file or directory with its owners and times.
+pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let options = ["--archive", "--sparse=always", "--no-target-directory"];
+    run_tool(Command::new("cp").args(options).arg(from).arg(to)).map(drop)
 }
 
 /// Returns a command that runs its arguments as the servers' user.
@@ -86,6 +96,27 @@ impl Server {
 
     pub(crate) fn data(&self) -> PathBuf {
         self.disk.path().join("data")
+    }
+
+    /// Copies the data directory as of one moment, like a snapshot of its volume.
+    pub(crate) fn copy_data(&self, to: &Path) -> io::Result<()> {
+        self.signal(Signal::SIGSTOP);
+        let result = copy(&self.data(), to);
+        self.signal(Signal::SIGCONT);
+        result
+    }
+
+    pub(crate) fn save_volume(&self) -> io::Result<()> {
+        self.copy_data(&self.control.join(VOLUME_SNAPSHOT))
+    }
+
+    /// Returns a stopped server to its last [`Server::save_volume`].
+    pub(crate) fn roll_back_volume(&self) -> io::Result<()> {
+        let snapshot = self.control.join(VOLUME_SNAPSHOT);
+        fs::remove_dir_all(self.data())?;
+        copy(&snapshot, &self.data())?;
+        nix::unistd::syncfs(File::open(self.disk.path())?)?;
+        fs::remove_dir_all(snapshot)
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {

@@ -22,7 +22,20 @@ pub(crate) const ZONES: usize = 3;
 /// The largest cluster, and one added server.
 pub(crate) const SERVERS_MAX: usize = 10;
 /// The number of replacements before an address is used again.
-pub(super) const SPARE_HOSTS: usize = 5;
+pub(super) const UNUSED_HOSTS: usize = 5;
+/// The index under which clients and commands reach the [`Spare`].
+pub(crate) const SPARE: usize = SERVERS_MAX;
+
+/// A machine outside the cluster, which runs a copy of a disk or restores a backup.
+pub(super) struct Spare {
+    pub(super) server: Server,
+    /// The name of the server whose configuration it has.
+    pub(super) original: String,
+    pub(super) flags: Vec<String>,
+    pub(super) runs: bool,
+    /// Whether it and the cluster's servers reach each other.
+    pub(super) is_connected: bool,
+}
 
 pub(crate) struct Site {
     /// A tmpfs that only this run sees.
@@ -46,8 +59,8 @@ impl Site {
         let source = format!("/proc/{}/fd/{}", std::process::id(), programs.as_raw_fd());
         run_tool(Command::new("mount").args(["--no-canonicalize", "--bind", &source]).arg(root.join("bin")))?;
         let mut site = Self {
-            // One more host for an added server.
-            network: Network::create(shape.servers() + 1 + SPARE_HOSTS)?,
+            // One more host for an added server, and one for the spare.
+            network: Network::create(shape.servers() + 2 + UNUSED_HOSTS)?,
             backup_volume: None,
             access: Access::default(),
             shape: shape.clone(),
@@ -89,6 +102,29 @@ impl Site {
                 grant(&self.root.join(file));
             }
         }
+        self.create_server(name, logs)
+    }
+
+    pub(super) const fn spare_host(&self) -> usize {
+        self.shape.servers() + 1 + UNUSED_HOSTS
+    }
+
+    /// Sets up the spare with the credentials of the server `original`. It takes no scheduled backups.
+    pub(super) fn provision_spare(&self, name: String, original: &str, logs: &Path) -> io::Result<Server> {
+        let server = self.create_server(name, logs)?;
+        server.configure(&self.security)?;
+        if self.shape.tls {
+            for file in ["ca.pem", "ca-key.pem"] {
+                fs::copy(self.root.join(file), server.control.join(file))?;
+            }
+            let subject = format!("{original}={}", Network::address(self.spare_host()));
+            self.cli(&["tls", "init", "--dir", &server.control.to_string_lossy(), &subject])?;
+            grant(&server.control);
+        }
+        Ok(server)
+    }
+
+    fn create_server(&self, name: String, logs: &Path) -> io::Result<Server> {
         // The size in docs/operations/sizing.md. The small keys add up to 2 MB.
         Server::create(&self.root, logs, name, (self.shape.state_mb + 2) * 4_250_000 + 600_000_000)
     }
@@ -110,15 +146,9 @@ impl Site {
         text
     }
 
-    pub(super) fn server_command(
-        &self,
-        index: usize,
-        host: impl Fn(usize) -> usize,
-        server: &Server,
-    ) -> Command {
-        let (shape, name) = (&self.shape, &server.name);
-        let mut command = unprivileged(&self.network.namespace(host(index)));
-        match (shape.program, server.release) {
+    fn base_command(&self, host: usize, name: &str, server: &Server) -> Command {
+        let mut command = unprivileged(&self.network.namespace(host));
+        match (self.shape.program, server.release) {
             (Program::Agent, Release::Current) => command.args(["bin/autopilot", "agent"]),
             (Program::Agent, Release::Previous) => command.args(["bin/previous", "agent"]),
             (Program::Typed, _) => command.arg("bin/application"),
@@ -126,9 +156,29 @@ impl Site {
             (Program::Library, _) => command.args(["bin/library", "serve"]),
         };
         command.current_dir(&self.root);
-        command.args(["--node-name", name, "--bind", &Network::address(host(index)).to_string()]);
+        command.args(["--node-name", name, "--bind", &Network::address(host).to_string()]);
         command.arg("--data-dir").arg(server.data());
-        command.args((0..shape.servers()).map(|peer| format!("--join={}", Network::address(host(peer)))));
+        command
+    }
+
+    pub(super) fn spare_command(&self, spare: &Spare) -> Command {
+        let Spare { server, original, flags, .. } = spare;
+        let mut command = self.base_command(self.spare_host(), original, server);
+        command.arg("--config").arg(server.control.join("agent.toml")).args(flags);
+        self.add_tls_flags(&mut command, original, &server.control);
+        command
+    }
+
+    pub(super) fn server_command(
+        &self,
+        index: usize,
+        host: usize,
+        join_flags: &[String],
+        server: &Server,
+    ) -> Command {
+        let (shape, name) = (&self.shape, &server.name);
+        let mut command = self.base_command(host, name, server);
+        command.args(join_flags);
         command.args(server.bootstraps.then(|| format!("--bootstrap-expect={}", shape.voters)));
         if shape.program == Program::Library {
             self.add_library_flags(&mut command);
@@ -159,9 +209,14 @@ impl Site {
         command.args(
             (shape.policy == Policy::ReadReplicas && index >= shape.voters).then_some("--read-replica"),
         );
-        if shape.tls {
+        self.add_tls_flags(command, name, &self.root);
+    }
+
+    fn add_tls_flags(&self, command: &mut Command, name: &str, dir: &Path) {
+        if self.shape.tls {
+            let dir = dir.display();
             command.args(["--node-id", name, "--tls-ca=ca.pem"]);
-            command.args([format!("--tls-cert={name}.pem"), format!("--tls-key={name}-key.pem")]);
+            command.args([format!("--tls-cert={dir}/{name}.pem"), format!("--tls-key={dir}/{name}-key.pem")]);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Error, Result};
@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::roles::Roles;
 use super::server::{Server, grant};
-use super::site::{SPARE_HOSTS, Site};
+use super::site::{SPARE, Site, Spare, UNUSED_HOSTS};
 use super::truth::{Fault, Integrity, ServerTruth, Truth};
 use crate::journal::{Journal, Seconds};
 use crate::label::label;
@@ -28,9 +28,10 @@ pub(crate) struct Cluster {
     pub(crate) roles: Roles,
     pub(crate) truth: Truth,
     pub(crate) faults: Vec<Fault>,
+    spare: Option<Spare>,
     replacements: u32,
     /// The hosts of the network that no server uses, the longest unused first.
-    spare_hosts: VecDeque<usize>,
+    unused_hosts: VecDeque<usize>,
 }
 
 impl Cluster {
@@ -41,6 +42,7 @@ impl Cluster {
         let first = site.provision(0, "n1".to_owned(), journal.dir())?;
         let workload =
             Workload::new(Arc::clone(&journal), shape.clone(), &site.access).map_err(Error::msg)?;
+        workload.moved.lock().insert(SPARE, site.spare_host());
         let mut cluster = Self {
             shape: shape.clone(),
             journal,
@@ -50,8 +52,9 @@ impl Cluster {
             roles: Roles::default(),
             truth: Truth::default(),
             faults: Vec::new(),
+            spare: None,
             replacements: 0,
-            spare_hosts: (shape.servers() + 1..).take(SPARE_HOSTS).collect(),
+            unused_hosts: (shape.servers() + 1..).take(UNUSED_HOSTS).collect(),
         };
         cluster.push(first)?;
         (1..shape.voters).try_for_each(|_| cluster.add())?;
@@ -91,10 +94,41 @@ impl Cluster {
     /// Destroys a server, and sets up an empty one in its zone.
     pub(crate) fn replace_at(&mut self, address: Address, index: usize) -> Result<()> {
         if address == Address::New {
-            self.spare_hosts.push_back(self.workload.host(index));
-            self.workload.moved.lock().insert(index, self.spare_hosts.pop_front().expect("a spare host"));
+            self.unused_hosts.push_back(self.workload.host(index));
+            self.workload.moved.lock().insert(index, self.unused_hosts.pop_front().expect("an unused host"));
         }
         self.replace(index)
+    }
+
+    /// Sets up the spare with the name of a server, and returns the path of its data directory.
+    pub(crate) fn provision_spare(&mut self, original: usize, flags: Vec<String>) -> Result<PathBuf> {
+        let (name, original) = (format!("spare-{}", self.journal.micros() / 1000), self.names(&[original]));
+        self.journal.note(format_args!("{name} has the name {original}, and the flags {flags:?}"));
+        let server = self.site.provision_spare(name, &original, self.journal.dir())?;
+        Ok(self
+            .spare
+            .insert(Spare { server, original, flags, runs: false, is_connected: false })
+            .server
+            .data())
+    }
+
+    /// Keeps the spare running, and connects it to the servers or cuts it off.
+    pub(crate) fn run_spare(&mut self, is_connected: bool) -> Result<()> {
+        self.journal.note(if is_connected { "the spare runs, connected" } else { "the spare runs, cut off" });
+        let spare = self.spare.as_mut().expect("the spare is provisioned");
+        (spare.runs, spare.is_connected) = (true, is_connected);
+        self.apply_faults()
+    }
+
+    pub(crate) fn remove_spare(&mut self) -> Result<()> {
+        if let Some(mut spare) = self.spare.take() {
+            spare.server.kill();
+        }
+        self.apply_faults()
+    }
+
+    pub(crate) fn join_flags(&self) -> Vec<String> {
+        (0..self.shape.servers()).map(|peer| format!("--join={}", self.workload.address(peer))).collect()
     }
 
     pub(crate) fn now(&self) -> Seconds {
@@ -105,8 +139,13 @@ impl Cluster {
         (0..self.servers.len()).collect()
     }
 
+    pub(crate) fn others(&self, servers: &[usize]) -> Vec<usize> {
+        self.all().into_iter().filter(|server| !servers.contains(server)).collect()
+    }
+
     pub(crate) fn names(&self, servers: &[usize]) -> String {
-        Vec::from_iter(servers.iter().map(|server| &*self.servers[*server].name)).join(" ")
+        let name = |server: &usize| if *server == SPARE { "the spare" } else { &*self.servers[*server].name };
+        Vec::from_iter(servers.iter().map(name)).join(" ")
     }
 
     /// Returns since when a server has not acknowledged a write.
@@ -220,7 +259,12 @@ impl Cluster {
     fn apply_faults(&mut self) -> Result<()> {
         self.truth.changed = self.now();
         let host = |server| self.workload.host(server);
-        let rules = self.rules().into_iter().map(|it| Rule { from: host(it.from), to: host(it.to), ..it });
+        let mut rules = self.rules();
+        if self.spare.as_ref().is_some_and(|spare| !spare.is_connected) {
+            let links = self.all().into_iter().flat_map(|server| [(server, SPARE), (SPARE, server)]);
+            rules.extend(links.map(|(from, to)| Rule { from, to, port: None, effect: Effect::DropAll }));
+        }
+        let rules = rules.into_iter().map(|it| Rule { from: host(it.from), to: host(it.to), ..it });
         self.site.network.set_rules(rules);
         for (index, server) in self.servers.iter().enumerate() {
             let mut syscalls =
@@ -273,8 +317,12 @@ impl Cluster {
             }
             if self.servers[index].is_due(now) && !self.has(index, |fault| fault.action.keeps_down()) {
                 *self.workload.records.lock().starts.entry(index).or_default() += 1;
-                let command =
-                    self.site.server_command(index, |it| self.workload.host(it), &self.servers[index]);
+                let command = self.site.server_command(
+                    index,
+                    self.workload.host(index),
+                    &self.join_flags(),
+                    &self.servers[index],
+                );
                 self.servers[index].start(command, now)?;
             }
             let [paused, little_cpu, few_files] =
@@ -285,6 +333,13 @@ impl Cluster {
             // A server raises its own limit when it starts.
             let has_started = now > self.servers[index].started + 1.0;
             self.servers[index].set_few_files(few_files && has_started);
+        }
+        if let Some(spare) = self.spare.as_mut().filter(|spare| spare.runs) {
+            spare.server.reap(now, 0.0);
+            if spare.server.is_due(now) {
+                let command = self.site.spare_command(spare);
+                spare.server.start(command, now)?;
+            }
         }
         self.update_roles();
         self.update_truth();

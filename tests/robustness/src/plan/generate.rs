@@ -1,7 +1,8 @@
 //! Draws a plan from a seed.
 //!
 //! Most plans begin with routines, which are what a cluster sees every week. For the remaining steps, as in swarm
-//! testing, each plan uses only a few classes of faults, so that those meet each other often.
+//! testing, each plan uses only a few classes of faults, so that those meet each other often. In a few plans, a
+//! fork comes between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use rand::{RngExt, SeedableRng};
 use super::Plan;
 use super::shape::{Age, BackupVolume, Policy, Program, Release, Shape};
 use super::step::{
-    Absence, Action, Address, ApplyFault, BackupFault, Command, Damage, Departure, DiskFault, Links, Load,
-    MachineChange, Manner, Moment, ProcessFault, Routine, Step, Target, Unit,
+    Absence, Action, Address, ApplyFault, BackupFault, Command, Damage, Departure, DiskFault, Fork, Keep,
+    Links, Load, MachineChange, Manner, Moment, ProcessFault, Purpose, Routine, Step, Target, Unit,
 };
 use crate::label::{matches, prefix};
 
@@ -132,11 +133,18 @@ impl Generator {
         };
         let mut actions = self.actions.clone();
         actions.retain(|action| action.applies_to(&cluster));
+        let (forks, mut actions): (Vec<_>, Vec<_>) =
+            actions.into_iter().partition(|it| matches!(it, Action::Fork(_)));
         if cluster.program == Program::Library {
             // Without gossip, a server's return depends on autopilot alone, so absences count twice.
             actions.extend(actions.clone().into_iter().filter(|it| matches(&it.label(), "routine/absence")));
         }
         let mut steps = routines(&actions, random);
+        // The seed itself decides, so that leaving forks out changes no other plan.
+        let is_selected = !self.selection.only.iter().all(|prefix| matches(prefix, "cluster"));
+        if !forks.is_empty() && (matches!(seed % 20, 4 | 5) || is_selected || !actions.iter().any(is_fault)) {
+            steps.extend((0..random.random_range(1..=2)).map(|_| fork(pick(&forks, random), random)));
+        }
         let (mut classes, mut unused) = (Vec::new(), actions.clone());
         unused.retain(|action| is_fault(action) && !is_routine(action));
         let count = weighted(&[(1, 1), (2, 2), (3, 2)], random);
@@ -206,6 +214,18 @@ fn routines(actions: &[Action], random: &mut Random) -> Vec<Step> {
         steps.push(Step { after_s: pick(&[1, 4, 8], random), ..step(pick(&routines, random), on, random) });
     }
     steps
+}
+
+fn fork(action: Action, random: &mut Random) -> Step {
+    use Target::{All, Follower, Followers, Leader, Majority, Minority, Nonvoter, Subset};
+    let targets: &[Target] = match action {
+        Action::Fork(Fork::Rollback(_)) => {
+            &[Leader, Followers, Majority, Majority, All, Subset, Subset, Subset]
+        }
+        Action::Fork(Fork::Recovery(_)) => &[Leader, Follower, Minority, Minority, Nonvoter],
+        _ => &[Leader, Follower, Follower, Nonvoter],
+    };
+    Step { after_s: 1, ..step(action, pick(targets, random), random) }
 }
 
 fn pick<T: Copy>(values: &[T], random: &mut Random) -> T {
@@ -323,6 +343,10 @@ fn all_actions() -> Vec<Action> {
     ] {
         all.extend(std::iter::repeat_n(Action::Routine(routine), weight));
     }
+    all.extend([Purpose::Clone, Purpose::Staging, Purpose::Drill, Purpose::CarelessDrill].map(Fork::Copy).map(Action::Fork));
+    for keep in [Keep::Original, Keep::Targets] {
+        all.extend([Fork::Rollback(keep), Fork::Rollback(keep), Fork::Recovery(keep)].map(Action::Fork));
+    }
     for effect in [Effect::DropAll, Effect::DropLarge, Effect::Delay(100), Effect::Delay(700), Effect::Lose(5), Effect::Lose(30)] {
         for port in [None, None, None, Some(Port::Raft), Some(Port::Gossip), Some(Port::Http)] {
             all.extend([Inbound, Outbound, Both, ToPeer, FromPeer, WithPeer].map(|links| Action::Network(effect, port, links)));
@@ -433,6 +457,16 @@ mod tests {
         ] {
             assert!(percent(labels) >= least, "{} % of the plans have {labels:?}", percent(labels));
         }
+    }
+
+    #[test]
+    fn forks_are_rare_unless_selected_and_change_no_other_plan() {
+        let (all, without) = (generator(&[], &[]).unwrap(), generator(&[], &["fork"]).unwrap());
+        let (forks, others): (Vec<_>, Vec<_>) =
+            all.plans(0).take(100).partition(|(_, plan)| plan.has("fork"));
+        assert!((3..=10).contains(&forks.len()), "{}", forks.len());
+        assert!(others.iter().all(|(seed, plan)| *plan == without.plan(*seed)));
+        assert!(generator(&["fork"], &[]).unwrap().plans(0).take(20).all(|(_, plan)| plan.has("fork")));
     }
 
     #[test]

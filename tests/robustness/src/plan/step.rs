@@ -44,6 +44,8 @@ pub enum Target {
     Majority,
     Zone,
     All,
+    /// Any number of servers, whatever their roles.
+    Subset,
     /// The servers of the previous step.
     Same,
     /// One voter that the previous step spared.
@@ -56,6 +58,7 @@ pub enum Target {
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     Routine(Routine),
+    Fork(Fork),
     Process(ProcessFault),
     Network(Effect, Option<Port>, Links),
     Disk(DiskFault),
@@ -97,6 +100,41 @@ pub enum Routine {
     ScaleIn(Departure),
     /// Keeps a server away for longer than its grace period. It returns with its data.
     Absence(Absence),
+}
+
+/// Gives the cluster's data a second history. The step begins when the earlier ones have ended, and ends when the cluster
+/// is whole again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fork {
+    /// Runs a copy of a server's disk on another machine, and reboots that server.
+    Copy(Purpose),
+    /// Returns volumes to an earlier snapshot. If they are a quorum, they commit before they meet the others.
+    Rollback(Keep),
+    /// Cuts off a minority, and recovers it while the majority commits.
+    Recovery(Keep),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Purpose {
+    /// It starts unchanged.
+    Clone,
+    /// It starts with another cluster name, and no join address.
+    Staging,
+    /// It is detached before it starts, as the runbook says.
+    Drill,
+    /// It is recovered while it is cut off, and then connected.
+    CarelessDrill,
+}
+
+/// The side with which the operator continues, if there are two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Keep {
+    Original,
+    /// The servers that were rolled back or recovered.
+    Targets,
 }
 
 /// Where a replacement starts.
@@ -306,6 +344,8 @@ impl Action {
         match self {
             _ if shape.program == Program::Library && !self.applies_to_library() => false,
             Self::Routine(routine) => routine.applies_to(shape),
+            // Several copies of a large state would take too much memory.
+            Self::Fork(_) => shape.release != Some(Release::Previous) && shape.state_mb < 100,
             Self::Apply(_) => shape.program != Program::Agent,
             Self::Backup(BackupFault::VolumeFull) => {
                 matches!(shape.backups, Some((BackupVolume::Shared, _)))

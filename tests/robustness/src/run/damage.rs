@@ -1,19 +1,17 @@
 //! Damages whatever is found in a data directory, so that a new kind of file is covered without a change here.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Result;
-use live_tests::faults::{files, run_tool};
-use nix::sys::signal::Signal;
+use live_tests::faults::files;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::executor::Executor;
-use crate::cluster::Integrity;
+use crate::cluster::{Integrity, SET_ASIDE, copy};
 use crate::label::label;
 use crate::plan::{Damage, Moment, Step};
 
@@ -35,18 +33,10 @@ fn is_large(path: &Path) -> bool {
     (is_read && block != [0; 4096]) || files::walk(path).iter().any(|path| is_large(path))
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<String> {
-    run_tool(
-        Command::new("cp").args(["--archive", "--sparse=always", "--no-target-directory"]).arg(from).arg(to),
-    )
-}
-
 impl Executor {
     pub(super) fn copy_data(&self) -> Result<()> {
         for server in &self.cluster.servers {
-            server.signal(Signal::SIGSTOP);
-            copy(&server.data(), &server.control.join(OLDER_COPY))?;
-            server.signal(Signal::SIGCONT);
+            server.copy_data(&server.control.join(OLDER_COPY))?;
         }
         Ok(())
     }
@@ -79,8 +69,13 @@ impl Executor {
         let found =
             files::walk(&data).into_iter().filter_map(|path| Some(path.strip_prefix(&data).ok()?.to_owned()));
         let found = found.filter(|path| match damage {
-            // Nothing reads the evidence of earlier repairs.
-            _ if [".damaged-", ".replaced-"].iter().any(|it| path.to_string_lossy().contains(it)) => false,
+            // Nothing reads the evidence of earlier repairs and rejoins.
+            _ if [".damaged-", ".replaced-", SET_ASIDE]
+                .iter()
+                .any(|it| path.to_string_lossy().contains(it)) =>
+            {
+                false
+            }
             Damage::Flip | Damage::Truncate | Damage::ZeroEnd => {
                 data.join(path).metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
             }
@@ -140,7 +135,7 @@ impl Executor {
             Damage::Truncate => files::truncate(&path, offset),
             Damage::ZeroEnd => files::zero_from(&path, offset),
             Damage::Delete => files::delete(&path),
-            Damage::OlderCopy => files::delete(&path).and_then(|()| copy(&older, &path)).map(drop),
+            Damage::OlderCopy => files::delete(&path).and_then(|()| copy(&older, &path)),
             Damage::OtherOwner => chown(&path, Some(0), Some(0))
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o700))),
         };

@@ -49,13 +49,18 @@ impl Executor {
     fn complete_recovery(&mut self) -> Result<bool> {
         if self.cluster.truth.commands.contains(&Command::Recover) {
             self.wait(5.0)?;
-            self.replace_left_behind()?;
         }
-        let survivors = self.cluster.voters_with(Integrity::StateDamaged);
-        if self.cluster.is_majority(survivors.len()) || self.commits_within(DISCOVERY)? {
-            return Ok(true);
+        let left_behind = self.cluster.roles.left_behind();
+        let survivors = |run: &Self, worst| {
+            Vec::from_iter(run.cluster.voters_with(worst).into_iter().filter(|it| !left_behind.contains(it)))
+        };
+        let start = self.journal.now();
+        if self.cluster.is_majority(survivors(self, Integrity::StateDamaged).len())
+            || self.wait_until(DISCOVERY, |run| run.cluster.served(run.cluster.serving()) > start)?
+        {
+            return self.rejoin_left_behind().map(|()| true);
         }
-        let Some(&survivor) = self.cluster.voters_with(Integrity::Intact).first() else {
+        let Some(&survivor) = survivors(self, Integrity::Intact).first() else {
             self.journal.count("state/no-survivor");
             return Ok(false);
         };
@@ -73,16 +78,29 @@ impl Executor {
         let result = self.insist(Some(survivor), RECOVER)?;
         let has_recovered = self.record("recovery", "healing/recovery-refused", result).is_some();
         self.wait(5.0)?;
-        self.replace_left_behind()?;
+        if has_recovered {
+            self.rejoin_left_behind()?;
+        }
         Ok(has_recovered)
     }
 
-    fn replace_left_behind(&mut self) -> Result<()> {
-        if !self.cluster.roles.left_behind().is_empty() {
-            self.journal.count("checked/two-clusters");
-            self.wait(DISCOVERY + 5.0 + latency_allowance(&self.cluster))?;
+    /// Continues with the latest cluster.
+    fn rejoin_left_behind(&mut self) -> Result<()> {
+        if self.cluster.roles.left_behind().is_empty() {
+            return Ok(());
         }
-        self.cluster.roles.left_behind().into_iter().try_for_each(|server| self.cluster.replace(server))
+        self.journal.count("checked/two-clusters");
+        self.wait(DISCOVERY + 5.0 + latency_allowance(&self.cluster))?;
+        // A damaged server may be unable to start without a quorum of its own cluster.
+        let (intact, damaged): (Vec<usize>, Vec<usize>) = self
+            .cluster
+            .roles
+            .left_behind()
+            .iter()
+            .partition(|it| self.cluster.truth.servers[**it].integrity == Integrity::Intact);
+        let kept = self.cluster.roles.leader().unwrap_or_else(|| self.cluster.serving());
+        damaged.into_iter().try_for_each(|server| self.cluster.replace(server))?;
+        self.reunite(kept, &intact)
     }
 
     fn heal(&mut self) -> Result<bool> {

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Result;
+use live_tests::faults::network::{Effect, Rule};
 use nix::sys::signal::Signal;
 
 use super::commands::Commands;
@@ -15,7 +16,7 @@ use crate::checks::{Monitors, healing};
 use crate::cluster::{Cluster, Fault, Forfeit, Integrity};
 use crate::journal::{Journal, Seconds};
 use crate::launcher::STOP;
-use crate::plan::{Action, ProcessFault};
+use crate::plan::{Action, Links, ProcessFault};
 
 pub(super) struct Executor {
     pub(super) cluster: Cluster,
@@ -173,8 +174,28 @@ impl Executor {
         Ok(result)
     }
 
+    /// Runs `body` while these servers are cut off from the others.
+    pub(super) fn partitioned<T>(
+        &mut self,
+        servers: &[usize],
+        body: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let (effect, others) = (Effect::DropAll, self.cluster.others(servers));
+        let links = servers.iter().flat_map(|a| others.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        self.journal.note(format_args!("cutting off {}", self.cluster.names(servers)));
+        self.cluster.begin(Fault {
+            action: Action::Network(effect, None, Links::Both),
+            servers: servers.to_vec(),
+            rules: links.map(|(from, to)| Rule { from, to, port: None, effect }).collect(),
+            until: Seconds::INFINITY,
+        })?;
+        let result = body(self)?;
+        self.end_endless_fault()?;
+        Ok(result)
+    }
+
     /// Ends the latest fault that has no duration.
-    pub(super) fn end_endless_fault(&mut self) -> Result<()> {
+    fn end_endless_fault(&mut self) -> Result<()> {
         let position = self.cluster.faults.iter().rposition(|fault| fault.until.is_infinite());
         self.cluster.end(position.expect("an endless fault has not ended"))
     }

@@ -1,18 +1,16 @@
 //! The routines in which servers come and go without an operator: refreshes, scale-ins and long absences.
 
 use anyhow::{Result, ensure};
-use live_tests::faults::network::{Effect, Rule};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, RngExt};
 
 use super::executor::{Ended, Executor};
-use super::targets;
 use crate::checks::availability::{RECOVERY, latency_allowance};
-use crate::cluster::{Fault, ZONES};
+use crate::cluster::ZONES;
 use crate::journal::Seconds;
 use crate::label::label;
 use crate::plan::{
-    Absence, Action, Address, Command, Departure, DiskFault, Links, MachineChange, Policy, ProcessFault,
+    Absence, Action, Address, Command, Departure, DiskFault, MachineChange, Policy, ProcessFault,
 };
 
 /// Keeps servers from starting once they have exited.
@@ -122,23 +120,7 @@ impl Executor {
             Absence::Reboot => self.during(Action::Disk(DiskFault::PowerCut), &servers, |run| {
                 run.wait_for_removal(&servers, random)
             })?,
-            Absence::Partition => {
-                let (effect, links) =
-                    (Effect::DropAll, targets::links(&self.cluster, &servers, Links::Both, random));
-                let fault = Fault {
-                    action: Action::Network(effect, None, Links::Both),
-                    servers: servers.clone(),
-                    rules: links
-                        .into_iter()
-                        .map(|(from, to)| Rule { from, to, port: None, effect })
-                        .collect(),
-                    until: Seconds::INFINITY,
-                };
-                self.cluster.begin(fault)?;
-                let removed = self.wait_for_removal(&servers, random)?;
-                self.end_endless_fault()?;
-                removed
-            }
+            Absence::Partition => self.partitioned(&servers, |run| run.wait_for_removal(&servers, random))?,
         };
         self.expect_readmission(&removed)
     }

@@ -2,10 +2,12 @@
 //! devices end with it.
 
 mod commands;
+mod copies;
 mod damage;
 mod ending;
 mod executor;
 mod fleet;
+mod forks;
 mod operator;
 mod routines;
 mod setup;

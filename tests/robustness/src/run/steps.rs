@@ -45,6 +45,7 @@ impl Executor {
         }
         match action {
             Action::Routine(routine) => return self.perform_routine(routine, servers[0], random),
+            Action::Fork(fork) => return self.perform_fork(fork, servers, random),
             Action::Network(effect, port, links) => {
                 let pairs = targets::links(&self.cluster, servers, links, random);
                 let names =

@@ -31,6 +31,7 @@ pub(super) fn servers(
         Target::Majority => first(minority + 1, &|it| voters.contains(it)),
         Target::Zone => first(all.len(), &|it| it % ZONES == zone),
         Target::All => all.clone(),
+        Target::Subset => first(random.random_range(1..=all.len()), &|_| true),
         Target::Same => last.to_vec(),
         Target::Other => first(1, &|it| voters.contains(it) && !last.contains(it)),
         Target::Server(number) => first(1, &|it| it + 1 == number),
