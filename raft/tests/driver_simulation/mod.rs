@@ -18,7 +18,7 @@
 mod checker;
 mod clients;
 mod cluster;
-mod repair;
+mod forks;
 mod server;
 
 use std::ops::Range;

@@ -15,9 +15,6 @@ use rand::RngExt;
 use super::Random;
 use super::checker::{Checker, lock};
 
-/// The values from here on are no commands: each stands for one fault in a server's memory.
-pub(crate) const DAMAGE: u64 = 1 << 32;
-
 /// The state machine of one server process: the list of all applied commands.
 #[derive(Clone, Default)]
 pub(crate) struct Values {
@@ -60,11 +57,8 @@ impl StateMachine for Values {
         Ok(())
     }
 
-    /// The lowest bit tells the checks whether the state is damaged.
     fn digest(&self) -> Option<Digester> {
-        let hash = raft::digest::of_snapshot(self.snapshot());
-        let is_damaged = lock(&self.list).iter().any(|value| *value >= DAMAGE);
-        Some(Box::new(move || Ok(hash()? << 1 | u64::from(is_damaged))))
+        Some(raft::digest::of_snapshot(self.snapshot()))
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Defect {
     /// What is expected to detect the defect.
     #[serde(default, rename = "found")]
     pub detection: Detection,
-    /// The violations by which the robustness search is expected to detect it.
+    /// The violations by which the robustness search or the simulation of forks is expected to detect it.
     #[serde(default)]
     pub checks: Vec<String>,
     /// The file to edit, relative to the repository root.
@@ -85,6 +85,7 @@ static RAFT: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects
 static AUTOPILOT: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/autopilot.toml")));
 static POLICIES: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/policies.toml")));
 static PROCESSES: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/processes.toml")));
+static FORKS: LazyLock<Defects> = LazyLock::new(|| parse(include_str!("../defects/forks.toml")));
 
 fn parse(text: &str) -> Defects {
     toml::from_str(text).unwrap_or_else(|error| panic!("tests/simulation/defects: {error}"))
@@ -110,9 +111,14 @@ pub fn in_processes() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     PROCESSES.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
+/// The defects for `raft/tests/driver_simulation/forks`.
+pub fn in_forks() -> impl Iterator<Item = (&'static str, &'static Defect)> {
+    FORKS.iter().map(|(name, defect)| (name.as_str(), defect))
+}
+
 /// All defects. The switch identifies each by its one-based position in this list.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static Defect)> {
-    in_raft().chain(in_autopilot()).chain(in_policies()).chain(in_processes())
+    in_raft().chain(in_autopilot()).chain(in_policies()).chain(in_processes()).chain(in_forks())
 }
 
 /// The number that identifies a defect to the switch; zero for an unknown name.

@@ -133,6 +133,8 @@ pub struct Disk {
     pub snapshots: Vec<Snapshot>,
     /// The last entry of the snapshot that stands in for a checkpoint, if any.
     pub checkpoint: Option<EntryId>,
+    /// The stored fences and conflict.
+    pub fence: raft::fence::Record,
     /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,
     /// When the last pending write completes.
@@ -173,6 +175,7 @@ impl Disk {
             log: self.log.clone(),
             snapshots: self.snapshots.clone(),
             checkpoint: self.checkpoint,
+            fence: self.fence.clone(),
             files: self.files.as_ref().map(Files::image),
             uncertain_writes: self.uncertain_writes.clone(),
             uncertain_snapshots: self.uncertain_snapshots.clone(),
@@ -209,7 +212,7 @@ impl Disk {
         Ok(Some(meta))
     }
 
-    fn retain_snapshot(&mut self, snapshot: Snapshot) {
+    pub(crate) fn retain_snapshot(&mut self, snapshot: Snapshot) {
         let stored = snapshot.meta.last;
         self.snapshots.retain(|existing| existing.meta.last != stored);
         self.snapshots.push(snapshot);

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use simulation::coverage::regions::REGIONS;
-use simulation::defects::Detection;
+use simulation::defects::{self, Detection};
 use simulation::mutant::Mutant;
 use simulation::options::Options;
 use simulation::plant;
@@ -24,7 +24,7 @@ const USAGE: &str = "usage:
   sim replay --seed S [--events E] [--mutant NAME] [MODE] [--quiet]
              [--stop E] [--without PARTS] [--skip FAULTS] [--shrink]
       run one seed and print every event
-  sim mutants [--seeds N] [--start S] [--events E] [--table] [--only CHECKER] [--autopilot | --policies]
+  sim mutants [--seeds N] [--start S] [--events E] [--table] [--only CHECKER] [--autopilot | --policies | --forks]
       plant each known defect and search for a seed that detects it
   sim planted CARGO-ARGUMENTS
       run cargo on a copy of the repository that contains the planted defects
@@ -141,6 +141,7 @@ fn main() -> ExitCode {
     let outcome = match subcommand.as_str() {
         "swarm" => run_swarm(&arguments),
         "replay" => replay(&arguments),
+        "mutants" if arguments.text("--forks").is_some() => fork_mutants(&arguments),
         "mutants" => mutants(&arguments),
         "planted" => plant::cargo(&arguments.0),
         "explore" => explore::run_explore(&arguments),
@@ -316,6 +317,26 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
 fn rerun_in_planted_copy(subcommand: &str, arguments: &Arguments) -> Result<bool, String> {
     let run = ["run", "--release", "-q", "-p", "simulation", "--", subcommand].map(str::to_owned);
     plant::cargo(&[run.to_vec(), arguments.0.clone()].concat())
+}
+
+/// Searches for each defect with the simulation of forks, which is a test of `raft` because it needs the real driver.
+fn fork_mutants(arguments: &Arguments) -> Result<bool, String> {
+    arguments.reject_unknown(&["--forks", "--seeds", "--start"])?;
+    let (start, seeds) = (arguments.number("--start", 0)?, arguments.number("--seeds", 2000)?);
+    let mut finds_all = true;
+    for (name, defect) in defects::in_forks() {
+        let command = format!(
+            "test --quiet --release -p raft --test main --config env.FORK_START='{start}' \
+             --config env.FORK_SEEDS='{seeds}' --config env.DEFECT='{}' --config env.FORK_VIOLATES='{}' \
+             driver_simulation::forks",
+            defects::number(name),
+            defect.checks.concat()
+        );
+        let is_found = plant::cargo(&command.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+        println!("{name}: {}", if is_found { "found" } else { "NOT FOUND" });
+        finds_all &= is_found;
+    }
+    Ok(finds_all)
 }
 
 fn mutants(arguments: &Arguments) -> Result<bool, String> {

@@ -11,7 +11,7 @@ use raft::{EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use crate::clock::Clock;
 use crate::disk::{Disk, LogImage};
 use crate::linearizable::Key;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{Snapshot, StateMachine};
 
 /// A summary of a core's state, captured before or after a step.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +95,21 @@ pub struct PendingRestore {
     pub last: EntryId,
 }
 
+/// An attempt to replace a diverged state.
+#[derive(Clone, Debug)]
+pub struct Rebuild {
+    /// The server whose state is copied.
+    pub source: usize,
+    /// When the current step times out.
+    pub deadline: Time,
+    /// The steps that remain; `None` until a first barrier has shown whether the cluster commits.
+    pub plan: Option<raft::repair::RebuildPlan>,
+    /// The leader's last index before the barrier that is in progress.
+    pub barrier: Option<LogIndex>,
+    /// The state of the source, once it is fetched.
+    pub snapshot: Option<Snapshot>,
+}
+
 /// The contents of a disk that was lost or rolled back. Its acknowledgements may still count towards a quorum.
 #[derive(Clone, Debug)]
 pub struct LostDisk {
@@ -152,6 +167,14 @@ pub struct SimServer {
     pub repair: Option<raft::repair::Repair>,
     /// What that core has stored.
     pub repair_record: raft::repair::Record,
+    /// Whether it refuses commands and reads, and sends no snapshots, because its state has diverged.
+    pub is_quarantined: bool,
+    /// The attempts to repair its data, while that keeps it from starting.
+    pub rejoin: Option<raft::repair::RejoinAttempts>,
+    /// The rebuild in progress.
+    pub rebuild: Option<Rebuild>,
+    /// Whether that rebuild has paused the state machine.
+    pub is_apply_paused: bool,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
     /// Whether a batch is being applied.
@@ -217,6 +240,10 @@ impl SimServer {
             recent_hashes: BTreeMap::new(),
             repair: None,
             repair_record: raft::repair::Record::default(),
+            is_quarantined: false,
+            rejoin: None,
+            rebuild: None,
+            is_apply_paused: false,
             to_apply: VecDeque::new(),
             applying: false,
             apply_stalled_until: Time::ZERO,
@@ -267,7 +294,7 @@ impl SimServer {
         self.generation += 1;
         self.state_machine = StateMachine::default();
         self.recent_hashes.clear();
-        self.repair = None;
+        (self.repair, self.rebuild, self.is_apply_paused) = (None, None, false);
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();
         self.to_apply.clear();

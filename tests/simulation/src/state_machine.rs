@@ -113,16 +113,10 @@ impl StateMachine {
 
     /// Takes a snapshot of the current state.
     #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        let meta = SnapshotMeta {
-            last: self.last_applied,
-            configuration: self.configuration.1.clone(),
-            configuration_index: self.configuration.0,
-            size: 8
-                * (6 + self.values.len()
-                    + 2 * self.registers.iter().count()
-                    + usize::from(self.divergence != 0)) as u64,
-        };
+    pub fn snapshot(&self, mut meta: SnapshotMeta) -> Snapshot {
+        let numbers =
+            6 + self.values.len() + 2 * self.registers.iter().count() + usize::from(self.divergence != 0);
+        meta.size = 8 * numbers as u64;
         Snapshot { meta, state: Arc::new(self.clone()) }
     }
 }

@@ -227,17 +227,18 @@ impl World {
                     if anywhere { up[self.workload.register_random.random_range(0..up.len())] } else { node };
                 self.read(reader);
             }
-            10..=12 => {
-                let (key, began) = (self.workload.random_key(), self.now);
-                self.submit(node, ClientRequest::Barrier { key, began }, |request| Input::Barrier {
-                    request,
-                });
-            }
+            10..=12 => self.barrier(node),
             _ => {
                 let count = 1 + self.workload.random.random_range(0..4) / 3 * 3;
                 self.propose_batch(node, count);
             }
         }
+    }
+
+    /// Sends a read through the log.
+    pub(crate) fn barrier(&mut self, node: usize) {
+        let (key, began) = (self.workload.random_key(), self.now);
+        self.submit(node, ClientRequest::Barrier { key, began }, |request| Input::Barrier { request });
     }
 
     /// Sends a client request to a server. It is delayed if the server is paused, and dropped if the server is down.
@@ -502,6 +503,9 @@ impl World {
 
     fn serve_read(&mut self, node: usize, key: Key, began: Time) {
         let server = &self.servers[node];
+        if server.is_quarantined {
+            return self.record_coverage("reads refused in quarantine");
+        }
         self.workload.last_read.insert(key, server.state_machine.registers.get(key));
         self.checks.linearizable.record_read(node, key, began, &server.state_machine, self.now);
         let (id, restored) = (server.peer.id.as_str(), server.state_machine.last_restore);

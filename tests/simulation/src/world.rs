@@ -17,6 +17,8 @@ mod other_cluster;
 mod overrides;
 mod probing;
 mod processes;
+mod rebuild;
+mod rejoin;
 mod repairs;
 mod replacement;
 mod report;

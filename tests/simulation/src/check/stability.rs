@@ -9,7 +9,7 @@
 
 use std::cmp::Ordering;
 
-use raft::core::{Effect, Entry, Event, Input, RaftCore, ReplyToken, Request, Response, Role};
+use raft::core::{Effect, Entry, Event, Features, Input, RaftCore, ReplyToken, Request, Response, Role};
 use raft::{EntryId, LogIndex, ServerId, Term, Time};
 
 use super::Verdict;
@@ -130,10 +130,13 @@ impl IncomingRequest {
                 let message = || format!("{me} obeys a stale TimeoutNow from {from}, in term {}", after.term);
                 if from_leader { Ok(()) } else { Err(message()) }
             }
-            (Request::Append { term, prev, entries, .. }, Some(Response::Append { success: false, .. }))
-                if *term >= term_before
-                    && prev.index <= self.commit
-                    && !Self::is_on_abandoned_restore(core, *prev, entries) =>
+            (
+                Request::Append { term, prev, entries, .. },
+                Some(Response::Append { success: false, features, .. }),
+            ) if *term >= term_before
+                && !features.contains(Features::UNCONFIRMED)
+                && prev.index <= self.commit
+                && !Self::is_on_abandoned_restore(core, *prev, entries) =>
             {
                 Err(format!("{me} has committed {}, but rejects the entries after {prev}", self.commit))
             }

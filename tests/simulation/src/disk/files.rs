@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::core::{SnapshotMeta, Write};
+use raft::repair::KeptLog;
 use raft::storage::{
     DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, Scrubber,
     SnapshotStore, StorageError, StoredFile, StoredKind,
@@ -165,13 +166,7 @@ impl Files {
     /// If the store fails on a healthy disk.
     pub fn store(&mut self, snapshot: &Snapshot) -> Result<Option<SnapshotMeta>, String> {
         let Some(open) = &self.open else { return Err("a snapshot for a closed store".to_owned()) };
-        let stored = open.snapshots.create(&snapshot.meta).and_then(|mut sink| {
-            let state = snapshot.state.encode();
-            std::io::Write::write_all(&mut sink, &state)
-                .map_err(|error| StorageError::io("write", "a snapshot", error))?;
-            sink.finish()
-        });
-        match stored {
+        match write_snapshot(&open.snapshots, snapshot) {
             Ok(meta) => Ok(Some(meta)),
             Err(_) if self.fault_injected => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -318,6 +313,40 @@ impl Files {
             .map_err(|error| format!("the repair of the log fails: {error}"))
     }
 
+    /// Cuts off the end of the log, which leaves it looking intact. The server must crash before it writes again.
+    ///
+    /// # Errors
+    /// If nothing records how far the log is synced.
+    pub fn shorten_log(&mut self, random: &mut Random) -> std::io::Result<()> {
+        let directory = Path::new(DATA_DIR).join("log");
+        // Only this file reveals the loss, so it must survive the crash.
+        self.fs.open(&directory.join("synced"))?.sync_data()?;
+        self.fs.sync_dir(&directory)?;
+        let last = self.fs.list(&directory)?.into_iter().rfind(|name| name.ends_with(".log"));
+        let path = directory.join(last.ok_or(std::io::ErrorKind::NotFound)?);
+        let mut file = self.fs.open(&path)?;
+        file.set_len(random.random_range(0..=self.fs.file_len(&path)?))?;
+        self.corrupted = true;
+        file.sync_data()
+    }
+
+    /// Describes a stopped server's log; `None` if it is damaged.
+    #[must_use]
+    pub fn kept_log(&self) -> Option<KeptLog> {
+        let mut directory = DataDirectory::open_on(Arc::new(self.fs.image()), DATA_DIR).ok()?;
+        let mut log = directory.log(LogOptions::default()).ok()?;
+        KeptLog::read(&mut log, &directory.snapshots(RETAIN).ok()?).ok()?
+    }
+
+    /// Stores another server's snapshot beside the intact log of a stopped server.
+    ///
+    /// # Errors
+    /// The snapshot cannot be stored.
+    pub fn add_snapshot(&self, snapshot: &Snapshot) -> Result<SnapshotMeta, StorageError> {
+        let directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA_DIR)?;
+        write_snapshot(&directory.snapshots(RETAIN)?.with_clock(|| 1000), snapshot)
+    }
+
     /// Replaces damaged data with another server's snapshot.
     ///
     /// # Errors
@@ -382,6 +411,13 @@ impl Files {
         let length = self.fs.file_len(&path).ok()?;
         (length > 0).then_some((path, length))
     }
+}
+
+fn write_snapshot(snapshots: &FileSnapshots, snapshot: &Snapshot) -> Result<SnapshotMeta, StorageError> {
+    let mut sink = snapshots.create(&snapshot.meta)?;
+    std::io::Write::write_all(&mut sink, &snapshot.state.encode())
+        .map_err(|error| StorageError::io("write", "a snapshot", error))?;
+    sink.finish()
 }
 
 fn read_snapshot(snapshots: &FileSnapshots, last: EntryId) -> Result<Snapshot, StorageError> {

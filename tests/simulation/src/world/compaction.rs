@@ -61,6 +61,7 @@ impl World {
     /// describes that checkpoint and those entries.
     pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
+        prefix.fence = server.disk.fence.clone();
         let applied = server.state_machine.last_applied;
         if self.options.compaction == Compaction::Snapshots
             || server.log.term_at(applied.index) != Some(applied.term)
@@ -70,6 +71,9 @@ impl World {
         prefix.checkpoint = persisted.snapshot.take_if(|meta| server.disk.checkpoint == Some(meta.last));
         let committed = persisted.entries.partition_point(|entry| entry.id.index <= persisted.commit);
         for entry in persisted.entries.drain(..self.compaction_random.random_range(0..=committed)) {
+            if entry.id.term != persisted.base.term || entry.kind != EntryKind::Command {
+                prefix.history.push(entry.clone());
+            }
             (persisted.base, prefix.evicted_bytes) = (entry.id, prefix.evicted_bytes + entry.size());
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 prefix.configurations.push((entry.id.index, configuration.clone()));

@@ -112,6 +112,7 @@ impl World {
             self.terminate_all_but_quorum(&order);
         }
         self.check_fleet_convergence();
+        self.check_replicas_agree(limit * 4);
         if self.failure.is_none() && self.options.seed % 4 == 1 && !self.options.fault_interval.is_zero() {
             self.check_long_absence(&self.shuffled_servers().0);
         }

@@ -25,6 +25,7 @@ impl World {
             );
             return;
         }
+        let snapshot = snapshot.filter(|snapshot| self.core(node).accepts_snapshot(&snapshot.meta));
         let snapshot_last = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
         if let Some(mut snapshot) = snapshot {
             if self.options.mutant == Some(Mutant::SnapshotStale)

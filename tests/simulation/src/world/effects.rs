@@ -118,6 +118,10 @@ impl World {
         let generation = self.servers[node].generation;
         let sent = SendTime { at: self.now, local: self.servers[node].clock.local(self.now) };
         self.checks.quorum_contact.record_request(node, generation, sequence, target, sent);
+        if self.servers[node].is_quarantined && matches!(request, Request::InstallSnapshot { .. }) {
+            self.servers[node].sent.insert(sequence, target);
+            return self.schedule(Duration::ZERO, Event::RequestFailed { node, generation, sequence });
+        }
         let snapshot = self.snapshot_for(node, &request);
         let target_works = self.servers[target].is_up() && !self.left_broken.contains(&target);
         if snapshot.is_some() && target_works {
@@ -148,26 +152,14 @@ impl World {
         if self.options.mutant == Some(Mutant::EntryAltered) && chance_per_mille(&mut self.disk_random, 5) {
             alter(&mut request);
         }
-        if self.hold_requests.as_mut().is_some_and(|hold| hold(node, target, &request)) {
-            let received = Box::new(ReceivedRequest {
-                from: node,
-                generation,
-                sequence,
-                request,
-                expected_peer: Some(expected_peer),
-            });
+        let expected_peer = Some(expected_peer);
+        let received = Box::new(ReceivedRequest { from: node, generation, sequence, request, expected_peer });
+        if self.hold_requests.as_mut().is_some_and(|hold| hold(node, target, &received.request)) {
             self.held.push(Event::Request { node: target, received, snapshot: snapshot.map(Box::new) });
             return;
         }
         for delay in self.network.route(node, target) {
-            let received = Box::new(ReceivedRequest {
-                from: node,
-                generation,
-                sequence,
-                request: request.clone(),
-                expected_peer: Some(expected_peer),
-            });
-            let snapshot = snapshot.clone().map(Box::new);
+            let (received, snapshot) = (received.clone(), snapshot.clone().map(Box::new));
             self.schedule(delay, Event::Request { node: target, received, snapshot });
         }
     }
@@ -315,9 +307,9 @@ impl World {
         self.schedule_apply(node);
     }
 
-    fn schedule_apply(&mut self, node: usize) {
+    pub(super) fn schedule_apply(&mut self, node: usize) {
         let server = &mut self.servers[node];
-        if server.applying || server.restoring > 0 || server.to_apply.is_empty() {
+        if server.applying || server.restoring > 0 || server.is_apply_paused || server.to_apply.is_empty() {
             return;
         }
         (server.applying, server.applying_since) = (true, self.now);
@@ -331,7 +323,7 @@ impl World {
             return;
         }
         self.servers[node].applying = false;
-        if self.servers[node].restoring > 0 {
+        if self.servers[node].restoring > 0 || self.servers[node].is_apply_paused {
             return;
         }
         let batch: Vec<Entry> = self.servers[node].to_apply.drain(..).collect();
@@ -397,19 +389,36 @@ impl World {
     }
 
     fn maybe_snapshot(&mut self, node: usize) {
-        let server = &mut self.servers[node];
-        let stored =
-            server.disk.newest_snapshot().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
+        let server = &self.servers[node];
         let on_demand = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
         let is_checkpoint = server.disk.checkpoint == Some(server.state_machine.last_applied);
         let threshold = if on_demand { u64::from(!is_checkpoint) } else { self.options.snapshot_every };
+        self.snapshot_after(node, threshold);
+    }
+
+    /// Begins a snapshot if at least `threshold` entries were applied since the newest one.
+    pub(super) fn snapshot_after(&mut self, node: usize, threshold: u64) {
+        let server = &self.servers[node];
+        let stored =
+            server.disk.newest_snapshot().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         let due = server.state_machine.last_applied.index.ahead_of(stored) >= threshold;
         let abandoning = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
-        if !due || abandoning || server.snapshotting || server.disk.failed {
+        let is_in_memory = server
+            .core
+            .as_ref()
+            .is_some_and(|core| core.term_at(server.state_machine.last_applied.index).is_some());
+        if !due
+            || !is_in_memory
+            || abandoning
+            || server.snapshotting
+            || server.is_apply_paused
+            || server.disk.failed
+        {
             return;
         }
+        let mut snapshot = self.snapshot_of(node);
+        let server = &mut self.servers[node];
         server.snapshotting = true;
-        let mut snapshot = server.state_machine.snapshot();
         if self.options.mutant == Some(Mutant::SnapshotConfigurationAhead)
             && let Some(core) = &server.core
         {
@@ -420,6 +429,21 @@ impl World {
         server.disk.snapshot_in_progress = Some(snapshot.clone());
         let latency = self.disk_delay() * 3;
         self.schedule(latency, Event::SnapshotDone { node, generation, snapshot: Box::new(snapshot) });
+    }
+
+    /// The applied state of a running server.
+    pub(super) fn snapshot_of(&self, node: usize) -> Snapshot {
+        let state = &self.servers[node].state_machine;
+        state.snapshot(self.snapshot_meta(node, state.last_applied.index))
+    }
+
+    /// In one seed in three, half of the snapshots have no history, like those of earlier releases.
+    pub(super) fn snapshot_meta(&self, node: usize, index: LogIndex) -> SnapshotMeta {
+        let mut meta = self.core(node).snapshot_meta(index);
+        if self.options.seed.is_multiple_of(3) && (index.0 + node as u64).is_multiple_of(2) {
+            meta.configuration = meta.configuration.with_history(None);
+        }
+        meta
     }
 
     pub(super) fn snapshot_done(&mut self, node: usize, generation: u64, snapshot: Snapshot) {

@@ -33,7 +33,7 @@ impl World {
         let id = self.servers[node].peer.id.clone();
         match self.servers[node].disk.start(&mut self.disk_random, &id) {
             Ok(StartOutcome::Recovered) => {}
-            Ok(StartOutcome::Corrupt(_)) if self.options.self_repair => return self.await_rejoin(node),
+            Ok(StartOutcome::Corrupt(_)) if self.options.self_repair => return self.begin_rejoin(node),
             Ok(StartOutcome::Corrupt(error)) => return self.mark_lost(node, &error),
             Err(message) => return self.check("disk", Err(message)),
         }
@@ -43,6 +43,7 @@ impl World {
         config.pre_vote ^= self.options.mixed_pre_vote.contains(&node);
         let server = &mut self.servers[node];
         server.generation += 1;
+        server.is_quarantined = server.repair_record.diverged.is_some();
         server.log = server.disk.log.clone();
         if let Some(snapshot) = server.disk.newest_snapshot() {
             server.state_machine = (*snapshot.state).clone();

@@ -1,13 +1,12 @@
 //! Drives the repair core, and injects damage to files and states. Recovery needs the real driver, so
-//! `raft/tests/driver_simulation/repair` simulates it.
+//! `raft/tests/driver_simulation/forks` simulates it.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
-//! rebuilt while the correct servers are a majority.
+//! rebuilt while the correct servers are a majority, and in the end the replicas agree.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft::core::Input;
 use raft::digest::{Digest, Verdict};
 use raft::repair::{self, Comparison, Effect, MemberCondition, View};
 use raft::storage::Recovered;
@@ -16,14 +15,12 @@ use rand::RngExt;
 
 use super::{Event, World};
 use crate::check::liveness;
-use crate::disk::files::Files;
 use crate::mutant::Mutant;
 use crate::random::{chance_per_mille, hash_number};
+use crate::server::SimServer;
 
 const TICK: Duration = Duration::from_millis(150);
 const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const REBUILD_ATTEMPTS: u32 = 50;
 /// For how many of its latest applied entries a server keeps the state hash, for comparison.
 const HASHES_KEPT: usize = 64;
 
@@ -32,7 +29,7 @@ const HASHES_KEPT: usize = 64;
 pub enum Repair {
     /// Each repair core observes its server. New damage may be injected afterwards.
     Tick,
-    /// A server with damaged data looks for a leader to copy from.
+    /// A server with damaged data looks for another to copy from.
     Rejoin {
         /// The damaged server.
         node: usize,
@@ -41,10 +38,8 @@ pub enum Repair {
     Rebuild {
         /// The diverged server.
         node: usize,
-        /// A server in the majority, whose state is copied.
-        source: usize,
-        /// The attempts that remain.
-        attempts: u32,
+        /// The process that rebuilds.
+        generation: u64,
     },
 }
 
@@ -53,10 +48,6 @@ impl World {
         if self.options.self_repair {
             self.schedule(TICK, Event::Repair(Repair::Tick));
         }
-    }
-
-    pub(super) fn await_rejoin(&mut self, node: usize) {
-        self.schedule(RETRY_PAUSE, Event::Repair(Repair::Rejoin { node }));
     }
 
     pub(super) fn record_state_hash(&mut self, node: usize) {
@@ -82,15 +73,10 @@ impl World {
                 self.start_repairs();
             }
             Repair::Rejoin { node } => self.rejoin(node),
-            Repair::Rebuild { node, source, attempts } => match self.rebuild(node, source) {
-                Err(_) if attempts > 0 => self.schedule(
-                    RETRY_PAUSE,
-                    Event::Repair(Repair::Rebuild { node, source, attempts: attempts - 1 }),
-                ),
-                result => self.drive_repair(node, |repair, effects| {
-                    repair.rebuilt(result.map_err(Into::into), effects);
-                }),
-            },
+            Repair::Rebuild { node, generation } if self.is_same_process(node, generation) => {
+                self.poll_rebuild(node)
+            }
+            Repair::Rebuild { .. } => {}
         }
     }
 
@@ -99,22 +85,28 @@ impl World {
         let running = server.repair.as_ref().zip(server.core.as_ref());
         MemberCondition {
             process: server.generation,
-            is_quarantined: server.repair_record.diverged.is_some(),
+            is_quarantined: server.is_quarantined,
             is_copy: running.is_none_or(|(repair, core)| repair.is_copy(core.restored_index())),
         }
     }
 
-    fn node_of(&self, id: &ServerId) -> Option<usize> {
+    pub(super) fn node_of(&self, id: &ServerId) -> Option<usize> {
         self.servers.iter().position(|server| server.id() == id)
     }
 
     /// Passes an input to a server's repair core, and performs the effects.
-    fn drive_repair(&mut self, node: usize, input: impl FnOnce(&mut repair::Repair, &mut Vec<Effect>)) {
+    pub(super) fn drive_repair(
+        &mut self,
+        node: usize,
+        input: impl FnOnce(&mut repair::Repair, &mut Vec<Effect>),
+    ) {
         let Some(core) = &self.servers[node].core else { return };
         let members =
             (0..self.servers.len()).map(|node| (self.servers[node].id().clone(), self.condition(node)));
         let view = View {
             now: self.now,
+            // Fast enough for the daily limit on rebuilds to expire.
+            unix_ms: self.now.as_nanos() / 25,
             snapshot: core.snapshot().map(|meta| meta.last).unwrap_or_default(),
             restored: core.restored_index(),
             members: (core.role() == Role::Leader).then(|| members.collect()),
@@ -127,23 +119,27 @@ impl World {
         repair.observe(view.clone(), &mut effects);
         input(repair, &mut effects);
         repair.observe(view, &mut effects);
+        let mut verifies = false;
         for effect in effects {
+            self.trace(|| format!("{} repair -> {effect:?}", self.servers[node].id()));
             match effect {
                 Effect::Store(record) => self.servers[node].repair_record = record,
-                Effect::Verify => {
-                    self.verify(node);
-                    self.servers[node].repair.iter_mut().for_each(|repair| repair.verified(true));
-                }
+                Effect::Verify => verifies = true,
                 Effect::Rebuild { source, .. } => {
-                    let Some(source) = self.node_of(&source) else { continue };
-                    self.schedule(
-                        RETRY_PAUSE,
-                        Event::Repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS }),
-                    );
+                    self.begin_rebuild(node, self.node_of(&source).expect("a source is a simulated server"));
                 }
-                // A divergence changes no response here, and the faults move leadership often enough.
-                Effect::Quarantine(_) | Effect::TransferLeadership | Effect::Report(_) => {}
+                Effect::Quarantine(quarantined) => self.servers[node].is_quarantined = quarantined,
+                Effect::TransferLeadership => {
+                    self.record_coverage("transfers by quarantined leaders");
+                    self.transfer_leadership(node, None);
+                }
+                Effect::Report(_) => {}
             }
+        }
+        // This drives the core again, so all earlier effects come first.
+        if verifies {
+            let succeeded = self.verify(node, None).is_some();
+            self.servers[node].repair.iter_mut().for_each(|repair| repair.verified(succeeded));
         }
     }
 
@@ -157,6 +153,7 @@ impl World {
             self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
             0 => self.corrupt_disk(node, TICK),
+            7 => self.shorten_log(node),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
@@ -180,53 +177,39 @@ impl World {
         }
     }
 
-    /// Replaces the corrupt data of a stopped server with a snapshot from the leader, and restarts it.
-    fn rejoin(&mut self, node: usize) {
-        if self.servers[node].is_up()
-            || !self.servers[node].disk.files.as_ref().is_some_and(Files::is_corrupted)
+    fn shorten_log(&mut self, node: usize) {
+        let is_safe = self.can_lose_permanently(&BTreeSet::from([node]));
+        let disk = &mut self.servers[node].disk;
+        let is_idle = disk.queue.is_empty() && disk.snapshot_in_progress.is_none();
+        if let Some(files) = disk.files.as_mut().filter(|_| is_safe && is_idle)
+            && files.shorten_log(&mut self.repairs_random).is_ok()
         {
-            return;
+            self.record_coverage("logs shortened");
+            self.crash(node);
+            self.start(node);
         }
-        // A real server does a linearizable read before it fetches the snapshot, so the leader must be up to date.
-        let is_current = |leader: &usize| {
-            let server = &self.servers[*leader];
-            server
-                .core
-                .as_ref()
-                .is_some_and(|core| core.commit_index() == server.state_machine.last_applied.index)
-                && self
-                    .servers
-                    .iter()
-                    .filter_map(|other| other.core.as_ref())
-                    .all(|core| core.commit_index() <= server.state_machine.last_applied.index)
-        };
-        let Some(leader) = liveness::established_leader(&self.servers).filter(is_current) else {
-            return self.await_rejoin(node);
-        };
-        let (snapshot, suffix) = (
-            self.servers[leader].state_machine.snapshot(),
-            format!("damaged-{}", self.servers[node].lost_disks.len()),
-        );
-        let Some(mut files) = self.servers[node].disk.files.take() else { return };
-        let replaced = files.replace_damaged(&snapshot, &suffix);
-        self.check("repair", replaced.map_err(|error| error.to_string()));
-        self.wipe_disk(node);
-        (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
-        self.record_coverage("damaged servers rejoined");
-        self.start(node);
+    }
+
+    /// The members in a running server's configuration, except those that stay broken.
+    fn working_members(&self, of: usize) -> impl Iterator<Item = &SimServer> {
+        let nodes = self.core(of).configuration().all_servers().filter_map(|member| self.node_of(&member.id));
+        nodes.filter(|node| !self.left_broken.contains(node)).map(|node| &self.servers[node])
+    }
+
+    pub(super) fn has_quarantined_member(&self) -> bool {
+        let leader = liveness::established_leader(&self.servers);
+        let is_member =
+            |id| leader.is_none_or(|leader| self.core(leader).configuration().server(id).is_some());
+        self.servers.iter().any(|server| server.is_quarantined && is_member(server.id()))
     }
 
     /// Compares the servers' digests at the latest entry that the most servers have applied, and delivers the
-    /// verdicts. Some of the digests are lost in transit.
-    fn verify(&mut self, leader: usize) {
-        let Some(members) = self.servers[leader].core.as_ref().map(|core| core.configuration().clone())
-        else {
-            return;
-        };
-        let holders = |id| self.servers.iter().filter(|server| server.recent_hashes.contains_key(id)).count();
-        let Some(at) = self.servers[leader].recent_hashes.keys().max_by_key(|id| holders(id)).copied() else {
-            return;
-        };
+    /// verdicts. Some of the digests are lost in transit. `keep` is the state that an operator declares sound.
+    fn verify(&mut self, leader: usize, keep: Option<&ServerId>) -> Option<Verdict> {
+        let members = self.servers[leader].core.as_ref()?.configuration().clone();
+        let holders =
+            |id| self.working_members(leader).filter(|server| server.recent_hashes.contains_key(id)).count();
+        let at = *self.servers[leader].recent_hashes.keys().max_by_key(|id| holders(id))?;
         let states: BTreeMap<ServerId, (u64, u64)> = self
             .servers
             .iter()
@@ -244,11 +227,9 @@ impl World {
             members.all_servers().filter_map(|server| digest(&server.id)).collect();
         digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
         let own = self.servers[leader].id();
-        let keep = (self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own);
-        let Ok(Comparison { result, verdicts }) = Comparison::new(own, &members, at.index, &digests, keep)
-        else {
-            return;
-        };
+        let trusted = keep.or((self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own));
+        let Comparison { result, verdicts } =
+            Comparison::new(own, &members, at.index, &digests, trusted).ok()?;
         if !matches!(result, Verdict::Agree | Verdict::Incomplete | Verdict::Diverged(_)) {
             self.record_coverage("differences only reported");
         }
@@ -257,36 +238,46 @@ impl World {
         let diverged_are_minority =
             members.voters().filter(|voter| is_diverged(&voter.id)).count() < members.quorum();
         for (id, verdict) in verdicts {
-            if !verdict.sources.is_empty() && is_correct(&id) && diverged_are_minority {
-                return self
-                    .check("repair", Err(format!("{id} is rebuilt although its state at {at} is correct")));
+            if !verdict.sources.is_empty() && is_correct(&id) && diverged_are_minority && keep.is_none() {
+                self.check("repair", Err(format!("{id} is rebuilt although its state at {at} is correct")));
             }
             let (Some(node), digest) = (self.node_of(&id), Some(verdict.digest)) else { continue };
             self.drive_repair(node, |repair, effects| _ = repair.judged(verdict, digest, effects));
         }
+        Some(result)
     }
 
-    /// Replaces a server's state with a snapshot from `source`.
-    fn rebuild(&mut self, node: usize, source: usize) -> Result<(), &'static str> {
-        let (server, snapshot) = (&self.servers[node], self.servers[source].state_machine.snapshot());
-        let core = server.core.as_ref().ok_or("down")?;
-        core.check_replacement(snapshot.meta.last, server.state_machine.last_applied.index)?;
-        let is_busy = server.snapshotting || server.restoring > 0 || server.pending_restore.is_some();
-        if is_busy || server.disk.is_failing() || server.paused_until > self.now {
-            return Err("busy");
-        }
-        match self.servers[node].disk.store_snapshot(snapshot) {
-            Ok(Some(meta)) => {
-                let verdict = self.spec_checker.check_snapshot(node, &meta);
-                self.check("specification", verdict);
-                self.restore(node, &meta);
-                self.step(node, Input::SnapshotTaken { meta: meta.clone() });
-                self.servers[node].core.iter_mut().for_each(|core| core.state_replaced(&meta));
-                self.step(node, Input::Tick);
-                self.record_coverage("diverged states rebuilt");
+    /// Checks that every quarantine ends and the members reach one state. Where no majority decides, the operator keeps
+    /// the leader's.
+    pub(super) fn check_replicas_agree(&mut self, limit: Duration) {
+        let deadline = self.now + limit;
+        while self.options.self_repair && self.failure.is_none() {
+            if let Some(leader) = liveness::established_leader(&self.servers) {
+                let own = &self.servers[leader];
+                let agrees = |server: &SimServer| {
+                    server.is_up()
+                        && !server.is_quarantined
+                        && server.state_machine.divergence == own.state_machine.divergence
+                };
+                if self.working_members(leader).all(agrees) {
+                    return;
+                }
+                let id = own.id().clone();
+                if matches!(self.verify(leader, None), Some(Verdict::NoMajority | Verdict::DifferIncomplete))
+                {
+                    self.verify(leader, Some(&id));
+                }
+                self.barrier(leader);
             }
-            stored => self.check("repair", stored.map(drop)),
+            if self.now > deadline {
+                let state = |it: &SimServer| (it.is_up(), it.is_quarantined, it.state_machine.divergence);
+                let states: Vec<_> = self.servers.iter().map(state).collect();
+                self.check(
+                    "repair",
+                    Err(format!("the replicas do not agree; (up, quarantined, divergence): {states:?}")),
+                );
+            }
+            self.run_until(TICK, |_| false);
         }
-        Ok(())
     }
 }

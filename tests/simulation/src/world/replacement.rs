@@ -36,10 +36,11 @@ impl World {
     }
 
     /// Whether a backup is being restored, a server's new address is not in the configuration yet, a lost server has
-    /// not been replaced yet, or a corrupt disk will be detected at the next start.
+    /// not been replaced yet, a member is quarantined, or a corrupt disk will be detected at the next start.
     fn has_unfinished_repair(&self) -> bool {
         let is_corrupted = |disk: &Disk| disk.files.as_ref().is_some_and(Files::is_corrupted);
         self.is_restoring()
+            || self.has_quarantined_member()
             || self.servers.iter().any(|server| server.moved && !server.permanently_down)
             || self.servers.iter().any(|server| {
                 (server.permanently_down && !server.replaced)

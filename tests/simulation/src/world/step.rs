@@ -2,7 +2,7 @@
 //! and the fault coverage.
 
 use raft::Time;
-use raft::core::{Effect, Input, Role};
+use raft::core::{Effect, Input, Outcome, Refusal, Role};
 
 use super::World;
 use crate::check::{Step, Verdict, memory, stability, stalled_disk};
@@ -24,9 +24,16 @@ impl World {
             return;
         }
         self.trace(|| format!("{} <- {input:?}", self.servers[node].peer.id));
-        let SimServer { core: Some(core), unconfirmed_writes, .. } = &mut self.servers[node] else {
+        let SimServer { core: Some(core), unconfirmed_writes, is_quarantined, .. } = &mut self.servers[node]
+        else {
             return;
         };
+        if let Input::Propose { request, .. } = input
+            && *is_quarantined
+        {
+            let (before, refusal) = (CoreState::of(core), Refusal::NotLeader { leader: None });
+            return self.resolve(node, before, request, Outcome::Refused(refusal));
+        }
         if let Input::Persisted { through } = &input {
             unconfirmed_writes.retain(|(write, _)| write > through);
         }
@@ -56,6 +63,7 @@ impl World {
         let spec_verdict =
             self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
         self.perform_effects(node, before, effects);
+        self.store_fence(node);
         self.snapshot_on_demand(node);
         // With a stale clock reading, a server cannot know how long it has been without contact.
         if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
@@ -65,6 +73,18 @@ impl World {
             }
         }
         self.check("specification", spec_verdict);
+    }
+
+    /// Random faults never fork the history, so only a scripted scenario may cause a fence or a conflict.
+    fn store_fence(&mut self, node: usize) {
+        let SimServer { core: Some(core), disk, peer, .. } = &mut self.servers[node] else { return };
+        if disk.fence != *core.fence_record() {
+            disk.fence = core.fence_record().clone();
+            if !self.options.fault_interval.is_zero() {
+                let message = format!("{} reports a fork although there is none: {:?}", peer.id, disk.fence);
+                self.check("no_fork", Err(message));
+            }
+        }
     }
 
     /// Checks the deadlines that a server must have met when it handles a tick.

@@ -416,6 +416,7 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
     commit(&mut world, leader, 1);
     world.wait_for("the conflict ends", |world| world.core(follower).conflict().is_none());
     world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: own });
+    world.run_for(seconds(1) / 100);
     assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
     world.assert_converges();
 }

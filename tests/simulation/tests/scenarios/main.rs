@@ -24,6 +24,7 @@ mod partial;
 mod policies;
 mod readiness;
 mod reads;
+mod repairs;
 mod replication;
 mod resizing;
 mod restarts;
