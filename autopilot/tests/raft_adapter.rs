@@ -244,7 +244,7 @@ async fn raft_refusals_explain_foreign_and_unreachable_servers() {
     let before = raft.configuration();
     let refused = autopilot.add_server("x", address("x")).await.unwrap_err().to_string();
     let [ours, theirs] = [raft, foreign].map(|it| it.stats().cluster.unwrap().to_string());
-    for expected in [&ours, &theirs, "clear its data directory"] {
+    for expected in [&ours, &theirs, "move its data directory aside"] {
         assert!(refused.contains(expected), "{expected} is not in: {refused}");
     }
     assert_eq!(raft.configuration(), before);

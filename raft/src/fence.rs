@@ -125,13 +125,14 @@ impl Fence {
     /// Adds this fence to those of a server of the cluster `own`, unless one of them outranks it.
     pub(crate) fn merge_into(self, fences: &mut Vec<Self>, own: ClusterId) {
         let rank = |it: &Self| (it.reason, it.continues, it.split.is_some());
-        if !self.involves(own) || self.fenced == self.continues {
+        if self.fenced == self.continues {
             return;
         }
         match fences.iter_mut().find(|it| it.involves(self.fenced) && it.involves(self.continues)) {
+            // The fences of its earlier clusters stay current too, because it may rejoin their other side.
             Some(known) if rank(known) < rank(&self) => *known = self,
-            Some(_) => {}
-            None => fences.push(self),
+            None if self.involves(own) => fences.push(self),
+            _ => {}
         }
         fences.sort_by_key(|it| std::cmp::Reverse((it.fenced == own, it.involves(own), it.reason)));
         fences.truncate(FENCES_MAX);

@@ -329,6 +329,11 @@ fn linked_stores_stay_in_place_through_interrupted_repairs() {
     log.write(&[vote(1, "a"), append(1, 1..=3, 10)]).unwrap();
     drop(log);
 
+    // A copy has a lock file of its own, but the same links.
+    let copy = root.path().join("copy");
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    assert!(matches!(DataDirectory::open(&copy), Err(StorageError::Locked { .. })));
+
     // This fails after the snapshots were replaced, and before the log is.
     std::fs::create_dir(data.join("log/log.first")).unwrap();
     directory.replace_damaged(&meta(30), &mut &b"newer"[..], "first").unwrap_err();

@@ -74,7 +74,10 @@ impl Raft {
 
     /// Discards the log and the state of a server that is [fenced](crate::fence) or has a
     /// [conflict](crate::Metrics::conflict), and continues from a snapshot of the other side, with a new incarnation.
-    /// **Save the old state first**: it may be the only copy. The leader must add the server if it is not a member.
+    /// The leader must add the server if it is not a member.
+    ///
+    /// **Copy its log and snapshots first**: no other server may have them. A snapshot alone is not enough, because after
+    /// a restart the last acknowledged writes may be only in the log.
     ///
     /// # Errors
     /// As [`Raft::recover`]. `state` must fail instead of ending early.

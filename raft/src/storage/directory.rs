@@ -17,7 +17,9 @@ use std::sync::Arc;
 use raft_types::ServerId;
 use serde::{Deserialize, Serialize};
 
-use super::fs::{FileSystem, LockGuard, StdFileSystem, is_store_entry, read_file, replace_file};
+use super::fs::{
+    FileSystem, LockGuard, StdFileSystem, also_lock_directory, is_store_entry, read_file, replace_file,
+};
 use super::{FileLog, FileSnapshots, LogOptions, Scrubber, SnapshotStore, StorageError};
 use crate::core::SnapshotMeta;
 
@@ -65,7 +67,13 @@ impl DataDirectory {
     /// [`StorageError::Locked`] if another process is using it, [`StorageError::Foreign`] if it contains
     /// files but no identity file in a supported format, [`StorageError::Io`] for any I/O error.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
-        Self::open_on(StdFileSystem::shared(), path)
+        let mut directory = Self::open_on(StdFileSystem::shared(), path)?;
+        // A copy of the directory has its own lock file, but shares what its links point to.
+        for link in STORES.map(|name| directory.path.join(name)).into_iter().filter(|it| it.is_symlink()) {
+            let locked = || StorageError::Locked { path: link.display().to_string() };
+            directory.lock = also_lock_directory(directory.lock, &link).ok_or_else(locked)?;
+        }
+        Ok(directory)
     }
 
     /// Like [`DataDirectory::open`], on the given file system.

@@ -346,3 +346,12 @@ struct StdLock {
 }
 
 impl LockGuard for StdLock {}
+
+impl LockGuard for (Arc<dyn LockGuard>, StdLock) {}
+
+/// Extends a lock to a directory, if its file system can lock one. Returns `None` if another process holds it.
+pub(super) fn also_lock_directory(held: Arc<dyn LockGuard>, path: &Path) -> Option<Arc<dyn LockGuard>> {
+    let Ok(directory) = fs::File::open(path) else { return Some(held) };
+    let is_taken = matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock));
+    (!is_taken).then(|| Arc::new((held, StdLock { _file: directory })) as _)
+}

@@ -23,7 +23,7 @@ const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most characters of an error body shown on one line.
-const ERROR_BODY_CHARS_MAX: usize = 300;
+const ERROR_BODY_CHARS_MAX: usize = 1000;
 
 /// Why a request failed.
 ///

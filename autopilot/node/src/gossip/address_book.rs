@@ -160,7 +160,7 @@ impl AddressBook {
     /// Returns whether a server has the id of a current or former member, but another address. It is a clone, or has
     /// moved and the leader has not accepted that yet.
     pub(super) fn is_displaced(&self, server: &Profile) -> bool {
-        self.member_address(&server.id).is_some_and(|address| server.raft != Some(address))
+        self.member_address(&server.id).zip(server.raft).is_some_and(|(known, address)| known != address)
     }
 
     /// Returns whether a server is where it, or one of its name, was as a Raft member.
@@ -315,7 +315,7 @@ mod tests {
             "an entry expires while another peer is alive"
         );
         book.update(later, &[member(2, Liveness::Failed)]);
-        assert_eq!(book.due(later).0, [address_of(2, 8301)]);
+        assert_eq!(book.due(later).0, [address_of(2, 8301), address_of(5, 8301)]);
     }
 
     #[test]

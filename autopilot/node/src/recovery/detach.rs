@@ -15,6 +15,7 @@ use raft::{Checkpoint, Role, Server, ServerId, StateMachine};
 use thiserror::Error;
 
 use crate::control::{Control, ControlCommand, KeptLedger, LedgerVersion};
+use crate::disk::volume;
 use crate::files;
 use crate::gossip::peer_file;
 
@@ -45,6 +46,16 @@ pub enum DetachError {
     /// A recovery is pending. Nothing was changed.
     #[error("it holds {PEERS_FILE}, which requests a recovery; to detach it instead, remove that file")]
     PeersFile,
+    /// A symbolic link leads out of it, perhaps to the original's files. Nothing was changed.
+    #[error(
+        "{} is a symbolic link, so the original may use the same files; make a copy that follows links, as `cp -aL` does",
+        .path.display()
+    )]
+    #[non_exhaustive]
+    Link {
+        /// The link.
+        path: PathBuf,
+    },
     /// At startup, the server turns out to be a member and not a copy. Nothing was changed.
     #[error("this is not a copy: it has a member's address, and {peer} of its cluster responds")]
     #[non_exhaustive]
@@ -73,11 +84,12 @@ impl DetachRequest {
     /// Checks and locks a data directory, and changes nothing.
     ///
     /// # Errors
-    /// The directory is in use, unreadable or without data, or holds `peers.json`.
+    /// The directory is in use, unreadable or without data, or holds `peers.json` or a link to elsewhere.
     pub fn new(data_dir: impl Into<PathBuf>) -> Result<Self, DetachError> {
         let path = data_dir.into();
         let server =
             DataDirectory::owner(&path)?.filter(|_| path.join("log").is_dir()).ok_or(DetachError::NoData)?;
+        refuse_links(&path)?;
         // Opening would create a missing lock file, which the server's user might then be unable to open.
         let lock = path.join("lock").exists().then(|| DataDirectory::open(&path)).transpose()?;
         if path.join(PEERS_FILE).exists() {
@@ -107,6 +119,12 @@ impl DetachRequest {
         File::open(&self.path)?.sync_all()?;
         Ok(path)
     }
+}
+
+fn refuse_links(data_dir: &Path) -> Result<(), DetachError> {
+    let root = fs::canonicalize(data_dir)?;
+    let leads_out = |path: &PathBuf| fs::canonicalize(path).is_ok_and(|target| !target.starts_with(&root));
+    volume::children(data_dir).find(leads_out).map_or(Ok(()), |path| Err(DetachError::Link { path }))
 }
 
 pub(crate) fn is_requested(data_dir: &Path) -> bool {
@@ -166,6 +184,9 @@ mod tests {
         fs::rename(path.join("lock"), path.join(PEERS_FILE)).unwrap();
         assert!(matches!(DetachRequest::new(&path), Err(DetachError::PeersFile)));
         fs::remove_file(path.join(PEERS_FILE)).unwrap();
+        std::os::unix::fs::symlink(parent.path(), path.join("snapshots")).unwrap();
+        assert!(matches!(DetachRequest::new(&path), Err(DetachError::Link { .. })));
+        fs::remove_file(path.join("snapshots")).unwrap();
         for was_requested in [false, true] {
             let request = DetachRequest::new(&path).unwrap();
             assert_eq!(is_requested(&path), was_requested);

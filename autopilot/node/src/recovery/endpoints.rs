@@ -1,5 +1,6 @@
 //! `/v1/operator/raft/recover`: recovers from quorum loss by sending a step to each surviving server.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use raft::repair::plan::{self, Action, Plan, Report};
 use raft::repair::{Failure, PATIENCE_MAX};
-use raft::{EntryId, Relation, RepairError, ServerAddress, ServerId};
+use raft::{EntryId, History, Relation, RepairError, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -49,6 +50,8 @@ pub(crate) struct Recoverer {
     running: Mutex<()>,
     /// Held while this server executes a step.
     stepping: Mutex<()>,
+    /// The history and the last entry that were last set aside, and where.
+    saved: Mutex<Option<((History, EntryId), PathBuf)>>,
 }
 
 /// There is no leader, so the receiving server handles each request.
@@ -87,6 +90,7 @@ impl Recoverer {
         relatives: Arc<Relatives>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            saved: Mutex::default(),
             replica,
             repairer,
             events,
@@ -217,8 +221,20 @@ impl Recoverer {
         ) {
             return Ok(old_state::save(&self.replica).await);
         }
-        let path = set_aside::save(&self.replica).await?;
-        Ok(format!("its old data is in {}", self.relatives.set_aside.lock().insert(path).display()))
+        Ok(format!("its old data is in {}", self.set_data_aside().await?.display()))
+    }
+
+    /// A repeated attempt reuses its copy, because the first may have failed for lack of space.
+    pub(super) async fn set_data_aside(&self) -> Result<PathBuf, Failure> {
+        let mut saved = self.saved.lock().await;
+        let data = (self.replica.raft.side().await?.history, self.replica.raft.current_metrics().last);
+        let path = match saved.take() {
+            Some((same, path)) if same == data && path.exists() => path,
+            _ => set_aside::save(&self.replica).await?,
+        };
+        *saved = Some((data, path.clone()));
+        *self.relatives.set_aside.lock() = Some(path.clone());
+        Ok(path)
     }
 
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.

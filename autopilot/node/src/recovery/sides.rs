@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::endpoints::{RETRY_PAUSE, Recoverer, Step, TIMEOUT, detached, refused};
 use super::meeting::{self, Introduction, Meeting};
 use super::relatives::describe_split;
-use super::{report, set_aside};
+use super::report;
 use crate::peer_client::Peer;
 use crate::repair::download::Download;
 use crate::repair::events::Repair;
@@ -194,6 +194,13 @@ impl Recoverer {
                  `autopilot join`, which reports another cluster, and repeat this",
             )
         })?;
+        if source.gossip.is_some() && has_conflict(&metrics) && source.side.history.last().term < metrics.term
+        {
+            return Err(refused(
+                "the leader has not committed an entry yet; if that lasts, it needs this server's vote: stop the servers that \
+                 have a conflict, run `autopilot operator raft recover` against another, start them, and repeat this",
+            ));
+        }
         let is_copy =
             metrics.fence.as_ref().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved));
         match source.members.server(raft.id()).filter(|it| is_copy && it.address != *raft.address()) {
@@ -210,12 +217,12 @@ impl Recoverer {
         let _running = self.begin()?;
         let (peer, source) = self.rejoin_source().await?;
         let expected = replica.raft.current_metrics().last;
-        let saved = set_aside::save(replica).await;
-        let path = saved.map_err(|error| refused(&format!("its data cannot be set aside: {error}")))?;
+        let saved = self.set_data_aside().await;
+        let path =
+            saved.map_err(|error| refused(&format!("its data cannot be set aside: {}", error.text)))?;
         let mut result = Rejoined::default();
         result.set_aside = path.display().to_string();
         result.cluster = source.members.cluster().map(|id| id.to_string()).unwrap_or_default();
-        *self.relatives.set_aside.lock() = Some(path);
         let download = Download {
             budget: Arc::clone(&replica.budget),
             peers: replica.cluster.peers.clone(),

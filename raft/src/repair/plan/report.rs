@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_types::{ClusterId, Configuration, EntryId, Incarnation, ServerAddress, ServerId};
+use raft_types::{Configuration, EntryId, Incarnation, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::RECOVERY_TERMS;
@@ -45,15 +45,6 @@ impl Response {
 }
 
 impl Report {
-    /// Returns the other server's cluster if it replaces this one's: it is of a later generation, or both were recovered
-    /// separately, both have a leader, and it has the higher id.
-    #[must_use]
-    pub fn yields_to(&self, other: &Self) -> Option<ClusterId> {
-        let (own, theirs) = (self.configuration.cluster()?, other.configuration.cluster()?);
-        let wins_tie = self.leader.is_some() && other.leader.is_some() && theirs > own;
-        ((theirs.generations_after(own)?, wins_tie) > (0, false)).then_some(theirs)
-    }
-
     /// Whether both belong to different clusters with a common ancestor.
     #[must_use]
     pub fn is_relative(&self, other: &Self) -> bool {

@@ -124,14 +124,9 @@ fn sound_survivor_is_preferred_and_removed_ones_take_part() {
 #[test]
 fn separately_recovered_clusters_recognize_each_other() {
     let [low, high] = [1, 2].map(|hash| ClusterId::bootstrapped(7 << 32).successor(hash << 8));
-    let mut interrupted = report('a', "AB", high.0, (3 + RECOVERY_TERMS, 12));
+    let interrupted = report('a', "AB", high.0, (3 + RECOVERY_TERMS, 12));
     let serving = Report { leader: Some("b".into()), ..report('b', "B", low.0, (3 + RECOVERY_TERMS, 10)) };
-    assert!(
-        refusal(&[interrupted.clone(), serving.clone()], &[]).contains("recovered on b without this server")
-    );
-    assert_eq!(serving.yields_to(&interrupted), None);
-    interrupted.leader = Some("a".into());
-    assert_eq!((serving.yields_to(&interrupted), interrupted.yields_to(&serving)), (Some(high), None));
+    assert!(refusal(&[interrupted, serving], &[]).contains("recovered on b without this server"));
 }
 
 #[test]

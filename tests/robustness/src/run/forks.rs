@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, anyhow};
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, RngExt};
 
 use super::executor::{Ended, Executor};
@@ -115,7 +115,13 @@ impl Executor {
             self.partitioned(&intact, diverge)
         }?;
         self.meet(intact[0], servers[0])?;
-        self.choose(keep, &Side { servers: intact, keys }, &fork, random)?;
+        let (mut original, mut fork) = (Side { servers: intact, keys }, fork);
+        if keep == Keep::Original {
+            // The kept server continues alone, so the other intact ones rejoin it too.
+            original.servers.shuffle(random);
+            fork.servers.extend(original.servers.drain(1..));
+        }
+        self.choose(keep, &original, &fork, random)?;
         self.end_fork(start)
     }
 
