@@ -193,24 +193,22 @@ impl Side {
 
     fn decide(&self, other: &Self, contact: Contact) -> Option<Fence> {
         let yielding = self.yielding_to(other)?;
-        let has_moved =
-            |it: &Self, from: &Self| it.history.fork_from(&from.history).is_some_and(|fork| fork.moved);
         if contact.is_at_known_address {
-            // Of two clusters that were recovered separately, the one with the higher id continues.
-            let wins_tie = self.has_leader && other.has_leader && yielding.continues > yielding.fenced;
+            // Of two clusters that were recovered separately, the one with a leader continues, or else the higher id.
+            let wins_tie = other.has_leader
+                && if self.has_leader { yielding.continues > yielding.fenced } else { contact.has_lasted };
             let is_later = (yielding.continues.generations_after(yielding.fenced)?, wins_tie) > (0, false);
             let can_serve =
                 other.fence().is_none_or(|it| it.reason == Reason::Moved && it.involves(yielding.fenced));
             return (is_later && can_serve).then_some(yielding);
         }
-        // If the other cluster was recovered in place, this one may be the copy.
-        if !self.has_leader || !has_moved(other, self) || has_moved(self, other) {
-            return None;
-        }
-        if yielding.is_disproved_by(&self.history) {
+        if self.has_leader && yielding.is_disproved_by(&self.history) {
             return Some(yielding.reversed(Reason::Copy));
         }
-        contact.has_lasted.then(|| yielding.reversed(Reason::Moved))
+        // If the other cluster was recovered in place, this one may be the copy.
+        let has_moved = |it: &Self, from: &Self| it.history.forks_from(&from.history).any(|fork| fork.moved);
+        let is_original = has_moved(other, self) && !has_moved(self, other);
+        (self.has_leader && is_original && contact.has_lasted).then(|| yielding.reversed(Reason::Moved))
     }
 
     /// The fence by which this side would yield; `None` unless the two are relatives.

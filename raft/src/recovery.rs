@@ -392,7 +392,7 @@ pub(crate) fn recovered_meta(
     let first = recovered_entry(history.last())?;
     let cluster_id = recovered_cluster_id(history.cluster(), history.last(), new);
     let servers = || new.servers().iter().filter(|it| server.is_none_or(|id| it.id == *id));
-    let moved = servers().all(|it| old.server(&it.id).is_some_and(|before| before.address != it.address));
+    let moved = servers().all(|it| old.server(&it.id).is_none_or(|before| before.address != it.address));
     history.recover(first, servers().map(|it| (it.id.clone(), incarnation)).collect(), moved);
     Ok(SnapshotMeta::new(history, &new.clone().with_raw_cluster_id(cluster_id), first.index))
 }

@@ -31,10 +31,9 @@ async fn lone_restarted_server_applies_known_commits() {
     cluster.shutdown().await;
     cluster.servers.truncate(1);
     cluster.restart("a").await;
-    // The commit index of the last command arrived after the last write, so it was not persisted.
-    cluster.wait_for("recovery", |server| server.machine.count() >= 19).await;
+    cluster.wait_for("recovery", |server| server.machine.count() == 20).await;
     let expected: Vec<String> = (0..20).map(|n| format!("command {n}")).collect();
-    assert!(expected.starts_with(&cluster.servers[0].commands()));
+    assert_eq!(cluster.servers[0].commands(), expected);
 }
 
 #[tokio::test(start_paused = true)]

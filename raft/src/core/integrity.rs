@@ -110,6 +110,17 @@ impl RaftCore {
         self.integrity.record.conflict
     }
 
+    /// Returns a last write with the commit index, so that the latest entries stay protected across a stop.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn final_write(&mut self) -> Option<super::Write> {
+        if self.storage_failed() || self.commit <= self.writes.commit() {
+            return None;
+        }
+        // A store may skip a write that has nothing but the commit index.
+        self.save_vote(self.hard_state.voted_for.clone());
+        self.writes.flush(self.now, self.log.last().index, self.commit)
+    }
+
     /// Records that the leader has another entry at this index, which matters if it is committed here.
     pub(super) fn record_mismatch(&mut self, index: LogIndex) {
         if index <= self.commit && !self.may_hold_uncommitted_restore() {

@@ -85,6 +85,11 @@ impl Writes {
         }
     }
 
+    #[cfg(feature = "tokio")]
+    pub(super) const fn commit(&self) -> LogIndex {
+        self.commit
+    }
+
     /// Closes the pending write. `last` is the log's last index now, `commit` its commit index.
     pub(super) fn flush(&mut self, now: Time, last: LogIndex, commit: LogIndex) -> Option<Write> {
         let mut write = self.pending.take()?;

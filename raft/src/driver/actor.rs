@@ -536,6 +536,14 @@ impl Actor {
         if let Some(storing) = &self.pending_restore {
             storing.cancel();
         }
+        if self.disk.is_idle()
+            && !self.repair.is_rewriting()
+            && !self.repair.is_recovering
+            && let Some(write) = self.core.final_write()
+        {
+            self.disk.push(write);
+            self.disk.submit();
+        }
         let Self { disk, apply, jobs, reports, pending, waiters, reads, replies, repair, .. } = self;
         // Dropping the replies tells the callers that the server has stopped.
         drop((reports, pending, waiters, reads, replies, repair, disk));

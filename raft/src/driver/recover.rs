@@ -77,7 +77,7 @@ impl Raft {
     /// The leader must add the server if it is not a member.
     ///
     /// **Copy its log and snapshots first**: no other server may have them. A snapshot alone is not enough, because after
-    /// a restart the last acknowledged writes may be only in the log.
+    /// a crash the last acknowledged writes may be only in the log.
     ///
     /// # Errors
     /// As [`Raft::recover`]. `state` must fail instead of ending early.
@@ -94,7 +94,9 @@ impl Raft {
 
 impl Actor {
     pub(super) async fn recover(&mut self, (recovery, reply): (Recovery, RepairReply)) {
+        self.repair.is_recovering = true;
         let result = self.try_recover(recovery).await;
+        self.repair.is_recovering = false;
         self.perform_effects();
         self.publish_now();
         let _ = reply.send(result);

@@ -33,9 +33,9 @@ fn outcome(one: &Side, other: &Side, contact: Contact) -> [Option<Reason>; 2] {
 #[test]
 fn original_continues_with_quorum_and_proof() {
     for acknowledged in [11, History::LEFT.0] {
-        for contact in [KNOWN, Contact::default()] {
+        for (contact, moved) in [(KNOWN, true), (Contact::default(), true), (Contact::default(), false)] {
             assert_eq!(
-                outcome(&original(acknowledged, true), &recovered(true), contact),
+                outcome(&original(acknowledged, true), &recovered(moved), contact),
                 [None, Some(Reason::Copy)]
             );
         }
@@ -80,4 +80,22 @@ fn unrelated_cluster_changes_nothing() {
     let original = original(10, true);
     let stranger = stranger.kept(std::slice::from_ref(&original));
     assert_eq!(outcome(&original, &stranger, Contact::new(true, true)), [None, None]);
+}
+
+#[test]
+fn separate_recovery_with_a_leader_continues_or_else_the_higher_id() {
+    let low = recovered(false);
+    let mut high = Side::new(low.history.clone().in_cluster(Some(ORIGIN.successor(1 << 8))), true);
+    assert_eq!(outcome(&low, &high, KNOWN), [Some(Reason::Recovered), None]);
+    high.has_leader = false;
+    assert_eq!(outcome(&low, &high, KNOWN), [None, None]);
+    assert_eq!(outcome(&low, &high, Contact::new(true, true)), [None, Some(Reason::Recovered)]);
+}
+
+#[test]
+fn move_counts_in_any_recovery_since_the_split() {
+    let mut history = recovered(false).history;
+    history.recover(EntryId::new(200, 12), Vec::new(), true);
+    let copy = Side::new(history.in_cluster(Some(ORIGIN.successor(0).successor(0))), true);
+    assert_eq!(outcome(&original(10, true), &copy, Contact::new(false, true)), [None, Some(Reason::Moved)]);
 }

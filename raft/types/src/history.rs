@@ -39,7 +39,7 @@ pub struct Fork {
     pub last: EntryId,
     /// The servers whose log was kept.
     pub servers: Vec<(ServerId, Incarnation)>,
-    /// Whether they had other addresses than in the parent cluster, as a copy has.
+    /// Whether the parent cluster did not list them at these addresses, as with a copy.
     pub moved: bool,
 }
 
@@ -123,8 +123,13 @@ impl History {
     /// The recovery by which this history left the last cluster that it shares with `other`.
     #[must_use]
     pub fn fork_from(&self, other: &Self) -> Option<&Fork> {
-        let common = self.common_cluster(other)?;
-        self.forks.iter().find(|fork| fork.parent == Some(common))
+        self.forks_from(other).next()
+    }
+
+    /// [That recovery](Self::fork_from), and all later ones.
+    pub fn forks_from(&self, other: &Self) -> impl Iterator<Item = &Fork> + use<'_> {
+        let common = self.common_cluster(other);
+        self.forks.iter().skip_while(move |fork| common.is_none() || fork.parent != common)
     }
 
     /// The first index at which the two differ, or will once the one that is behind commits on its own.

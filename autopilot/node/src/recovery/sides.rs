@@ -107,7 +107,8 @@ impl Recoverer {
         has_quorum.then_some(servers).ok_or_else(|| {
             refused(
                 "this side could not elect a leader; start its other voters, with this release, or, if they are lost, stop \
-                 the other side and run `autopilot operator raft recover` here",
+                 the other side, run `autopilot operator raft recover` here, start the other side without its clients, and \
+                 repeat this",
             )
         })
     }

@@ -35,6 +35,8 @@ pub(in crate::driver) struct Repair {
     pub(in crate::driver) submitted_rewrite: Option<RepairReply>,
     /// A recovery from quorum loss, which runs at the end of this event loop iteration.
     pub(in crate::driver) recovery: Option<Box<(Recovery, RepairReply)>>,
+    /// Stays set if a stop interrupts the recovery. The core may then no longer match the stores.
+    pub(in crate::driver) is_recovering: bool,
 }
 
 impl Repair {
