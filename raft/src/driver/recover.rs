@@ -74,7 +74,8 @@ impl Raft {
 
     /// Discards the log and the state of a server that is [fenced](crate::fence) or has a
     /// [conflict](crate::Metrics::conflict), and continues from a snapshot of the other side, with a new incarnation.
-    /// The leader must add the server if it is not a member.
+    /// The leader must add the server if it is not a member. `expected` is this server's
+    /// [last entry](crate::Metrics::last); `meta` and `state` come from [`Raft::open_snapshot`] on the other side.
     ///
     /// **Copy its log and snapshots first**: no other server may have them. A snapshot alone is not enough, because after
     /// a crash the last acknowledged writes may be only in the log.

@@ -216,8 +216,9 @@ impl LeaderClient {
                 }
                 Leader::Remote(_) | Leader::Unknown => ApiError::NoLeader,
             };
+            let is_fenced = self.raft.current_metrics().fence.is_some();
             // Only the server that first received the request retries, so that waits do not add up.
-            if hops(&call) > 0 || budget.is_exhausted(attempt_started, Instant::now()) {
+            if hops(&call) > 0 || is_fenced || budget.is_exhausted(attempt_started, Instant::now()) {
                 return Err(failure);
             }
             tokio::time::sleep(RETRY_PAUSE).await;

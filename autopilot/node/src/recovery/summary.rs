@@ -40,7 +40,8 @@ fn warnings(
     responses: &BTreeMap<ServerId, Response>,
 ) -> Vec<String> {
     if *resumes {
-        return vec!["The survivors that an earlier recovery did not reach discard their logs.".to_owned()];
+        return vec!["The survivors that an earlier recovery did not reach take its state. Committed writes that it lacks \
+             are set aside on them.".to_owned()];
     }
     let name = |id| plan::name(responses, id);
     let mut warnings = vec![

@@ -132,7 +132,7 @@ async fn repair(replica: &Replica, file: Option<StoredFile>) -> io::Result<Strin
         match damaged {
             // It is of no use to a restart, and a link would keep its space.
             Some(file) if file.kind == StoredKind::Snapshot && !budget.has_room_for_own()? => {
-                remove_snapshot(&file.path)?
+                remove_snapshot(&file.path)?;
             }
             Some(file) => drop(link_all(&file.path, &path)),
             None => {}

@@ -37,7 +37,7 @@ pub(crate) async fn accept_if_forced(mut directory: DataDirectory) -> Result<Dat
         let knows_others = !peer_file::load(&directory.path().join(peer_file::FILE)).is_empty();
         match recovery::accept_short_log(&mut directory, knows_others, rand::random())? {
             recovery::ShortLog::KeepsVote => {
-                tracing::warn!("{FORCE_FILE}: starting without the end of the log")
+                tracing::warn!("{FORCE_FILE}: starting without the end of the log");
             }
             recovery::ShortLog::LosesVote => tracing::warn!(
                 "{FORCE_FILE}: starting without the end of the log; this server votes again once its cluster has a \

@@ -102,7 +102,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         build,
         snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
         restored: metrics.restored_index,
-        superseded: metrics.configuration.cluster().zip(metrics.superseded_by),
+        superseded: metrics.configuration.cluster().zip(metrics.superseded_by).map(record::for_rollback),
         digest_pause: replica.progress.pauses.digest.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };

@@ -106,7 +106,7 @@ impl RaftStart {
         let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
         let mut builder = Raft::builder(self.id.clone(), machine);
         // Release 0.1.2 records its fence only here.
-        if let Some((cluster, successor)) = record::load(&self.config.data_dir).superseded {
+        if let Some((cluster, successor)) = record::earlier_fence(&self.config.data_dir) {
             builder = builder.superseded(cluster, successor);
         }
         Ok(builder

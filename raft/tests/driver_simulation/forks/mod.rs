@@ -59,7 +59,7 @@ fn copies_rollbacks_and_recoveries_cost_no_data() {
     for (seed, result) in run_seeds(seeds, violation) {
         match result {
             Ok(counts) => {
-                counts.into_iter().for_each(|(name, count)| *reached.entry(name).or_default() += count)
+                counts.into_iter().for_each(|(name, count)| *reached.entry(name).or_default() += count);
             }
             Err(invariant) => _ = failed.insert(seed, invariant),
         }

@@ -74,7 +74,7 @@ impl World {
             }
             Repair::Rejoin { node } => self.rejoin(node),
             Repair::Rebuild { node, generation } if self.is_same_process(node, generation) => {
-                self.poll_rebuild(node)
+                self.poll_rebuild(node);
             }
             Repair::Rebuild { .. } => {}
         }
