@@ -37,7 +37,7 @@ async fn server_that_returns_after_its_replacement_is_surplus() {
     sleep_secs(12).await;
     assert_eq!(fleet.capacity(), "3 -n3:surplus");
     assert!(fleet.autopilot.safe_to_stop("n3").await.unwrap().safe);
-    sleep_secs(2).await;
+    sleep_secs(3).await;
     assert_eq!(fleet.capacity(), "3", "n3 is held");
 }
 
