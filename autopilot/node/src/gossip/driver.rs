@@ -88,6 +88,8 @@ impl Driver {
                             drop(self.gossip);
                             let _ = persist_task.await;
                         }
+                        // The caller may bind the port again at once.
+                        drop(self.socket);
                         let _ = done.send(());
                         return;
                     }

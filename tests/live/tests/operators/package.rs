@@ -79,7 +79,9 @@ fn start_as_container(package_dir: &Path, root: &Path) {
 fn package_installs_a_working_server() {
     let dir = TempDir::new().expect("a temporary directory");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../autopilot/agent/package/build");
-    expect_success(&run(Command::new(script).arg(binary()).env("CARGO_TARGET_DIR", dir.path())));
+    // Without a timeout: compressing an unoptimized binary takes minutes on a busy machine.
+    let built = Command::new(script).arg(binary()).env("CARGO_TARGET_DIR", dir.path()).output();
+    expect_success(&built.expect("failed to spawn the process"));
     let root = dir.path().join("root");
     fs::create_dir(&root).expect("a directory");
     let package_dir = dir.path().join("package");
