@@ -99,7 +99,7 @@ pub use self::builder::Builder;
 pub use self::config::Setup;
 pub use self::http::ApiServer;
 pub use self::machine::{
-    CommandIndex, Context, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, TypedState,
+    CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Replicated, TypedState,
 };
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;

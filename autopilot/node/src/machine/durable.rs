@@ -1,12 +1,15 @@
 //! The trait of a typed state that is kept in a database.
 
+use std::error::Error;
+use std::io;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::replicated::Context;
 
 /// The result of a call to the database. An error in a transaction stops this server until it is restarted.
-pub type DatabaseResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+pub type DatabaseResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// A database that is changed by commands. After a restart the server continues from its last commit.
 /// `docs/guides/durable-state.md` is the guide.
@@ -37,8 +40,8 @@ pub trait Durable: Send + Sync + 'static {
         context: &Context,
     ) -> DatabaseResult<Self::Response>;
 
-    /// Updates the checkpoint, and commits durably. The checkpoint is the node's own table of opaque keys and values,
-    /// in which `None` deletes a key.
+    /// Updates the checkpoint, and commits. The checkpoint is the node's own table of opaque keys and values, in which
+    /// `None` deletes a key. The commit must be durable, unless [`sync`](Self::sync) is implemented.
     fn commit(
         &self,
         transaction: Self::Transaction,
@@ -54,7 +57,8 @@ pub trait Durable: Send + Sync + 'static {
     /// Emits all of the state, without the checkpoint. The order does not count in the digest.
     fn export(view: &Self::View, emit: impl FnMut(Self::Row) -> DatabaseResult<()>) -> DatabaseResult<()>;
 
-    /// Replaces all of the state, but not the checkpoint. The rows are in the order of their export.
+    /// Replaces all of the state, but not the checkpoint. The rows are in the order of their export. It has its own
+    /// transaction.
     fn import(
         transaction: &mut Self::Transaction,
         rows: impl Iterator<Item = Self::Row>,
@@ -64,5 +68,72 @@ pub trait Durable: Send + Sync + 'static {
     fn required_format(command: &Self::Command) -> u32 {
         let _ = command;
         0
+    }
+
+    /// Makes all earlier commits durable. No transaction is open meanwhile.
+    ///
+    /// With it, `commit` need not sync, as long as a power cut leaves the database at one of its commits. The node calls
+    /// it a few times a second under load, and keeps the log of all later commands.
+    fn sync(&self) -> DatabaseResult<()> {
+        Ok(())
+    }
+
+    /// Changes the data from the [format](crate::Builder::format) `from` to the higher `context.format`. It must be
+    /// deterministic, and has its own transaction. A new cluster begins at format 0.
+    ///
+    /// It runs on every server where the format comes into force, and on an older backup that is restored. One server
+    /// first runs it as a trial, without a commit. If the data cannot be migrated, return the reason as the inner
+    /// error: the transaction is then dropped, and the old format stays in force.
+    fn migrate(
+        transaction: &mut Self::Transaction,
+        from: u32,
+        context: &Context,
+    ) -> DatabaseResult<Result<(), String>> {
+        let _ = (transaction, from, context);
+        Ok(Ok(()))
+    }
+
+    /// Classifies an error of `open` or of any method. The default is [`FailureKind::of`].
+    fn failure_kind(error: &(dyn Error + 'static)) -> FailureKind {
+        FailureKind::of(error)
+    }
+}
+
+/// What an error of a [`Durable`] database says about the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// It is locked, or the process lacks descriptors or memory. The data is intact.
+    Busy,
+    /// The disk is full. The data is intact.
+    Full,
+    /// Its files are certainly corrupt. The node sets them aside, and rebuilds the database.
+    Damaged,
+    /// Anything else. It counts as damage only if reads keep failing, while a peer's succeed.
+    Other,
+}
+
+impl FailureKind {
+    /// Recognizes `Busy` and `Full` in an error or its sources, by the messages of the system and of common databases.
+    #[must_use]
+    pub fn of(error: &(dyn Error + 'static)) -> Self {
+        const BUSY: [&str; 7] = [
+            "locked",
+            "busy",
+            "temporarily unavailable",
+            "too many open files",
+            "unable to open",
+            "out of memory",
+            "cannot allocate memory",
+        ];
+        const FULL: [&str; 3] = ["no space left", "disk is full", "quota exceeded"];
+        let text = error.to_string().to_lowercase();
+        match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Self::Full,
+            Some(io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy) => Self::Busy,
+            _ if FULL.iter().any(|words| text.contains(words)) => Self::Full,
+            _ if BUSY.iter().any(|words| text.contains(words)) => Self::Busy,
+            _ => error.source().map_or(Self::Other, Self::of),
+        }
     }
 }

@@ -20,7 +20,7 @@ mod replicated;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-pub use durable::{DatabaseResult, Durable};
+pub use durable::{DatabaseResult, Durable, FailureKind};
 pub use on_disk::OnDisk;
 pub use replicated::{CommandIndex, Context, Replicated};
 pub use store::TypedState;
