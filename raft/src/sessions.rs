@@ -331,6 +331,11 @@ impl<S: StateMachine> SessionStateMachine<S> {
         self.table.sessions.len()
     }
 
+    /// Returns the wrapped state machine.
+    pub const fn get_mut(&mut self) -> &mut S {
+        &mut self.inner
+    }
+
     /// Applies the collected commands and caches their responses.
     fn flush(&mut self, batch: &mut CommandBatch, responses: &mut [Bytes]) -> io::Result<()> {
         if batch.commands.is_empty() {

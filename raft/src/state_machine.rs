@@ -64,7 +64,8 @@ pub trait StateMachine: Send + 'static {
         Ok(None)
     }
 
-    /// Atomically and durably stores the checkpoint together with all changes since the previous one.
+    /// Atomically stores the checkpoint together with all changes since the previous one. It must be durable, unless
+    /// [`Checkpoint::may_skip_sync`] is set.
     ///
     /// Only durable state machines receive this call: after `try_apply` and before clients get the responses,
     /// before `snapshot`, and both before and after `restore`. The checkpoint before a restore is at index 0, so
@@ -94,7 +95,8 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state by a snapshot's.
     ///
     /// # Errors
-    /// Any failure that leaves the state unusable. The server stops participating.
+    /// Any failure that leaves the state unusable. The server stops participating. A running server instead tries
+    /// again if a durable state machine fails with [`io::ErrorKind::StorageFull`].
     fn restore(&mut self, state: &mut dyn io::Read) -> io::Result<()>;
 
     /// Captures the current state and returns a function that hashes it later, so that [replicas can be
@@ -209,7 +211,7 @@ pub type Digester = Box<dyn FnOnce() -> io::Result<u64> + Send>;
 
 /// The position in the log of a durable state machine, committed in one transaction with its state. The log can be
 /// compacted up to a checkpoint without a snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 #[non_exhaustive]
 pub struct Checkpoint {
     /// The last entry that the state includes.
@@ -217,12 +219,21 @@ pub struct Checkpoint {
     /// Opaque records of wrappers such as [`sessions`](crate::sessions), to be kept in a table of their own.
     /// A commit carries only the changes, with `None` for a deletion.
     pub records: BTreeMap<Bytes, Option<Bytes>>,
+    /// Whether a power cut may undo this commit, as long as it leaves a whole earlier one. The log is compacted only
+    /// up to a commit without this flag. The flag is neither stored nor compared.
+    pub may_skip_sync: bool,
+}
+
+impl PartialEq for Checkpoint {
+    fn eq(&self, other: &Self) -> bool {
+        self.applied == other.applied && self.records == other.records
+    }
 }
 
 impl Checkpoint {
     /// Creates a checkpoint without records.
     #[must_use]
     pub const fn new(applied: EntryId) -> Self {
-        Self { applied, records: BTreeMap::new() }
+        Self { applied, records: BTreeMap::new(), may_skip_sync: false }
     }
 }

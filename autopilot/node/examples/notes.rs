@@ -8,15 +8,17 @@ use std::process::ExitCode;
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
 use autopilot_node::axum::extract::{Path, State};
 use autopilot_node::axum::{Router, routing::get};
-use autopilot_node::{Context, DatabaseResult, Durable, Error, Node, OnDisk};
+use autopilot_node::{Context, DatabaseResult, Durable, Error, FailureKind, Node, OnDisk};
 use redb::{
-    Database, DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
-    WriteTransaction,
+    Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageError,
+    TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 
 const NOTES: TableDefinition<'_, &str, &str> = TableDefinition::new("notes");
 const CHECKPOINT: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft-records");
+/// The default is 1 GiB.
+const CACHE_BYTES: usize = 64 << 20;
 
 pub(crate) struct Notes(Database);
 
@@ -29,8 +31,9 @@ impl Notes {
     /// Sets a damaged database aside. The node then fills the new one from its log, or from its peers.
     pub(crate) fn open(data_dir: &std::path::Path) -> DatabaseResult<Self> {
         let path = data_dir.join("notes.redb");
+        let create = || Database::builder().set_cache_size(CACHE_BYTES).create(&path);
         // redb panics on some damaged pages.
-        let is_damaged = std::panic::catch_unwind(|| match Database::create(&path) {
+        let is_damaged = std::panic::catch_unwind(|| match create() {
             Err(DatabaseError::Storage(StorageError::Io(error))) => {
                 matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
             }
@@ -39,7 +42,7 @@ impl Notes {
         if is_damaged.unwrap_or(true) {
             std::fs::rename(&path, path.with_extension("damaged"))?;
         }
-        let notes = Self(Database::create(path)?);
+        let notes = Self(create()?);
         let transaction = notes.begin()?;
         transaction.open_table(NOTES)?;
         notes.commit(transaction, &[])?;
@@ -61,11 +64,26 @@ impl Durable for Notes {
 
     fn begin(&self) -> DatabaseResult<WriteTransaction> {
         let mut transaction = self.0.begin_write()?;
-        // Otherwise redb reads the whole file after a crash.
-        transaction.set_quick_repair(true);
+        // The log is durable, and the node calls `sync` before it compacts the log.
+        transaction.set_durability(Durability::None)?;
         Ok(transaction)
     }
 
+    fn sync(&self) -> DatabaseResult<()> {
+        let mut transaction = self.0.begin_write()?;
+        // Otherwise redb reads the whole file after a crash.
+        transaction.set_quick_repair(true);
+        Ok(transaction.commit()?)
+    }
+
+    fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
+        match error.downcast_ref() {
+            Some(StorageError::Corrupted(_)) => FailureKind::Damaged,
+            _ => FailureKind::of(error),
+        }
+    }
+
+    /// Each `?` is a local failure, which stops this server. An invalid command would be rejected in the response.
     fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<usize> {
         let Command::Append { key, text } = command;
         let mut notes = transaction.open_table(NOTES)?;
@@ -151,9 +169,9 @@ async fn append(State(node): Server, Path(key): Path<String>, text: String) -> R
 }
 
 async fn read(State(node): Server, Path(key): Path<String>) -> Result<String, Error> {
-    let note = node.read(|view| Notes::get(view, &key)).await?;
-    let note = note.map_err(|error| Error::Unavailable(error.to_string()))?;
-    note.ok_or_else(|| Error::NotFound(format!("there is no note {key:?}")))
+    let not_found = Error::NotFound(format!("there is no note {key:?}"));
+    let note = node.spawn_read(move |view| Notes::get(view, &key)).await?;
+    note.map_err(|error| Error::Unavailable(error.to_string()))?.ok_or(not_found)
 }
 
 fn main() -> ExitCode {

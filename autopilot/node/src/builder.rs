@@ -20,7 +20,9 @@ use crate::config::{AgentConfig, ConfigError, Setup};
 use crate::control::{CONTROL_MARKER, ControlStore};
 use crate::machine::envelope::Envelope;
 use crate::machine::in_memory::MemoryStore;
-use crate::machine::on_disk::DiskStore;
+use crate::machine::migration::Migrate;
+use crate::machine::on_disk::database::Database;
+use crate::machine::on_disk::store::DiskStore;
 use crate::machine::progress::Progress;
 use crate::machine::store::Store;
 use crate::machine::typed::{CommandEncoder, TypedMachine};
@@ -61,15 +63,15 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
-fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
+fn wrap_in_envelope(machine: impl Migrate, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, data_dir } = context;
-    let (envelope, store) =
-        Envelope::new(Box::new(machine), check_snapshot, progress, application.format, data_dir);
+    let (envelope, store) = Envelope::new(machine, check_snapshot, progress, application.format, data_dir);
     Machine {
         machine: Box::new(envelope),
         store: Arc::new(store),
         extensions: Bytes::from_static(CONTROL_MARKER),
         initial_state: None,
+        restore_trial: None,
     }
 }
 
@@ -89,15 +91,22 @@ impl<D: Durable> Node<OnDisk<D>> {
     /// Creates a builder for a state in a database. See [`Node::builder`] for the name.
     ///
     /// `open` gets the data directory once it is locked, and may block. It opens the database there, or creates an
-    /// empty one.
+    /// empty one. It is also called with other directories, for example to try a backup before it is restored.
     pub fn durable_builder(
         name: &str,
         open: impl Fn(&Path) -> DatabaseResult<D> + Send + Sync + 'static,
     ) -> Builder<OnDisk<D>> {
         let mut builder = Builder::typed(name, |data_dir, progress| {
             let cluster = IdentityCopy::load(data_dir).and_then(|copy| copy.cluster);
-            let (store, state) = DiskStore::open(Box::new(open), data_dir, cluster, progress)?;
-            Ok((store, Arc::new(RwLock::new(state))))
+            let database = Arc::new(Database::new(Box::new(open), data_dir, progress));
+            let store = DiskStore::open(Arc::clone(&database), cluster)?;
+            Ok((store, Arc::new(RwLock::new(OnDisk::new(database)))))
+        });
+        let open = builder.open;
+        builder.open = Box::new(|context| {
+            let (machine, state) = open(context)?;
+            let database = Arc::clone(&state.read().database);
+            Ok((Machine { restore_trial: Some(database), ..machine }, state))
         });
         builder.spec.application.is_durable = true;
         builder
@@ -139,6 +148,7 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
     ) -> Builder<Raw<R>> {
         let open = |context: OpenContext<'_>| {
             let (machine, reader) = open(context.data_dir)?;
+            let machine: Box<dyn StateMachine> = Box::new(machine);
             Ok((wrap_in_envelope(machine, context), Arc::new(RwLock::new(Raw(reader)))))
         };
         Builder::new(name, Box::new(open))
@@ -155,6 +165,7 @@ impl<R: ControlStore + Clone> Node<Controlled<R>> {
             store: Arc::new(reader.clone()),
             extensions: Bytes::new(),
             initial_state: None,
+            restore_trial: None,
         };
         let open = |_: OpenContext<'_>| Ok((machine, Arc::new(RwLock::new(Controlled(reader)))));
         Builder { is_controlled: true, ..Builder::new(name, Box::new(open)) }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::cluster_client::ClusterClient;
 use crate::control::ControlCommand;
+use crate::machine::migration::{Attempt, Stage};
 use crate::machine::typed::INITIAL_STATE;
 use crate::replica::Replica;
 use crate::reports::fetch::fetch;
@@ -93,7 +94,15 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
     if format > replica.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
     }
-    upgrade_hint(&fetch_all_reports(&replica.cluster).await, |status| {
+    if replica.control.state().format >= Some(format) {
+        return None;
+    }
+    // A member that does not respond counts with the format that it last advertised.
+    let (cluster, members) = (&replica.cluster, others(&replica.cluster));
+    let reports = fetch_reports(cluster, members.clone()).await.into_iter().zip(members);
+    let reports =
+        reports.filter(|((_, report), (_, id))| report.is_some() || advertised(cluster, id) < format.max(1));
+    upgrade_hint(&reports.map(|(report, _)| report).collect(), |status| {
         status.build.is_some() && status.format >= format
     })
 }
@@ -198,7 +207,9 @@ impl Formats {
         if common_format(replica, &known).is_some_and(|format| is_higher(&format))
             && let Some(format) =
                 common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
+            && self.passes_trial(format).await
             && replica.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
+            && !is_higher(&format)
         {
             tracing::info!("format {format} is in force");
         }
@@ -208,6 +219,39 @@ impl Formats {
         *self.pending_warning.lock() = hint.map(|hint| {
             format!("format {in_force} stays in force until every server supports format {own}: {hint}")
         });
+    }
+
+    /// The members' latest attempts at migrations that are still due.
+    fn attempts(&self) -> impl Iterator<Item = Attempt> {
+        let Replica { cluster, progress, .. } = &*self.replica;
+        let others = cluster.reports.select(|it| it.migration.clone().filter(|_| it.id != cluster.id));
+        others.into_iter().chain(progress.migrations.latest()).filter(|it| it.format > progress.format())
+    }
+
+    /// Whether a trial of the migration to this format has passed. Runs one here, unless a member has a recent result.
+    async fn passes_trial(&self, format: u32) -> bool {
+        let Replica { application, progress, control, .. } = &*self.replica;
+        if !application.is_durable {
+            return true;
+        }
+        let stage = || self.attempts().filter(|it| it.format == format).map(|it| it.stage).max();
+        if stage() <= Some(Stage::Expired) {
+            *progress.migrations.requested_trial.lock() = Some(format);
+            // After a failure, the next round tries again.
+            let _ = control.propose(&ControlCommand::RaiseFormat(progress.format())).await;
+        }
+        stage() == Some(Stage::Passed)
+    }
+
+    /// Why the data keeps a new format from coming into force.
+    pub(crate) fn rejection(&self) -> Option<String> {
+        let Attempt { format, rejection, .. } = self.attempts().max_by_key(|attempt| attempt.stage)?;
+        Some(format!(
+            "format {} stays in force, because the migration to format {format} was rejected: {}; nothing was changed, \
+             and it is tried again",
+            self.replica.progress.format(),
+            rejection?
+        ))
     }
 
     /// Replicates the first format and the application's initial state, unless the cluster already has a state.

@@ -88,6 +88,7 @@ mod server;
 mod shell;
 #[cfg(test)]
 mod tests;
+mod work;
 
 pub use autopilot_operator as operator;
 pub use autopilot_operator::http::{ApiError as Error, CommandOutcome};
@@ -99,7 +100,8 @@ pub use self::builder::Builder;
 pub use self::config::Setup;
 pub use self::http::ApiServer;
 pub use self::machine::{
-    CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Replicated, TypedState,
+    CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Replicated,
+    TypedState,
 };
 pub use self::node::{Node, RunError};
 pub use self::proposer::COMMAND_BYTES_MAX;

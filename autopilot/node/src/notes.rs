@@ -41,13 +41,16 @@ pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
 /// Some servers do not support the application's new format, so the old one stays in force.
 /// Remedy: upgrade or remove them.
 pub(crate) const FORMAT_PENDING: &str = "format-pending";
-/// A server's state differs from the majority's, so it is quarantined until it is rebuilt.
+/// The data rejects the migration to a new format, so the old one stays in force.
+/// Remedy: correct the data, and the migration is tried again; or deploy a corrected migration.
+pub(crate) const MIGRATION_REJECTED: &str = "migration-rejected";
+/// A server's database is damaged, or its state differs from the majority's, so it is quarantined until it is rebuilt.
 /// Remedy: if it stays quarantined, make `apply` deterministic, or replace the server.
 pub(crate) const STATE_DIVERGED: &str = "state-diverged";
 /// The servers' states differ, and none is rebuilt automatically.
 /// Remedy: run `operator raft verify`, and act on its result.
 pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
-/// A server cannot compute the digest of its state, so it is not compared.
+/// A server cannot compute the digest of its state, or keeps timing out, so it is not compared.
 /// Remedy: fix the reported error.
 pub(crate) const DIGEST_FAILS: &str = "digest-fails";
 /// The leader lacks an entry that a server has committed, so acknowledged writes are missing.

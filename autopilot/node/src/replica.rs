@@ -1,9 +1,11 @@
 //! The local copy of the replicated state: what backups, repairs and proposals work on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use autopilot_operator::http::ApiError;
-use raft::Raft;
+use parking_lot::Mutex;
+use raft::{Raft, ServerId};
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Addresses;
@@ -12,7 +14,9 @@ use crate::cluster_client::ClusterClient;
 use crate::config::AgentConfig;
 use crate::control::Control;
 use crate::disk::budget::Budget;
+use crate::machine::on_disk::trial::RestoreTrial;
 use crate::machine::progress::Progress;
+use crate::work;
 
 pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
 
@@ -23,6 +27,8 @@ pub(crate) struct Replica {
     pub(crate) raft: Raft,
     pub(crate) control: Control,
     pub(crate) progress: Arc<Progress>,
+    /// Set for a [`Durable`](crate::Durable) state.
+    pub(crate) restore_trial: Option<Arc<dyn RestoreTrial>>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) cluster: Arc<ClusterClient>,
     pub(crate) stopping: CancellationToken,
@@ -57,6 +63,25 @@ impl Replica {
             }
             None => "this server has stopped".to_owned(),
         })
+    }
+
+    /// Waits for `result`, and returns `None` once this member has handled no row for `patience`.
+    pub(crate) async fn while_working<T>(
+        &self,
+        member: &ServerId,
+        patience: Duration,
+        result: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (work, last) = (&self.progress.work, Mutex::new(None));
+        let count = || async {
+            if *member == self.cluster.id {
+                return Some(work.status().rows);
+            }
+            let rows = self.cluster.peers.work_of(&self.cluster.peer(member)?).await?.rows;
+            work.add_peer_rows(rows.saturating_sub(last.lock().replace(rows).unwrap_or(rows)));
+            Some(rows)
+        };
+        work::while_advancing(patience, count, result).await
     }
 
     /// Returns the build id, even if it was not needed at startup.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,8 +17,8 @@ use super::queues::Report;
 use super::requests::replies::{Applied, ApplyReply};
 use super::snapshot_worker::{SnapshotJob, SnapshotWorker};
 use crate::core::{Entry, EntryKind, SnapshotMeta};
-use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
+use crate::state_machine::{Checkpoint, StateMachine};
 use crate::storage::{Evicted, SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 
@@ -26,6 +27,9 @@ use crate::telemetry::{self, Saturation};
 /// With several clients, spinning would waste CPU.
 const SPIN_AFTER_ENTRIES: u32 = 8;
 const SPIN_TIMEOUT: Duration = Duration::from_micros(100);
+/// The pauses between attempts at a restore that lacks disk space double, within these limits.
+const RESTORE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(32);
 
 /// The `action` values that mark a [`StorageError`] as a failure of the state machine.
 const RUN: &str = "run";
@@ -275,6 +279,8 @@ impl Apply {
 enum WorkResult {
     /// The entries through this one are applied.
     Entries(LogIndex),
+    /// This snapshot could not be restored yet.
+    NoSpace(SnapshotMeta),
     Other(Report),
 }
 
@@ -304,12 +310,20 @@ async fn serve(
             if is_back_to_back { SPIN_AFTER_ENTRIES.min(back_to_back_entries + 1) } else { 0 };
         saturation.busy();
         jobs.inject_delay(Operation::Apply).await;
-        let result = run(&worker, work);
+        let mut result = run(&worker, work);
+        let mut pause = RESTORE_PAUSE_MIN;
+        while let Ok(WorkResult::NoSpace(meta)) = &result
+            && sleep_unless_stopped(pause, &reports, &jobs).await
+        {
+            result = run(&worker, Work::Restore(meta.clone()));
+            pause = RESTORE_PAUSE_MAX.min(pause * 2);
+        }
         jobs.inject_delay(Operation::Applied).await;
         let failed = result.is_err();
         let report = match result {
             Ok(WorkResult::Entries(through)) if !progress.record(through) => continue,
             Ok(WorkResult::Entries(_)) => Report::Applied,
+            Ok(WorkResult::NoSpace(_)) => break,
             Ok(WorkResult::Other(report)) => report,
             Err(error) => Report::StorageFailed { error },
         };
@@ -317,6 +331,16 @@ async fn serve(
             break;
         }
     }
+}
+
+/// Returns whether the server still runs.
+async fn sleep_unless_stopped(mut pause: Duration, reports: &mpsc::Sender<Report>, jobs: &Jobs) -> bool {
+    const STEP: Duration = Duration::from_millis(100);
+    while !pause.is_zero() && !reports.is_closed() {
+        jobs.sleep(STEP).await;
+        pause = pause.saturating_sub(STEP);
+    }
+    !reports.is_closed()
 }
 
 /// Performs one work item. A failure also fails the remaining replies.
@@ -344,7 +368,7 @@ impl ApplyWorker {
                 self.snapshot_worker.submit(SnapshotJob::Checkpoint { meta, removed_before });
                 WorkResult::Other(Report::SnapshotStarted)
             }
-            Work::Restore(meta) => WorkResult::Other(self.restore(&meta)?),
+            Work::Restore(meta) => self.restore(&meta)?,
             Work::Snapshot(meta) => {
                 let started_at = Instant::now();
                 self.commit(&meta)?;
@@ -400,7 +424,10 @@ impl ApplyWorker {
         let (machine, last) = (&mut *self.state_machine, commands[commands.len() - 1].id);
         let failed = |error| StorageError::io(APPLY, last, error);
         let responses = persistence::apply(machine, commands).map_err(failed)?;
-        self.persistence.commit(machine, last).map_err(failed)?;
+        if self.persistence == Persistence::Checkpointed {
+            let checkpoint = Checkpoint { may_skip_sync: true, ..Checkpoint::new(last) };
+            machine.commit_checkpoint(&checkpoint).map_err(failed)?;
+        }
         let elapsed = since.elapsed();
         metrics::histogram!(telemetry::FSM_APPLY).record(telemetry::millis(elapsed));
         if self.persistence != Persistence::Checkpointed {
@@ -412,9 +439,16 @@ impl ApplyWorker {
         Ok(responses)
     }
 
-    fn restore(&mut self, meta: &SnapshotMeta) -> Result<Report, StorageError> {
+    fn restore(&mut self, meta: &SnapshotMeta) -> Result<WorkResult, StorageError> {
         let since = Instant::now();
         let restored = self.persistence.restore(&mut *self.state_machine, &*self.snapshots, meta);
+        if let Err(RestoreFailure::Machine(error)) = &restored
+            && error.kind() == io::ErrorKind::StorageFull
+            && self.persistence == Persistence::Checkpointed
+        {
+            tracing::warn!(%error, snapshot = %meta.last, "waiting for disk space to restore the snapshot");
+            return Ok(WorkResult::NoSpace(meta.clone()));
+        }
         restored.map_err(|failure| match failure {
             RestoreFailure::Store(error) => error,
             RestoreFailure::Machine(error) => StorageError::io(RESTORE, meta.last, error),
@@ -422,6 +456,6 @@ impl ApplyWorker {
         self.persistence.mark_applied(&*self.snapshots, meta.last);
         self.digests.reset(meta.last.index);
         telemetry::record_restore(since);
-        Ok(Report::Restored { last: meta.last })
+        Ok(WorkResult::Other(Report::Restored { last: meta.last }))
     }
 }

@@ -13,6 +13,8 @@ use super::verdict::Verdict;
 const REBUILDS_MAX: usize = 3;
 /// Periodic digests pause commands for at most one part in this many.
 const TIME_PER_DIGEST_PAUSE: u32 = 500;
+/// They run in the background for at most one part in this many.
+const TIME_PER_DIGEST_SCAN: u32 = 50;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The part of the state that survives a restart.
@@ -51,6 +53,8 @@ pub struct View {
     pub superseded: Option<(ClusterId, ClusterId)>,
     /// How long the last digest kept the state machine from applying commands.
     pub digest_pause: Duration,
+    /// How long it then ran in the background.
+    pub digest_scan: Duration,
     /// The members' reports; `None` unless this server leads.
     pub members: Option<BTreeMap<ServerId, MemberCondition>>,
 }
@@ -61,6 +65,8 @@ pub struct MemberCondition {
     pub process: u64,
     pub is_quarantined: bool,
     pub is_copy: bool,
+    /// Whether it keeps failing to read its state.
+    pub is_unreadable: bool,
 }
 
 /// The driver performs these in order.
@@ -184,7 +190,8 @@ impl Repair {
         };
         // A restart may have been an upgrade. A copy cannot outvote anything until it is confirmed, so that is urgent.
         if previous.members.as_ref() != Some(members) {
-            let fraction = if members.values().any(|member| member.is_copy) { 60 } else { 10 };
+            let is_urgent = members.values().any(|member| member.is_copy || member.is_unreadable);
+            let fraction = if is_urgent { 60 } else { 10 };
             self.verify_at = self.verify_at.min(self.view.now + self.interval / fraction);
         }
         (!self.is_verifying && self.view.now >= self.verify_at).then(|| {
@@ -195,7 +202,10 @@ impl Repair {
 
     pub fn verified(&mut self, succeeded: bool) {
         let delay = match succeeded {
-            true => self.interval.max(self.view.digest_pause.saturating_mul(TIME_PER_DIGEST_PAUSE)),
+            true => self
+                .interval
+                .max(self.view.digest_pause.saturating_mul(TIME_PER_DIGEST_PAUSE))
+                .max(self.view.digest_scan.saturating_mul(TIME_PER_DIGEST_SCAN)),
             false => self.interval / 10,
         };
         (self.is_verifying, self.verify_at) = (false, self.verify_at.min(self.view.now + delay));

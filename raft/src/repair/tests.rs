@@ -31,14 +31,20 @@ fn rebuild_alternates_between_sources_and_waits_longer_for_a_slow_one() {
 }
 
 #[test]
-fn long_digest_pause_stretches_the_interval() {
-    for (pause_ms, interval_s) in [(10, 300), (2000, 1000)] {
+fn long_digest_stretches_the_interval() {
+    for (pause_ms, scan_s, interval_s) in [(10, 1, 300), (2000, 1, 1000), (10, 30, 1500)] {
         let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
         let verifies = |second: &u64| {
             let (now, digest_pause) = (Time::from_millis(second * 1000), Duration::from_millis(pause_ms));
             let mut effects = Vec::new();
             repair.observe(
-                View { now, digest_pause, members: Some(BTreeMap::new()), ..View::default() },
+                View {
+                    now,
+                    digest_pause,
+                    digest_scan: Duration::from_secs(scan_s),
+                    members: Some(BTreeMap::new()),
+                    ..View::default()
+                },
                 &mut effects,
             );
             effects.contains(&Effect::Verify).then(|| repair.verified(true)).is_some()
@@ -101,4 +107,31 @@ fn quarantine_and_release_are_stored_before_they_are_reported() {
         let restarted = Repair::new(VERIFY_INTERVAL, record.clone(), EntryId::default());
         assert_eq!(restarted.quarantine().is_some(), is_diverged);
     }
+}
+
+#[test]
+fn unreadable_members_are_rebuilt_one_at_a_time_and_only_from_a_sound_peer() {
+    let ids = ["a", "b", "c"];
+    let configuration = Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec());
+    // A digit is a state. `x` is unreadable, and `y` is unreadable under another program. b leads.
+    let rebuilt = |states: &str, quarantined: &[&str]| {
+        let (mut digests, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
+        for (id, state) in ids.into_iter().zip(states.chars()) {
+            match state.to_digit(10) {
+                Some(state) => _ = digests.insert(id.into(), Digest::new(0, state.into())),
+                None => _ = unreadable.insert(id.into(), u64::from(state == 'y')),
+            }
+        }
+        let quarantined = quarantined.iter().map(|id| (*id).into()).collect();
+        let comparison = Comparison::new(&"b".into(), &configuration, LogIndex(1), &digests, None).unwrap();
+        let comparison =
+            comparison.with_unreadable(&"b".into(), LogIndex(1), &digests, &unreadable, &quarantined);
+        let verdicts = comparison.verdicts.into_iter().filter(|(_, verdict)| !verdict.sources.is_empty());
+        verdicts.map(|(id, _)| id.to_string()).collect::<String>()
+    };
+    assert_eq!(
+        ["x11", "xx1", "xxx", "y11", "x12"].map(|states| rebuilt(states, &[])),
+        ["a", "b", "", "", ""]
+    );
+    assert_eq!([rebuilt("xx1", &["a"]), rebuilt("xx1", &["c"])], ["a", ""]);
 }

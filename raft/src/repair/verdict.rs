@@ -1,6 +1,6 @@
 //! What the leader concludes from the members' digests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_types::{Configuration, LogIndex, ServerId};
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,11 @@ pub struct Verdict {
     pub digest: u64,
     /// The servers from which to copy the state; empty if the member's own is sound.
     pub sources: Vec<ServerId>,
+}
+
+impl Verdict {
+    /// Stands for the digest of a state that cannot be read.
+    pub const UNREADABLE: u64 = u64::MAX;
 }
 
 #[derive(Clone, Debug)]
@@ -68,5 +73,37 @@ impl Comparison {
             Some((id.clone(), Verdict { index, digest: digest.state, sources }))
         });
         Ok(Self { verdicts: verdicts.collect(), result })
+    }
+
+    /// Adds a verdict on one of the members that keep failing to read their state, each given with its program.
+    ///
+    /// Its state is damaged only if a member with the same program can read its own. A damaged member still serves most
+    /// requests, so it waits while another is quarantined.
+    #[must_use]
+    pub fn with_unreadable(
+        mut self,
+        leader: &ServerId,
+        index: LogIndex,
+        digests: &BTreeMap<ServerId, Digest>,
+        unreadable: &BTreeMap<ServerId, u64>,
+        quarantined: &BTreeSet<ServerId>,
+    ) -> Self {
+        let is_sound = |id: &&ServerId| match self.result {
+            digest::Verdict::Incomplete => true,
+            digest::Verdict::Diverged(_) => false,
+            _ => self.verdicts.contains_key(id),
+        };
+        let mut sources: Vec<ServerId> = digests.keys().filter(is_sound).cloned().collect();
+        sources.sort_by_key(|id| id == leader);
+        let damaged = unreadable.iter().filter(|(id, program)| {
+            quarantined.iter().all(|other| other == *id)
+                && sources.iter().any(|source| digests[source].program == **program)
+        });
+        // The leader goes first, because backups and new members need its state.
+        if let Some(id) = damaged.map(|(id, _)| id.clone()).min_by_key(|id| id != leader) {
+            self.verdicts.insert(id.clone(), Verdict { index, digest: Verdict::UNREADABLE, sources });
+            self.result = digest::Verdict::Diverged(vec![id]);
+        }
+        self
     }
 }

@@ -25,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::pack::Packer;
-use super::{ArchiveError, Meta, archive, unpack};
+use super::{ArchiveError, Meta, archive, database, unpack};
 use crate::application::Application;
-use crate::control::{StagedBackup, StateError};
+use crate::control::{ControlState, StagedBackup, StateError};
 use crate::disk::DiskGuard;
 use crate::files;
 use crate::formats;
@@ -132,26 +132,19 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
-    // Older versions cannot decode a policy.
-    if staged.control.policy.is_some()
-        && let Some(incompatibility) = policy_support::policy_incompatibility(replica)
-    {
-        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {incompatibility}")));
-    }
-    let incompatibility = match staged.control.format {
-        Some(format) => formats::restore_incompatibility(replica, format).await,
-        None => formats::incompatibility(replica, staged.format).await,
-    };
-    if let Some(hint) = incompatibility {
-        return Err(ApiError::Conflict(format!(
-            "nothing was restored: not every server can read this snapshot; {hint}"
-        )));
-    }
-
-    // The prefix and suffix turn the staged file into a complete snapshot that keeps the cluster's own records.
-    let (prefix, suffix) = staged.frame(&replica.control.state()).map_err(write_error)?;
+    check_members(replica, &staged.control, staged.format).await?;
     let actor = call.actor()?;
-    let restored = restore_from_file(&replica.raft, &meta, file, (prefix, suffix)).await?;
+    let (file, control) = match &replica.restore_trial {
+        Some(trial) => {
+            // If that is below the format in force by now, the leader raises it again, which migrates the rows.
+            let (file, format) = database::try_restore(replica, trial, file, staged.format).await?;
+            (file, ControlState { format: Some(format), ..replica.control.state() })
+        }
+        None => (file, replica.control.state()),
+    };
+    // The prefix and suffix turn the staged file into a complete snapshot that keeps the cluster's own records.
+    let frame = staged.frame(&control).map_err(write_error)?;
+    let restored = restore_from_file(&replica.raft, &meta, file, frame).await?;
     replica.budget.backups().inspect(|directory| directory.pin(None));
     let what = if application.is_builtin_kv_store() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
@@ -159,7 +152,30 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         snapshot = %meta.id, index = %restored.index,
         "restored a snapshot, replacing the cluster's {what} and configuration"
     );
+    if application.is_durable {
+        database::wait_for_quorum(replica, restored.index).await?;
+    }
     Ok(Reply::empty())
+}
+
+/// Fails unless every member can read a backup with this control state and format.
+async fn check_members(replica: &Replica, control: &ControlState, format: u32) -> Result<(), ApiError> {
+    // Older versions cannot decode a policy.
+    if control.policy.is_some()
+        && let Some(incompatibility) = policy_support::policy_incompatibility(replica)
+    {
+        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {incompatibility}")));
+    }
+    let incompatibility = match control.format {
+        Some(format) => formats::restore_incompatibility(replica, format).await,
+        None => formats::incompatibility(replica, format).await,
+    };
+    if let Some(hint) = incompatibility {
+        return Err(ApiError::Conflict(format!(
+            "nothing was restored: not every server can read this snapshot; {hint}"
+        )));
+    }
+    Ok(())
 }
 
 /// Restores the state from a file. Raft refuses that temporarily during a membership change.

@@ -6,6 +6,8 @@
 pub(crate) mod archive;
 mod attempt;
 mod command;
+mod convert;
+mod database;
 pub(crate) mod directory;
 pub(crate) mod endpoints;
 mod lineage;
@@ -15,6 +17,7 @@ pub(crate) mod schedule;
 pub(crate) mod status;
 mod unpack;
 
+pub use self::convert::{read_state, write_database};
 pub use self::meta::Meta;
 pub use self::unpack::{ArchiveError, unpack};
 

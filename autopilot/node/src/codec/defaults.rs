@@ -4,12 +4,13 @@
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 
 use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::digest::{Names, mix};
+use super::digest::{Names, digest_with_names, mix, mix_bytes};
 use super::msgpack::{self, Field};
 use super::unchecked;
 
@@ -32,6 +33,14 @@ fn field_id(field: &Field<'_>) -> u64 {
 /// variant names.
 fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
     msgpack::fields(bytes, |key| str::from_utf8(key).is_ok_and(|key| names.contains(key)), visit);
+}
+
+/// Returns a hash for each name in a value, and for each field that its encoding does not flag as a default.
+pub(crate) fn used_fields(value: &impl Serialize, bytes: &[u8]) -> io::Result<Vec<u64>> {
+    let (_, names) = digest_with_names(value).map_err(io::Error::other)?;
+    let mut used: Vec<u64> = names.iter().map(|name| mix_bytes(1, name.as_bytes())).collect();
+    fields(bytes, &names, |field| used.extend((!field.is_default).then(|| field_id(&field))));
+    Ok(used)
 }
 
 impl Defaults {

@@ -26,9 +26,18 @@ fn keeps_order(type_name: &str) -> bool {
     match path.rsplit(':').next().unwrap_or_default() {
         _ if name.starts_with('[') => true,
         "Box" | "Arc" | "Cow" | "Mutex" | "RwLock" => keeps_order(arguments),
-        name => {
-            ["Vec", "VecDeque", "LinkedList", "SmallVec", "ArrayVec", "IndexMap", "IndexSet"].contains(&name)
-        }
+        name => [
+            "Vec",
+            "VecDeque",
+            "LinkedList",
+            "SmallVec",
+            "ArrayVec",
+            "IndexMap",
+            "IndexSet",
+            "Vector",
+            "GenericVector",
+        ]
+        .contains(&name),
     }
 }
 

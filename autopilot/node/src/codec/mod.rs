@@ -6,6 +6,7 @@
 mod checked;
 mod defaults;
 mod digest;
+mod fields;
 mod lossless;
 mod msgpack;
 #[cfg(test)]
@@ -13,7 +14,9 @@ mod tests;
 mod unchecked;
 
 pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};
+pub(crate) use defaults::used_fields;
 pub(crate) use digest::{SequenceOrder, difference, replica_digest};
+pub(crate) use fields::Fields;
 pub(crate) use lossless::decode_lossless;
 pub(crate) use msgpack::trailing_bytes;
 pub(crate) use unchecked::{decode, encode};

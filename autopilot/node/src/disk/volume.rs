@@ -89,8 +89,22 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
     Ok(usage)
 }
 
-/// Writes the snapshot of a durable state, and fails before the disk is full. Its size is not known in advance, and
-/// unlike the log, a database cannot wait for space: a failed commit stops the server.
+/// Fails if the disk is nearly full, and fuller than when it had `free_before`. Unlike the log, a database cannot wait
+/// for space: a failed commit stops the server.
+pub(crate) fn check_room_for_database(data_dir: &Path, free_before: u64) -> io::Result<()> {
+    const MARGIN: u64 = SpaceCheckedWriter::CHECK_BYTES as u64;
+    if let Ok((size @ 1.., free)) = size_and_free(data_dir)
+        && free < (Usage { size, ..Usage::default() }).reserve_target() + MARGIN
+        && free + MARGIN < free_before
+    {
+        let text =
+            format!("the database needs the remaining space in {}: free some disk space", data_dir.display());
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
+    Ok(())
+}
+
+/// Writes the snapshot of a durable state, whose size is not known in advance, and fails before the disk is full.
 pub(crate) struct SpaceCheckedWriter<'a> {
     out: &'a mut dyn Write,
     data_dir: &'a Path,
@@ -109,15 +123,7 @@ impl<'a> SpaceCheckedWriter<'a> {
 impl Write for SpaceCheckedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.allowance == 0 {
-            if let Ok((size @ 1.., free)) = size_and_free(self.data_dir)
-                && free < (Usage { size, ..Usage::default() }).reserve_target() + Self::CHECK_BYTES as u64
-            {
-                let text = format!(
-                    "the database needs the remaining space in {}: free some disk space",
-                    self.data_dir.display()
-                );
-                return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-            }
+            check_room_for_database(self.data_dir, u64::MAX)?;
             self.allowance = Self::CHECK_BYTES;
         }
         let written = self.out.write(&bytes[..bytes.len().min(self.allowance)])?;

@@ -2,10 +2,12 @@
 
 use std::error::Error;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::progress::panic_message;
 use super::replicated::Context;
 
 /// The result of a call to the database. An error in a transaction stops this server until it is restarted.
@@ -83,14 +85,17 @@ pub trait Durable: Send + Sync + 'static {
     ///
     /// It runs on every server where the format comes into force, and on an older backup that is restored. One server
     /// first runs it as a trial, without a commit. If the data cannot be migrated, return the reason as the inner
-    /// error: the transaction is then dropped, and the old format stays in force.
+    /// error: the transaction is then dropped, and the old format stays in force. `context.time` is that of the
+    /// last command.
+    ///
+    /// The default returns [`io::ErrorKind::Unsupported`], which means that there is nothing to migrate.
     fn migrate(
         transaction: &mut Self::Transaction,
         from: u32,
         context: &Context,
     ) -> DatabaseResult<Result<(), String>> {
         let _ = (transaction, from, context);
-        Ok(Ok(()))
+        Err(io::Error::from(io::ErrorKind::Unsupported).into())
     }
 
     /// Classifies an error of `open` or of any method. The default is [`FailureKind::of`].
@@ -136,4 +141,47 @@ impl FailureKind {
             _ => error.source().map_or(Self::Other, Self::of),
         }
     }
+}
+
+/// An error of the database itself, inside an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+pub(crate) struct Failure {
+    kind: FailureKind,
+    cause: Box<dyn Error + Send + Sync>,
+}
+
+impl Failure {
+    pub(crate) fn of<D: Durable>(cause: Box<dyn Error + Send + Sync>) -> io::Error {
+        let kind = D::failure_kind(&*cause);
+        let io_kind =
+            if kind == FailureKind::Full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+        io::Error::new(io_kind, Self { kind, cause })
+    }
+
+    /// Returns `None` if the error is not the database's.
+    pub(crate) fn kind_of(error: &io::Error) -> Option<FailureKind> {
+        Some(error.get_ref()?.downcast_ref::<Self>()?.kind)
+    }
+}
+
+/// Calls [`Durable::migrate`]. Returns `None` if `D` has no migrations.
+pub(crate) fn migrate<D: Durable>(
+    transaction: &mut D::Transaction,
+    from: u32,
+    context: &Context,
+) -> io::Result<Option<Result<(), String>>> {
+    let is_default =
+        |error: &io::Error| error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
+    match D::migrate(transaction, from, context) {
+        Err(error) if error.downcast_ref().is_some_and(is_default) => Ok(None),
+        result => result.map(Some).map_err(Failure::of::<D>),
+    }
+}
+
+/// Turns a panic into an error of the database. Some databases panic on a damaged page.
+pub(crate) fn catch_panic<D: Durable, T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        Err(Failure::of::<D>(format!("it panicked: {}", panic_message(&*panic)).into()))
+    })
 }

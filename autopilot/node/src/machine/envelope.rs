@@ -17,9 +17,10 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::core::Entry;
 use raft::sessions::SessionStateMachine;
-use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateMachine};
+use raft::{Checkpoint, Configuration, Digester, EntryId, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
+use super::migration::{Migrate, Migration};
 use super::packed::{self, PACKED};
 use super::progress::Progress;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
@@ -30,8 +31,10 @@ const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
 
-pub(crate) struct Envelope {
-    inner: SessionStateMachine<Box<dyn StateMachine>>,
+pub(crate) struct Envelope<M> {
+    inner: SessionStateMachine<M>,
+    /// The last applied entry, until its checkpoint is committed.
+    uncommitted: Option<EntryId>,
     control: Arc<RwLock<ControlState>>,
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
@@ -49,9 +52,9 @@ pub(crate) struct EnvelopeStore {
     check: SnapshotCheck,
 }
 
-impl Envelope {
+impl<M: Migrate> Envelope<M> {
     pub(crate) fn new(
-        inner: Box<dyn StateMachine>,
+        inner: M,
         check: SnapshotCheck,
         progress: Arc<Progress>,
         format: u32,
@@ -64,6 +67,7 @@ impl Envelope {
             Self {
                 inner,
                 control,
+                uncommitted: None,
                 changed: false,
                 has_checkpoints: false,
                 progress,
@@ -110,14 +114,42 @@ impl Envelope {
                 "this version cannot decode the control command at index {index} ({error}); upgrade this server"
             ))
         })?;
+        match command {
+            ControlCommand::RaiseFormat(format) if self.has_checkpoints && format <= self.format => {
+                self.raise_format(entry.id, format)
+            }
+            command => self.change_control(index, command),
+        }
+    }
+
+    fn change_control(&mut self, index: LogIndex, command: ControlCommand) -> io::Result<Bytes> {
         self.changed = true;
         let mut control = self.control.write();
         let outcome = control.apply(index.0, command);
         self.adopt_format(&control).map(|()| outcome.encode())
     }
+
+    /// Puts a format in force if its migration succeeds. An entry that repeats the format in force runs the trial that
+    /// this server has requested, if any.
+    fn raise_format(&mut self, at: EntryId, format: u32) -> io::Result<Bytes> {
+        if let Some(previous) = self.uncommitted {
+            self.commit_checkpoint(&Checkpoint::new(previous))?;
+        }
+        let (from, migrations) = (self.progress.format(), &self.progress.migrations);
+        let is_trial = format <= from;
+        let to = migrations.requested_trial.lock().take().filter(|_| is_trial).unwrap_or(format);
+        let passed =
+            to > from && migrations.run(self.inner.get_mut(), Migration { at, from, to, is_trial })?;
+        let format = if passed { format } else { from };
+        self.changed = true;
+        let outcome = self.control.write().apply(at.index.0, ControlCommand::RaiseFormat(format));
+        // Readers must find the migrated data once they see its format.
+        self.commit_checkpoint(&Checkpoint::new(at))?;
+        self.adopt_format(&self.control.read()).map(|()| outcome.encode())
+    }
 }
 
-impl StateMachine for Envelope {
+impl<M: Migrate> StateMachine for Envelope<M> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.try_apply(commands).expect("the state machine failed")
     }
@@ -134,6 +166,7 @@ impl StateMachine for Envelope {
                 }
                 _ => responses.append(&mut self.apply_commands(run)?),
             }
+            self.uncommitted = run.last().map(|entry| entry.id);
         }
         if let Some(last) = commands.last().filter(|_| !self.has_checkpoints) {
             self.publish(last.id.index);
@@ -152,6 +185,7 @@ impl StateMachine for Envelope {
     }
 
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+        self.uncommitted = None;
         let mut checkpoint = checkpoint.clone();
         if std::mem::take(&mut self.changed) {
             checkpoint
@@ -185,6 +219,8 @@ impl StateMachine for Envelope {
 
     fn digest(&self) -> Option<Digester> {
         let inner = self.progress.pauses.digest.measure(|| self.inner.digest())?;
+        let progress = Arc::clone(&self.progress);
+        let inner = Box::new(move || progress.pauses.digest_scan.measure(inner));
         Some(raft::digest::with_bytes(inner, encode(&self.control.read())))
     }
 
@@ -239,7 +275,24 @@ fn prefix(control: &ControlState) -> Vec<u8> {
     out
 }
 
-fn read_prefix(snapshot: &mut dyn Read) -> io::Result<ControlState> {
+/// Begins a snapshot that has no sessions, and no control state but its format.
+pub(crate) fn write_bare_head(format: u32, out: &mut dyn Write) -> io::Result<()> {
+    out.write_all(&prefix(&ControlState { format: Some(format), ..ControlState::default() }))?;
+    only_sessions().snapshot()(out)
+}
+
+/// Copies the sessions, which lie between the prefix of a snapshot and the application's state.
+pub(crate) fn copy_sessions(snapshot: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
+    let mut sessions = only_sessions();
+    sessions.restore(snapshot)?;
+    sessions.snapshot()(out)
+}
+
+fn only_sessions() -> SessionStateMachine<SnapshotChecker> {
+    SessionStateMachine::new(SnapshotChecker(Arc::new(|_| Ok(()))))
+}
+
+pub(crate) fn read_prefix(snapshot: &mut dyn Read) -> io::Result<ControlState> {
     let (mut magic, mut length) = ([0; MAGIC.len()], [0; 4]);
     snapshot.read_exact(&mut magic)?;
     snapshot.read_exact(&mut length)?;
@@ -257,11 +310,11 @@ struct SnapshotChecker(SnapshotCheck);
 
 impl StateMachine for SnapshotChecker {
     fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
-        unreachable!("it is only restored")
+        unreachable!("it gets no commands")
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        unreachable!("it is only restored")
+        Box::new(|_| Ok(()))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {

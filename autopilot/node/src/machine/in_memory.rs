@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use raft::{Digester, SnapshotWriter};
 
+use super::on_disk::rows;
 use super::progress::Progress;
 use super::replicated::{Context, Replicated};
-use super::rows;
 use super::store::{Access, Header, Store, TypedState};
 use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
 
@@ -67,7 +67,7 @@ impl<S: Replicated> MemoryStore<S> {
     }
 }
 
-fn decode_state<S: Replicated>(bytes: &[u8]) -> io::Result<S> {
+pub(crate) fn decode_state<S: Replicated>(bytes: &[u8]) -> io::Result<S> {
     if bytes.is_empty() || bytes.starts_with(rows::MAGIC) {
         return Err(io::Error::other(
             "the data is that of a `Durable` state, which one in memory cannot read",
@@ -76,7 +76,7 @@ fn decode_state<S: Replicated>(bytes: &[u8]) -> io::Result<S> {
     codec::decode_lossless(bytes)
 }
 
-fn read_all(snapshot: &mut dyn Read) -> io::Result<Vec<u8>> {
+pub(crate) fn read_all(snapshot: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     snapshot.read_to_end(&mut bytes).map(|_| bytes)
 }
@@ -124,7 +124,7 @@ impl<S: Replicated> Store for MemoryStore<S> {
         let bytes = read_all(snapshot)?;
         self.replace(self.decode(&bytes)?);
         let header = codec::trailing_bytes(&bytes).strip_prefix(TRAILER).and_then(Header::decode);
-        Ok(header.unwrap_or(Header { unix_ms: 0, is_initialized: true }))
+        Ok(header.unwrap_or(Header::INITIALIZED))
     }
 
     fn check(snapshot: &mut dyn Read) -> io::Result<()> {

@@ -6,10 +6,10 @@
 pub(crate) mod command_meta;
 pub(crate) mod envelope;
 pub(crate) mod in_memory;
+pub(crate) mod migration;
 pub(crate) mod on_disk;
 pub(crate) mod packed;
 pub(crate) mod progress;
-pub(crate) mod rows;
 pub(crate) mod store;
 pub(crate) mod typed;
 

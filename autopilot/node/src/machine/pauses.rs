@@ -13,6 +13,8 @@ const REPORTED_ABOVE: Duration = Duration::from_secs(1);
 pub(crate) struct Pauses {
     pub(crate) snapshot: Pause,
     pub(crate) digest: Pause,
+    /// The rest of the digest, which runs beside the commands.
+    pub(crate) digest_scan: Pause,
 }
 
 /// The length of the latest pause of one kind.

@@ -8,9 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
+use super::migration::Migrations;
 use super::pauses::Pauses;
 use super::replicated::Context;
+use crate::work::Work;
 
 /// A [`Recording`] ends with the batch that reaches this many commands.
 const RECORDED_MAX: usize = 10_000;
@@ -31,7 +34,16 @@ pub(crate) struct Progress {
     pub(crate) failure: OnceLock<String>,
     /// Why this server cannot serve proposals, although Raft runs.
     pub(crate) stall_reason: Mutex<Option<&'static str>>,
+    /// What the state machine waits for.
+    pub(crate) obstacle: Mutex<Option<&'static str>>,
+    /// The error with which scans of the database keep failing.
+    pub(crate) unreadable: Mutex<Option<String>>,
+    pub(crate) stopping: CancellationToken,
     pub(crate) pauses: Pauses,
+    pub(crate) work: Work,
+    pub(crate) migrations: Migrations,
+    /// How often a typed state has begun to change.
+    pub(crate) changes: AtomicU64,
     /// The applied commands; recorded only in a test cluster.
     pub(crate) recording: Option<Mutex<Recording>>,
 }
@@ -68,12 +80,16 @@ impl Progress {
 
     /// Like [`Progress::fail`], for a panic while `commands` were applied.
     pub(crate) fn panicked(&self, commands: &str, panic: &(dyn Any + Send)) -> io::Error {
-        let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        let message = panic_message(panic);
         self.fail(format!(
             "the application panicked while it applied {commands}: {message}; the data is intact: start a version that handles this command"
         ))
     }
+}
+
+pub(super) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let message = panic.downcast_ref::<String>().map(String::as_str);
+    message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
 /// The commands that a typed state machine has applied, so that a test can replay them.

@@ -6,6 +6,7 @@ use raft::{Checkpoint, ClusterId, Digester, SnapshotWriter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::migration::Migration;
 use super::replicated::Context;
 
 /// A state with typed commands: a [`Replicated`](crate::Replicated) one, or one [`OnDisk`](crate::OnDisk). It cannot be
@@ -49,6 +50,16 @@ pub(crate) trait Store: Send + 'static {
         context: &Context,
     ) -> io::Result<Self::Response>;
 
+    /// Handles the error of a batch that ended at this command.
+    fn apply_failed(&mut self, _command: &str, error: io::Error) -> io::Error {
+        error
+    }
+
+    /// See [`Migrate::migrate`](super::migration::Migrate::migrate).
+    fn migrate(&mut self, _: Migration, _: &Context) -> io::Result<Result<(), String>> {
+        Ok(Ok(()))
+    }
+
     /// Returns `None` if the state does not survive a restart.
     fn load(&mut self) -> io::Result<Option<(Checkpoint, Header)>> {
         Ok(None)
@@ -80,6 +91,8 @@ pub(crate) struct Header {
 
 impl Header {
     pub(super) const BYTES: usize = 9;
+    /// The header of a state whose time is unknown.
+    pub(crate) const INITIALIZED: Self = Self { unix_ms: 0, is_initialized: true };
 
     pub(super) fn encode(self) -> Vec<u8> {
         [&self.unix_ms.to_le_bytes()[..], &[self.is_initialized.into()]].concat()

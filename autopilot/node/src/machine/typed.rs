@@ -20,6 +20,7 @@ use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateM
 use serde::de::DeserializeOwned;
 
 use super::command_meta::CommandMeta;
+use super::migration::{Migrate, Migration};
 use super::progress::Progress;
 use super::replicated::{CommandIndex, Context, missing_apply};
 use super::store::{Header, Store, TypedState};
@@ -84,6 +85,10 @@ impl Applier {
         })
     }
 
+    fn time(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms)
+    }
+
     fn location(&self) -> String {
         format!("command {} at log index {}", self.index, self.index.log_index())
     }
@@ -100,14 +105,9 @@ impl Applier {
             ))
         })?;
         self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms);
-        let context = Context { index, term: entry.id.term, format: self.progress.format(), time };
-        let response = S::apply(target, command, &context).map_err(|error| {
-            self.progress.fail(format!(
-                "the application failed to apply {}: {error}; the log is intact, and the next start tries again",
-                self.location()
-            ))
-        })?;
+        let context =
+            Context { index, term: entry.id.term, format: self.progress.format(), time: self.time() };
+        let response = S::apply(target, command, &context)?;
         let response = encode_response(&response, meta.map(|_| index));
         if let Some(recording) = &self.progress.recording {
             recording.lock().push(&entry.data, context, &response);
@@ -155,11 +155,14 @@ impl<S: Store> StateMachine for TypedMachine<S> {
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let Self { store, applier } = self;
+        applier.progress.changes.fetch_add(1, Ordering::Release);
         if let Some(first) = commands.first().filter(|_| !applier.header().is_initialized) {
             store.initialize(first.data.get(1..).filter(|_| first.extensions == INITIAL_STATE))?;
             applier.progress.is_initialized.store(true, Ordering::Release);
         }
-        store.write(|target| commands.iter().map(|entry| applier.apply::<S>(target, entry)).collect())
+        store
+            .write(|target| commands.iter().map(|entry| applier.apply::<S>(target, entry)).collect())
+            .map_err(|error| store.apply_failed(&applier.location(), error))
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
@@ -188,6 +191,16 @@ impl<S: Store> StateMachine for TypedMachine<S> {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        self.applier.progress.changes.fetch_add(1, Ordering::Release);
         self.store.import(snapshot).map(|header| self.applier.reset(header))
+    }
+}
+
+impl<S: Store> Migrate for TypedMachine<S> {
+    fn migrate(&mut self, migration: Migration) -> io::Result<Result<(), String>> {
+        self.applier.progress.changes.fetch_add(1, Ordering::Release);
+        let Migration { at, to: format, .. } = migration;
+        let index = CommandIndex::first_in(at.index);
+        self.store.migrate(migration, &Context { index, term: at.term, format, time: self.applier.time() })
     }
 }

@@ -28,12 +28,14 @@ pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
         let metrics = replica.raft.current_metrics();
         let is_restoring = metrics.snapshot_index > metrics.applied_index;
         // A leader restores a backup before its followers can, so none of them could do better.
-        let is_exempt = is_restoring && metrics.role == Role::Leader;
+        let obstacle = *replica.progress.obstacle.lock();
+        let is_exempt = is_restoring && metrics.role == Role::Leader && obstacle.is_none();
         let is_stalled = metrics.applied_index == applied && metrics.commit_index > applied && !is_exempt;
         (applied, stalled_ticks) =
             (metrics.applied_index, if is_stalled { stalled_ticks.saturating_add(1) } else { 0 });
         let problems = [
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
+            (stalled_ticks >= STALLED_TICKS && obstacle.is_some(), obstacle.unwrap_or_default()),
             (stalled_ticks >= STALLED_TICKS && is_restoring, "the state machine is restoring a snapshot"),
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
         ];

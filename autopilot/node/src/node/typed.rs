@@ -1,5 +1,6 @@
 //! Proposals and reads for a [`TypedState`].
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use autopilot_operator::http::ApiError;
@@ -7,7 +8,7 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
-use crate::machine::{CommandIndex, Replicated, TypedState};
+use crate::machine::{CommandIndex, Durable, OnDisk, Replicated, TypedState};
 
 impl<S: TypedState> Node<S> {
     /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s,
@@ -119,6 +120,33 @@ impl<S: TypedState> Node<S> {
     pub async fn wait_for<T>(&self, mut query: impl FnMut(&S::View) -> Option<T>) -> Result<T, ApiError> {
         self.linearizable_read().await?;
         self.wait(|| self.query(&mut query).transpose()).await?
+    }
+}
+
+impl<D: Durable> Node<OnDisk<D>> {
+    /// Like [`Node::read`], but runs `query` on a thread for blocking work, so that a slow one delays no other task. Up
+    /// to 16 run at once. A query that has begun runs to its end, even if the future is dropped.
+    ///
+    /// # Errors
+    /// As [`Node::read`].
+    ///
+    /// # Panics
+    /// If `query` does.
+    pub async fn spawn_read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&D::View) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.linearizable_read().await?;
+        let (node, reads) = (self.clone(), Arc::clone(&self.state.read().spawned_reads));
+        let permit = reads.acquire_owned().await;
+        let read = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            node.try_read_stale(query)
+        });
+        read.await.unwrap_or_else(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Err(self.server.replica.halted_error()),
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use super::connector::{Connector, Peer, base_url};
 use crate::headers::{CLUSTER, INTERNAL, SERVER_TOKEN};
 use crate::partition::Partition;
 use crate::security::Security;
+use crate::work;
 
 /// The idle timeout of a pooled connection. It is shorter than the peer's, because the peer could otherwise close a
 /// connection just as the next request is sent on it.
@@ -98,6 +99,12 @@ impl PeerClient {
             timeout,
         )
         .await
+    }
+
+    /// Returns how far the long operations of a server have got.
+    pub(crate) async fn work_of(&self, peer: &Peer) -> Option<work::Status> {
+        let body = self.get_ok(None, peer, &format!("{}?stale", work::PATH), PROBE_TIMEOUT).await?;
+        serde_json::from_slice(&body).ok()
     }
 
     /// Returns whether the server responds, with any status, to a request of at least this size. Waits without a limit.

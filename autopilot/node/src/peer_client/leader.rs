@@ -22,6 +22,7 @@ use crate::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::headers::{CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
 use crate::security::caller::Caller;
+use crate::work;
 
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -37,6 +38,8 @@ const ATTEMPTS_PER_FALLBACK: usize = 10;
 const HOPS_MAX: u32 = 2;
 /// The leader's response timeout, in addition to a blocking query's wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The endpoints that read or write the whole state. Their timeout starts again whenever the leader makes progress.
+const LONG_PATHS: [&str; 2] = ["/v1/snapshot", "/v1/operator/raft/verify"];
 /// How much of a response is buffered before it is relayed. Until then the request can be retried.
 const BUFFERED_BYTES: usize = 64 << 10;
 
@@ -283,6 +286,20 @@ impl LeaderClient {
         others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::Remote(peer.clone()))
     }
 
+    async fn within<T>(
+        &self,
+        timeout: Duration,
+        peer: &Peer,
+        call: &Call,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
+        if !LONG_PATHS.contains(&&*call.path) {
+            return tokio::time::timeout(timeout, response).await.ok();
+        }
+        let count = || async { self.peers.work_of(peer).await.map(|it| it.rows.wrapping_add(it.peer_rows)) };
+        Box::pin(work::while_advancing(timeout, count, response)).await
+    }
+
     /// Forwards a call to another server, whose response must start in time.
     pub(crate) async fn forward(
         &self,
@@ -322,9 +339,8 @@ impl LeaderClient {
                 .map_err(|error| interrupted(call, to, &error.to_string()))?;
             Ok::<_, ApiError>((parts, prefix, rest))
         };
-        let (parts, body, rest) = tokio::time::timeout(timeout, exchange)
-            .await
-            .map_err(|_| interrupted(call, to, "timed out"))??;
+        let response = self.within(timeout, peer, call, exchange).await;
+        let (parts, body, rest) = response.ok_or_else(|| interrupted(call, to, "timed out"))??;
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::transfer::{Header, PATH, SnapshotKind};
 use crate::disk::budget::Budget;
 use crate::peer_client::{Peer, PeerClient};
+use crate::work;
 
 const HEADER_BYTES_MAX: u32 = 16 << 20;
 const CHUNKS_QUEUED_MAX: usize = 8;
@@ -53,8 +54,11 @@ impl Read for StateReader {
 
 /// Fails with a timeout unless `progress` is made in time.
 pub(super) async fn within<T>(patience: Duration, progress: impl Future<Output = T>) -> Result<T, Failure> {
-    let stalled = |_| Failure { text: format!("no progress for {} s", patience.as_secs()), timed_out: true };
-    tokio::time::timeout(patience, progress).await.map_err(stalled)
+    tokio::time::timeout(patience, progress).await.map_err(|_| stalled(patience))
+}
+
+fn stalled(patience: Duration) -> Failure {
+    Failure { text: format!("no progress for {} s", patience.as_secs()), timed_out: true }
 }
 
 impl Download {
@@ -81,11 +85,12 @@ impl Download {
 
     async fn request(&self, query: &str) -> Result<Incoming, Failure> {
         let path = format!("{PATH}{query}");
-        Ok(within(
-            self.patience,
-            self.peers.send_slow(self.cluster, &self.from, Method::GET, &path, Vec::new()),
-        )
-        .await??)
+        // The response begins once the source has exported its state.
+        let response = self.peers.send_slow(self.cluster, &self.from, Method::GET, &path, Vec::new());
+        let count = || async { Some(self.peers.work_of(&self.from).await?.rows) };
+        Ok(work::while_advancing(self.patience, count, response)
+            .await
+            .ok_or_else(|| stalled(self.patience))??)
     }
 }
 

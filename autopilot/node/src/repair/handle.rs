@@ -50,9 +50,14 @@ impl Repairer {
     /// Describes the quarantine, if there is one.
     pub(crate) fn quarantine(&self) -> Option<String> {
         let state = self.state.borrow();
-        let (Verdict { index, .. }, obstacle) = state.quarantine()?;
+        let (Verdict { index, digest, .. }, obstacle) = state.quarantine()?;
         let next = obstacle.unwrap_or("it is being rebuilt");
-        Some(format!("differed from the majority at index {index} and serves no requests; {next}"))
+        let problem = if *digest == Verdict::UNREADABLE {
+            "had a damaged database"
+        } else {
+            "differed from the majority"
+        };
+        Some(format!("{problem} at index {index} and serves no requests; {next}"))
     }
 
     pub(crate) fn is_copy(&self) -> bool {

@@ -7,7 +7,7 @@ use autopilot::Supervisor;
 use autopilot::overrides::Actor;
 use autopilot_operator::clock::unix_ms;
 use futures_util::FutureExt;
-use raft::repair::{Change, Effect, Failure, MemberCondition, Record, Repair, View};
+use raft::repair::{Change, Effect, Failure, MemberCondition, Record, Repair, Verdict, View};
 use raft::{EntryId, Role, ServerId};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -89,10 +89,14 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let ClusterClient { members, reports, .. } = &*replica.cluster;
     let build = if repair.quarantine().is_some() { replica.build_id().await } else { 0 };
     let condition = |id: &ServerId| {
-        let (is_quarantined, is_copy) =
-            reports.get(id).map_or((false, false), |it| (it.is_quarantined, !it.is_independent));
         let process = members.member(id.as_str()).map_or(0, |member| member.generation());
-        (id.clone(), MemberCondition { process, is_quarantined, is_copy })
+        let mut condition = MemberCondition { process, ..MemberCondition::default() };
+        if let Some(report) = reports.get(id) {
+            condition.is_quarantined = report.is_quarantined;
+            condition.is_copy = !report.is_independent;
+            condition.is_unreadable = report.is_unreadable;
+        }
+        (id.clone(), condition)
     };
     let (metrics, mut effects) = (raft.current_metrics(), Vec::new());
     let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
@@ -104,6 +108,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         restored: metrics.restored_index,
         superseded: metrics.configuration.cluster().zip(metrics.superseded_by).map(record::for_rollback),
         digest_pause: replica.progress.pauses.digest.get(),
+        digest_scan: replica.progress.pauses.digest_scan.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);
@@ -124,7 +129,8 @@ impl Task {
             return true;
         };
         let digest = self.replica.raft.digest(verdict.index).now_or_never().and_then(Result::ok);
-        repair.judged(verdict, digest, effects)
+        let unreadable = self.replica.progress.unreadable.lock().as_ref().map(|_| Verdict::UNREADABLE);
+        repair.judged(verdict, digest.or(unreadable), effects)
     }
 
     async fn perform(&mut self, effect: Effect) {
@@ -156,8 +162,12 @@ impl Task {
             }
             Effect::Report(Change::Quarantined(verdict)) => {
                 let names: Vec<String> = verdict.sources.iter().map(|id| replica.cluster.name(id)).collect();
+                let problem = match &*replica.progress.unreadable.lock() {
+                    Some(error) => format!("cannot be read ({error}), unlike"),
+                    None => "differs from".to_owned(),
+                };
                 let text =
-                    format!("its state at index {} differs from that of {}", verdict.index, names.join(", "));
+                    format!("its state at index {} {problem} that of {}", verdict.index, names.join(", "));
                 self.events.report(events::Repair::Quarantined, &text);
             }
             Effect::Report(Change::Released(index)) => {

@@ -1,6 +1,6 @@
 //! The leader collects the members' digests, and delivers the verdicts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::digest::{Digest, Verdict};
 use raft::repair::{self, Comparison};
-use raft::{DigestError, LogIndex, Role, ServerId, Term};
-use tokio::time::Instant;
+use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
 
 use super::handle::{Repairer, Request, VERDICT_PATH};
 use crate::cluster_client::ClusterClient;
@@ -24,10 +23,11 @@ use crate::reports::fetch::fetch;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
-/// How long a member may take to return its digest.
+/// How long a member may make no progress with its digest.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The default timeout of a verification requested over HTTP, which must finish before a forwarding server gives up.
+/// The default for a verification requested over HTTP, which must end before a forwarding server gives up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_DIGEST: &str = "no digest within";
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
@@ -44,11 +44,18 @@ struct Warnings {
     term: Term,
     /// A difference that no rebuild resolves.
     difference: Option<String>,
-    /// The members whose state machine failed to compute its digest.
+    /// The members whose digest failed, or timed out twice in a row.
     failures: Vec<String>,
+    /// The members whose last digest timed out.
+    timed_out: BTreeSet<String>,
 }
 
 type Digests = BTreeMap<ServerId, Result<Digest, String>>;
+
+/// Whether the state machine reported this error. Servers of all releases send it as text.
+fn has_failed(error: &str) -> bool {
+    error.contains(&DigestError::Failed(String::new()).to_string())
+}
 
 impl Verifier {
     pub(crate) fn new(replica: Arc<Replica>, repairer: Repairer) -> Self {
@@ -88,8 +95,7 @@ impl Verifier {
     /// `keep` is the member whose state an operator has declared sound.
     async fn verify(&self, timeout: Duration, keep: Option<&ServerId>) -> Result<Verification, ApiError> {
         let raft = &self.replica.raft;
-        let deadline = Instant::now() + timeout;
-        let requested = tokio::time::timeout_at(deadline, raft.request_digests()).await;
+        let requested = tokio::time::timeout(timeout, raft.request_digests()).await;
         // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
         let raft::EntryId { term, index } = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?;
         if tokio::time::timeout(Duration::ZERO, raft.digest(index)).await == Ok(Err(DigestError::Unsupported))
@@ -100,21 +106,17 @@ impl Verifier {
         }
         let configuration = raft.configuration().configuration;
         let requests = configuration.all_servers().map(async |server| {
-            let digest = tokio::time::timeout_at(deadline, self.digest_of(&server.id, index)).await;
+            let digest =
+                self.replica.while_working(&server.id, timeout, self.digest_of(&server.id, index)).await;
             (
                 server.id.clone(),
-                digest.unwrap_or_else(|_| Err(format!("no digest within {} s", timeout.as_secs()))),
+                digest.unwrap_or_else(|| {
+                    Err(format!("{NO_DIGEST} {} s of its last progress", timeout.as_secs()))
+                }),
             )
         });
         let digests: Digests = join_all(requests).await.into_iter().collect();
-        let known =
-            digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
-        let Comparison { result, verdicts } = Comparison::new(raft.id(), &configuration, index, &known, keep)
-            .map_err(|reason| {
-                ApiError::Conflict(format!(
-                    "nothing was changed: that server's state cannot be kept: {reason}"
-                ))
-            })?;
+        let Comparison { result, verdicts } = self.compare(&configuration, index, &digests, keep).await?;
         let verification = self.describe(index, &digests, &result);
         self.record_warnings(term, &result, &verification);
         let running = digests
@@ -136,8 +138,35 @@ impl Verifier {
         Ok(verification)
     }
 
+    async fn compare(
+        &self,
+        configuration: &Configuration,
+        index: LogIndex,
+        digests: &Digests,
+        keep: Option<&ServerId>,
+    ) -> Result<Comparison, ApiError> {
+        let cluster = &self.replica.cluster;
+        let known =
+            digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
+        let comparison =
+            Comparison::new(&cluster.id, configuration, index, &known, keep).map_err(|reason| {
+                ApiError::Conflict(format!(
+                    "nothing was changed: that server's state cannot be kept: {reason}"
+                ))
+            })?;
+        if !digests.values().any(|digest| digest.as_ref().is_err_and(|error| has_failed(error))) {
+            return Ok(comparison);
+        }
+        let reports = join_all(digests.keys().map(|id| fetch(cluster, id))).await;
+        let reports = || reports.iter().flatten();
+        let unreadable = reports().filter(|it| it.is_unreadable && !known.contains_key(&it.id));
+        let unreadable = unreadable.filter_map(|it| Some((it.id.clone(), it.member.build?.into()))).collect();
+        let quarantined = reports().filter(|it| it.is_quarantined).map(|it| it.id.clone()).collect();
+        Ok(comparison.with_unreadable(&cluster.id, index, &known, &unreadable, &quarantined))
+    }
+
     fn record_warnings(&self, term: Term, result: &Verdict, verification: &Verification) {
-        let previous = self.current_warnings().difference;
+        let Warnings { difference: previous, timed_out: timed_out_before, .. } = self.current_warnings();
         let difference = match result {
             Verdict::Agree | Verdict::Diverged(_) => None,
             Verdict::Incomplete => previous.clone(),
@@ -146,11 +175,15 @@ impl Verifier {
         if let (None, Some(text)) = (previous, &difference) {
             tracing::error!("{text}");
         }
-        let failed = DigestError::Failed(String::new()).to_string();
-        let failures = verification.servers.iter().filter(|server| server.error.contains(&failed));
+        let undecided = || verification.servers.iter().filter(|server| !server.diverged);
+        let timed_out: BTreeSet<String> =
+            undecided().filter(|it| it.error.starts_with(NO_DIGEST)).map(|it| it.id.clone()).collect();
+        let repeated = &timed_out & &timed_out_before;
+        let failures =
+            undecided().filter(|server| has_failed(&server.error) || repeated.contains(&server.id));
         let failures =
             failures.map(|server| format!("{} cannot be verified: {}", server.node, server.error)).collect();
-        *self.warnings.lock() = Warnings { term, difference, failures };
+        *self.warnings.lock() = Warnings { term, difference, failures, timed_out };
     }
 
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
@@ -175,9 +208,10 @@ impl Verifier {
 
     /// Returns the build id and the hash of the state.
     async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
-        let failed = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
-        let state = tokio::time::timeout(TIMEOUT, self.replica.raft.digest(index)).await;
-        let state = state.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        let Replica { raft, cluster, .. } = &*self.replica;
+        let state = self.replica.while_working(&cluster.id, 2 * TIMEOUT, raft.digest(index)).await;
+        let state = state.ok_or_else(|| ApiError::Unavailable("the digest makes no progress".to_owned()))?;
+        let state = state.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         Ok((self.replica.build_id().await.into(), state))
     }
 
@@ -246,7 +280,7 @@ impl Verifier {
             Verdict::Diverged(_) => (
                 notes::DIVERGED,
                 format!(
-                    "quarantined until they are rebuilt, for a state that differs from the sound one at index {index}: {diverged}"
+                    "quarantined until they are rebuilt, for a state that is damaged or differs from the sound one at index {index}: {diverged}"
                 ),
             ),
             Verdict::DifferIncomplete => {

@@ -9,6 +9,7 @@ use raft::ServerId;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::status::BackupStatus;
+use crate::machine::migration::Attempt;
 use crate::notes;
 use crate::security::certificates::{EXPIRY_WARNING_PERIOD, expiry_warning, time_until};
 
@@ -32,6 +33,12 @@ pub(crate) struct Report {
     pub(crate) backup: BackupStatus,
     /// `None` from earlier releases.
     pub(crate) applied_index: Option<u64>,
+    /// Whether it keeps failing to read its database.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unreadable: bool,
+    /// Its latest attempt at a format that is not in force.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) migration: Option<Attempt>,
 }
 
 /// The problems that become findings.
@@ -86,6 +93,15 @@ impl Report {
         member.findings =
             findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?))).collect();
         member.last_backup_unix_ms = backup.last.as_ref().map(|last| last.time_unix_ms);
-        Self { id, member, is_quarantined, is_independent: false, backup, applied_index: None }
+        Self {
+            id,
+            member,
+            is_quarantined,
+            is_independent: false,
+            backup,
+            applied_index: None,
+            is_unreadable: false,
+            migration: None,
+        }
     }
 }

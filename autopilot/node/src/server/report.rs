@@ -15,6 +15,7 @@ use crate::replica::Replica;
 use crate::reports::compat::{self, Condition};
 use crate::reports::report::{PATH, Problems, Report};
 use crate::reports::{links, poll};
+use crate::work;
 
 pub(super) struct Reporter {
     pub(super) replica: Arc<Replica>,
@@ -25,7 +26,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     fn report(&self) -> Report {
-        let Replica { application, config, raft, .. } = &*self.replica;
+        let Replica { application, config, raft, progress, .. } = &*self.replica;
         let ClusterClient { id, reports, .. } = &*self.replica.cluster;
         let mut member = MemberReport::with_round_trips(reports.round_trips.lock().clone());
         member.not_ready = self.replica.fault().map(str::to_owned);
@@ -39,7 +40,9 @@ impl Reporter {
         let applied_index = Some(raft.current_metrics().applied_index.0);
         let mut report = Report::new(id.clone(), &config.node_name, member, backup, problems);
         report.member.findings.extend(self.conditions.findings());
-        report.member.findings.extend(self.replica.progress.pauses.finding(&config.node_name));
+        report.member.findings.extend(progress.pauses.finding(&config.node_name));
+        report.is_unreadable = progress.unreadable.lock().is_some();
+        report.migration = progress.migrations.latest().filter(|attempt| attempt.format > progress.format());
         Report { applied_index, is_independent: !self.conditions.repairer.is_copy(), ..report }
     }
 
@@ -65,8 +68,12 @@ impl Reporter {
             *reporter.replica.cluster.reports.polled_at.lock() = Some(Instant::now());
             Ok(Reply::json(&call, &reporter.report()))
         };
-        let own =
-            Routes::new(Arc::clone(self)).route(Method::GET, PATH, Place::Local, Permission::Server, report);
+        let progress = async |reporter: Arc<Self>, call: Arc<Call>| {
+            Ok(Reply::json(&call, &reporter.replica.progress.work.status()))
+        };
+        let own = Routes::new(Arc::clone(self))
+            .route(Method::GET, PATH, Place::Local, Permission::Server, report)
+            .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress);
         let reporter = Arc::clone(self);
         [own.finish(), compat::endpoints(&self.replica.cluster, move || reporter.condition())].concat()
     }

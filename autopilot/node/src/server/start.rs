@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use raft::transport::TcpTransport;
 use raft::{Raft, StateMachine};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::data_dir;
@@ -42,6 +41,7 @@ use crate::integration::delegate::Integration;
 use crate::integration::host::NodeHost;
 use crate::integration::ledger_age::LedgerArrival;
 use crate::log::Logger;
+use crate::machine::on_disk::trial::RestoreTrial;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
 use crate::membership::addresses::GossipAddresses;
@@ -79,6 +79,7 @@ pub(crate) struct Machine {
     pub(crate) extensions: Bytes,
     /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
+    pub(crate) restore_trial: Option<Arc<dyn RestoreTrial>>,
 }
 
 struct Ports {
@@ -211,7 +212,7 @@ async fn start_replica<T>(
     let address_provider = GossipAddresses::default();
     let Ports { raft: transport, http, gossip, addresses } =
         bind(settings, &security, runtime, &address_provider).await?;
-    let (Machine { machine, store, extensions, initial_state }, state) =
+    let (Machine { machine, store, extensions, initial_state, restore_trial }, state) =
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
         config: config.clone(),
@@ -242,18 +243,18 @@ async fn start_replica<T>(
     let members = start_gossip(settings, application, &raft, gossip, addresses, discovery).await?;
     address_provider.follow(&members);
     budget.set_server(control.clone(), config.raft.snapshots_retained);
-    let stopping = CancellationToken::new();
     let replica = Arc::new(Replica {
         application: application.clone(),
         config: Arc::new(config.clone()),
         cluster: Arc::new(ClusterClient::new(raft.clone(), members, peers, addresses.http)),
         progress: Arc::clone(progress),
-        halted: stopping.child_token(),
+        halted: progress.stopping.child_token(),
         addresses,
         raft,
         control,
         budget,
-        stopping,
+        restore_trial,
+        stopping: progress.stopping.clone(),
     });
     let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };
     Ok((started, http, state))

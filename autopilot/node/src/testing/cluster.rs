@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -314,23 +315,19 @@ impl<S: Comparable> TestCluster<S> {
         }
     }
 
-    /// Returns the encoded states at one log index.
+    /// Returns the encoded states after the same command.
     async fn states(&self, replicas: &[(usize, Arc<dyn Replica>)]) -> Vec<Vec<u8>> {
-        let indexes = async || {
-            let mut indexes = Vec::new();
-            for (index, RunningNode { node, .. }) in self.all() {
-                indexes.push(
-                    node.read_index()
-                        .await
-                        .unwrap_or_else(|error| panic!("n{index} cannot catch up: {error}")),
-                );
-            }
-            indexes
+        let changes = || {
+            let of_node = |node: &Node<()>| node.server.replica.progress.changes.load(Ordering::Acquire);
+            self.untyped().into_iter().map(of_node).sum::<u64>()
         };
         loop {
-            let before = indexes().await;
+            let before = changes();
+            for (index, RunningNode { node, .. }) in self.all() {
+                node.read_index().await.unwrap_or_else(|error| panic!("n{index} cannot catch up: {error}"));
+            }
             let states = replicas.iter().map(|(_, replica)| replica.encode()).collect();
-            if indexes().await.iter().all(|index| Some(index) == before.first()) {
+            if changes() == before {
                 return states;
             }
         }

@@ -8,9 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{self, SequenceOrder};
-use crate::machine::on_disk::read_checkpoint;
+use crate::machine::on_disk::{checkpoint, rows};
 use crate::machine::progress::Recording;
-use crate::machine::rows;
 use crate::machine::store::Access;
 use crate::machine::typed::decode_response;
 use crate::{Context, DatabaseResult, Durable, Node, OnDisk, Replicated};
@@ -116,7 +115,7 @@ impl<D: Durable> Replay for OnDisk<D> {
     fn capture(&self, recording: &Mutex<Recording>) -> io::Result<(Vec<u8>, Recording)> {
         let recording = recording.lock();
         self.with_view(|view| {
-            let (applied, mut recording) = (read_checkpoint::<D>(view)?.0.applied.index, recording.clone());
+            let (applied, mut recording) = (checkpoint::read::<D>(view)?.0.applied.index, recording.clone());
             recording.commands.retain(|(_, context, _)| context.index.log_index() <= applied);
             Ok((rows::to_vec::<D>(view)?, recording))
         })?
@@ -141,25 +140,23 @@ impl<D: Durable> Replay for OnDisk<D> {
 
     fn replay(state: &RwLock<Self>, recording: &Recording) -> DatabaseResult<Vec<u8>> {
         let directory = tempfile::tempdir()?;
-        let database = (state.read().open)(directory.path())?;
-        if !D::checkpoint(&database.view()?)?.is_empty() {
+        let (database, is_empty) = state.read().database.open_in(directory.path())?;
+        if !is_empty {
             return Err("no result, because `open` ignores its directory".into());
         }
-        let mut transaction = database.begin()?;
-        let import = |transaction: &mut _, mut snapshot: &[u8]| {
-            rows::read(&mut snapshot, codec::decode, |rows| {
-                D::import(transaction, rows).map_err(io::Error::other)
-            })
+        let import = |mut snapshot: &[u8]| {
+            let mut transaction = database.begin()?;
+            rows::import::<D>(&mut transaction, &mut snapshot, codec::decode)?;
+            database.commit(transaction, &[])
         };
-        import(&mut transaction, &recording.before)?;
+        import(&recording.before)?;
+        let mut transaction = database.begin()?;
         apply_all(recording, |command, context| D::apply(&mut transaction, command, context))?;
         database.commit(transaction, &[])?;
         let after = rows::to_vec::<D>(&database.view()?)?;
         // Going back shows whether an import deletes the old rows, and going forward whether it keeps all new ones.
         for snapshot in [&recording.before, &after] {
-            let mut transaction = database.begin()?;
-            import(&mut transaction, snapshot)?;
-            database.commit(transaction, &[])?;
+            import(snapshot)?;
             if let Some(row) = Self::compare(snapshot, &rows::to_vec::<D>(&database.view()?)?)? {
                 return Err(format!("another state after `import` than was exported, in {row}").into());
             }

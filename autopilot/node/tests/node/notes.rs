@@ -63,6 +63,10 @@ impl Durable for NotesV2 {
         self.0.commit(transaction, records)
     }
 
+    fn sync(&self) -> DatabaseResult<()> {
+        self.0.sync()
+    }
+
     fn view(&self) -> DatabaseResult<ReadTransaction> {
         self.0.view()
     }

@@ -87,6 +87,7 @@ impl World {
             process: server.generation,
             is_quarantined: server.is_quarantined,
             is_copy: running.is_none_or(|(repair, core)| repair.is_copy(core.restored_index())),
+            is_unreadable: false,
         }
     }
 
@@ -228,13 +229,19 @@ impl World {
         digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
         let own = self.servers[leader].id();
         let trusted = keep.or((self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own));
-        let Comparison { result, verdicts } =
-            Comparison::new(own, &members, at.index, &digests, trusted).ok()?;
+        let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
+        // A wrong state without a digest counts as one that cannot be read.
+        let ids = || members.all_servers().map(|server| server.id.clone());
+        let unreadable = ids().filter(|id| is_diverged(id) && !digests.contains_key(id)).map(|id| (id, 0));
+        let quarantined =
+            ids().filter(|id| self.node_of(id).is_some_and(|it| self.servers[it].is_quarantined));
+        let Comparison { result, verdicts } = Comparison::new(own, &members, at.index, &digests, trusted)
+            .ok()?
+            .with_unreadable(own, at.index, &digests, &unreadable.collect(), &quarantined.collect());
         if !matches!(result, Verdict::Agree | Verdict::Incomplete | Verdict::Diverged(_)) {
             self.record_coverage("differences only reported");
         }
         let is_correct = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence == 0);
-        let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
         let diverged_are_minority =
             members.voters().filter(|voter| is_diverged(&voter.id)).count() < members.quorum();
         for (id, verdict) in verdicts {

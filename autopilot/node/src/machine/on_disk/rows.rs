@@ -6,44 +6,57 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
-use super::durable::Durable;
-use super::store::Header;
 use crate::codec::{self, Encoder};
+use crate::machine::durable::{Durable, Failure};
+use crate::machine::store::Header;
+
+/// Called for each row. An error cancels the work.
+pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
 /// No state in memory can begin with the first byte.
-pub(super) const MAGIC: &[u8] = b"\xc1APd1";
+pub(crate) const MAGIC: &[u8] = b"\xc1APd1";
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) fn other_kind() -> io::Error {
     io::Error::other(
-        "the data is that of an in-memory or byte-level state machine, which a `Durable` one cannot read",
+        "the data is that of an in-memory or byte-level state machine, which a `Durable` one cannot read; to convert \
+         it, see docs/guides/durable-state.md",
     )
 }
 
 /// Fails if `visit` does, even if the application ignores that error.
-fn for_each<D: Durable>(view: &D::View, mut visit: impl FnMut(&D::Row) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn for_each<D: Durable>(
+    view: &D::View,
+    mut visit: impl FnMut(&D::Row) -> io::Result<()>,
+) -> io::Result<()> {
     let mut failure = None;
     let exported =
         D::export(view, |row| visit(&row).map_err(|error| failure.insert(error).to_string().into()));
-    failure.map_or_else(|| exported.map_err(io::Error::other), Err)
+    failure.map_or_else(|| exported.map_err(Failure::of::<D>), Err)
 }
 
-pub(super) fn digest<D: Durable>(view: &D::View) -> io::Result<u64> {
+pub(super) fn digest<D: Durable>(view: &D::View, step: Step<'_>) -> io::Result<u64> {
     let mut sum = 0_u64;
     for_each::<D>(view, |row| {
         sum = sum.wrapping_add(codec::replica_digest(row).map_err(io::Error::other)?);
-        Ok(())
+        step()
     })?;
     Ok(sum)
 }
 
-pub(super) fn write<D: Durable>(view: &D::View, header: Header, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write<D: Durable>(
+    view: &D::View,
+    header: Header,
+    out: &mut dyn Write,
+    step: Step<'_>,
+) -> io::Result<()> {
     let (mut out, encoder) = (BufWriter::with_capacity(BUFFER_BYTES, out), Encoder::default());
     out.write_all(&[MAGIC, &header.encode()].concat())?;
     for_each::<D>(view, |row| {
         let bytes = encoder.encode(row)?;
         out.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
-        out.write_all(&bytes)
+        out.write_all(&bytes)?;
+        step()
     })?;
     out.write_all(&0_u32.to_le_bytes())?;
     out.flush()
@@ -51,13 +64,21 @@ pub(super) fn write<D: Durable>(view: &D::View, header: Header, out: &mut dyn Wr
 
 pub(crate) fn to_vec<D: Durable>(view: &D::View) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    write::<D>(view, Header::default(), &mut bytes).map(|()| bytes)
+    write::<D>(view, Header::default(), &mut bytes, &mut || Ok(())).map(|()| bytes)
+}
+
+pub(crate) fn import<D: Durable>(
+    transaction: &mut D::Transaction,
+    snapshot: &mut dyn Read,
+    decode: impl FnMut(&[u8]) -> io::Result<D::Row>,
+) -> io::Result<Header> {
+    read(snapshot, decode, |rows| D::import(transaction, rows).map_err(Failure::of::<D>))
 }
 
 /// Passes the rows to `import`, and fails unless it has taken all of them.
 pub(crate) fn read<Row>(
     snapshot: &mut dyn Read,
-    decode: impl Fn(&[u8]) -> io::Result<Row>,
+    mut decode: impl FnMut(&[u8]) -> io::Result<Row>,
     import: impl FnOnce(&mut dyn Iterator<Item = Row>) -> io::Result<()>,
 ) -> io::Result<Header> {
     let (mut input, mut bytes) = (BufReader::with_capacity(BUFFER_BYTES, snapshot), Vec::new());

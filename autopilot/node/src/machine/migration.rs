@@ -1,0 +1,86 @@
+//! A migration changes the data of a database when a format comes into force.
+//!
+//! One server first runs it as a *trial*, which changes nothing. So the log rarely holds a migration that the data
+//! rejects, which a corrected or an older build would apply differently.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use raft::{EntryId, StateMachine};
+use serde::{Deserialize, Serialize};
+
+/// A result holds for this long, plus a multiple of the time that it took. That spaces out the trials, which pause
+/// their server.
+const VALIDITY_MIN: Duration = Duration::from_secs(5);
+const VALIDITY_PER_COST: u32 = 100;
+const REASON_CHARS_MAX: usize = 500;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Migration {
+    pub(crate) at: EntryId,
+    pub(crate) from: u32,
+    pub(crate) to: u32,
+    pub(crate) is_trial: bool,
+}
+
+/// An application's state machine.
+pub(crate) trait Migrate: StateMachine {
+    /// Runs between two commits. The inner error says why the data rejects the migration, which then changes nothing.
+    fn migrate(&mut self, _: Migration) -> io::Result<Result<(), String>> {
+        Ok(Ok(()))
+    }
+}
+
+impl Migrate for Box<dyn StateMachine> {}
+
+/// Among several servers, the greatest stage counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    Expired,
+    Passed,
+    Rejected,
+    Running,
+}
+
+/// A server's latest migration or trial. It is in the server's report, because a long trial costs it its leadership.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) format: u32,
+    pub(crate) stage: Stage,
+    /// Why the last finished attempt was rejected.
+    pub(crate) rejection: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Migrations {
+    /// The format to try at the next entry that repeats the format in force.
+    pub(crate) requested_trial: Mutex<Option<u32>>,
+    /// With the time at which its result expires.
+    latest: Mutex<Option<(Attempt, Option<Instant>)>>,
+}
+
+impl Migrations {
+    pub(crate) fn latest(&self) -> Option<Attempt> {
+        let (attempt, expires) = self.latest.lock().clone()?;
+        let is_expired = expires.is_some_and(|expires| expires < Instant::now());
+        Some(if is_expired { Attempt { stage: Stage::Expired, ..attempt } } else { attempt })
+    }
+
+    /// Returns whether the data accepts the migration.
+    pub(super) fn run(&self, machine: &mut impl Migrate, migration: Migration) -> io::Result<bool> {
+        let (format, started) = (migration.to, Instant::now());
+        let previous = self.latest().and_then(|attempt| attempt.rejection);
+        *self.latest.lock() =
+            Some((Attempt { format, stage: Stage::Running, rejection: previous.clone() }, None));
+        let rejection =
+            machine.migrate(migration)?.err().map(|it| it.chars().take(REASON_CHARS_MAX).collect());
+        if let Some(reason) = rejection.as_ref().filter(|_| rejection != previous) {
+            tracing::warn!("the migration to format {format} was rejected, and changed nothing: {reason}");
+        }
+        let stage = if rejection.is_some() { Stage::Rejected } else { Stage::Passed };
+        let expires = Instant::now() + VALIDITY_MIN + started.elapsed() * VALIDITY_PER_COST;
+        *self.latest.lock() = Some((Attempt { format, stage, rejection }, Some(expires)));
+        Ok(stage == Stage::Passed)
+    }
+}
