@@ -238,6 +238,11 @@ impl Client {
         Self::with_credentials(address, self.timeout, self.credentials.clone())
     }
 
+    /// Returns a client for requests that may take hours. The caller must detect a stall.
+    pub(crate) fn patient(&self) -> Result<Self, RequestError> {
+        Self::with_credentials(&self.base_url, Duration::from_secs(24 * 3600), self.credentials.clone())
+    }
+
     /// Returns `SCHEME://HOST:PORT`.
     pub(crate) fn base_url(&self) -> &str {
         &self.base_url

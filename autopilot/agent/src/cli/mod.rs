@@ -25,6 +25,7 @@ pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod operator;
 pub(crate) mod outcome;
+mod progress;
 pub(crate) mod quorum;
 pub(crate) mod render;
 pub(crate) mod security;

@@ -5,6 +5,7 @@ use autopilot_operator::api::repair::Verification;
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::progress::with_progress;
 use crate::cli::render::{Palette, Table, json};
 
 pub(super) fn run(
@@ -18,7 +19,9 @@ pub(super) fn run(
     let request = Request::new(Method::Post, "/operator/raft/verify")
         .parameter("wait", Some(wait))
         .parameter("keep", keep);
-    let body = client.fetch(&request)?;
+    let (patient, sent, timeout) = (client.patient()?, request.clone(), common.timeout());
+    let body = with_progress("verifying", Some(client.clone()), |_| timeout, move |_| patient.fetch(&sent));
+    let body = body.ok_or_else(|| client.timed_out(timeout))??;
     let verification: Verification = client.decode(&request, &body)?;
     let code = if verification.result.code == "agree" { 0 } else { 2 };
     if common.format() == Format::Json {

@@ -7,8 +7,8 @@ use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use autopilot_node::backup::unpack;
 
-use super::progress::{ByteCounter, CountingReader};
 use crate::cli::outcome::CommandError;
+use crate::cli::progress::{ByteCounter, CountingReader};
 use crate::kv::backup::{Contents, Usage, count};
 
 pub(super) fn open(path: &Path) -> Result<File, CommandError> {

@@ -11,9 +11,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::file::{open, read};
-use super::progress::{size, with_progress};
 use crate::cli::args::FormatArgs;
 use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::progress::{size, with_progress};
 use crate::cli::render::{self, Palette, Table};
 use crate::kv::backup::{Contents, Usage};
 
@@ -42,6 +42,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<Outcome, CommandError> {
     // Local reads have no timeout.
     let inspected = with_progress(
         "reading",
+        None,
         |_| Duration::MAX,
         move |transferred| {
             read(&options.file, file, transferred, |key| {

@@ -2,7 +2,6 @@
 
 mod file;
 mod inspect;
-mod progress;
 mod restore;
 mod save;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use clap::Args;
 
 use super::file::{open, read};
-use super::progress::{ByteCounter, CountingReader, with_progress};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Outcome};
+use crate::cli::progress::{ByteCounter, CountingReader, with_progress};
 
 /// Minimum time to wait for the restore after the upload.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -34,8 +34,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, CommandError> {
     // The file is read twice: once to verify it and once to send it.
     let stall_timeout =
         move |transferred| if transferred < 2 * size { timeout } else { timeout.max(RESTORE_TIMEOUT) };
-    let restored =
-        with_progress("restoring", stall_timeout, move |transferred| restore(&client, &file, transferred));
+    let restored = with_progress("restoring", Some(client.clone()), stall_timeout, move |transferred| {
+        restore(&client, &file, transferred)
+    });
     restored.unwrap_or(Err(timed_out.into()))?;
     Ok(Outcome::line("Restored snapshot"))
 }

@@ -11,10 +11,10 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 
 use super::file::{open, read};
-use super::progress::{ByteCounter, CountingReader, with_progress};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Outcome};
+use crate::cli::progress::{ByteCounter, CountingReader, with_progress};
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Clone, Args)]
@@ -47,7 +47,12 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let file = with_suffixes(&client, &args.file, &args.append_filename)?;
     let timeout = args.client.timeout();
     let timed_out = client.timed_out(timeout);
-    let saved = with_progress("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
+    let saved = with_progress(
+        "saving",
+        Some(client.clone()),
+        |_| timeout,
+        move |transferred| save(&client, &file, transferred),
+    );
     let meta = saved.unwrap_or(Err(timed_out.into()))?;
     let index = meta.index;
     // If the server's application has decoded the state, or is the built-in key-value store, more than the checksums

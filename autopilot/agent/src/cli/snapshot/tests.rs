@@ -2,8 +2,8 @@
 
 use super::super::fake_server::FakeServer;
 use super::super::outcome::CommandError;
-use super::progress::ByteCounter;
 use super::{restore, save};
+use crate::cli::progress::ByteCounter;
 
 #[test]
 fn failed_save_keeps_the_previous_backup() {
