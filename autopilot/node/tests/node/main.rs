@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests wait on a real clock")]
 
 mod cluster;
+mod databases;
 mod failures;
 mod full_disk;
 mod jobs;

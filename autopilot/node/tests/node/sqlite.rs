@@ -1,5 +1,6 @@
-//! A durable state in SQLite.
+//! A durable state in SQLite that implements only the required methods. Applications use `autopilot-sqlite` instead.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use autopilot_node::testing::TestCluster;
@@ -146,6 +147,29 @@ async fn changed_row_is_found_and_rebuilt() {
     })
     .await;
     wait_until("the rebuild", async || cluster.node(damaged).read(total).await == Ok(5)).await;
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_with_a_damaged_page_is_rebuilt() {
+    let cluster = start(3).await;
+    let damaged = cluster.leader().await;
+    let path = cluster.data_dir(damaged).join("accounts.db");
+    // Afterwards the page is no longer read from the WAL.
+    let is_busy =
+        || Connection::open(&path)?.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |it| it.get(0));
+    wait_until("an empty WAL", async || is_busy() == Ok(false)).await;
+    // The second page is the root of the first table.
+    std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0; 4096], 4096).unwrap();
+    wait_until("the verdict", async || {
+        cluster.node(damaged).verify().await.is_ok_and(|it| it.result.code == "diverged")
+    })
+    .await;
+    wait_until("the rebuild", async || cluster.node(damaged).read(total).await == Ok(5)).await;
+    let mut files = std::fs::read_dir(cluster.data_dir(damaged)).unwrap().map(|it| it.unwrap().path());
+    assert!(files.any(|directory| directory.join("accounts.db").exists()), "the evidence is kept");
+    assert_eq!(deposit(&cluster, "a", 1).await, Ok(6));
     cluster.assert_replicas_agree().await;
     cluster.shutdown().await;
 }

@@ -80,7 +80,7 @@ fn formats(format: u32) -> impl Fn() -> Builder<Formats> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_rule_keeps_acknowledged_commands() {
-    let mut cluster = start_with_elections(3, jobs::<Old, 1000>).await;
+    let mut cluster = start(3, jobs::<Old, 1000>).await;
     for count in 1..=5 {
         assert_eq!(cluster.node(1).propose(&old()).await, Ok(count));
     }
