@@ -1,0 +1,136 @@
+//! Implements [`Durable`] for the file `sqlite.db` in the data directory.
+
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use autopilot_node::{Context, DatabaseResult, Durable, FailureKind};
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use crate::command::Command;
+use crate::error::{self, Rejected, Result};
+use crate::row::Rows;
+use crate::schema::{self, CHECKPOINT};
+use crate::snapshot;
+use crate::view::{Pool, View};
+use crate::wal::Wal;
+use crate::writer::Writer;
+
+/// `sqlite_sequence` cannot be dropped, so every database has it from the start.
+const CREATE: &str = "
+    PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
+    CREATE TABLE _autopilot_checkpoint (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+    CREATE TABLE first (id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE first;
+    PRAGMA user_version = 1; COMMIT";
+
+/// An SQLite database that is changed by the commands `C`.
+#[derive(Debug)]
+pub struct Sqlite<C> {
+    path: PathBuf,
+    readers: Arc<Pool>,
+    /// Absent during a transaction, and after one that was dropped or changed the schema.
+    writer: Mutex<Option<Writer>>,
+    /// Dropped after the other connections.
+    wal: Wal,
+    commands: PhantomData<fn(C)>,
+}
+
+/// The write transaction of an [`Sqlite`] database. Dropping it discards its changes.
+#[derive(Debug)]
+pub struct Transaction(pub(crate) Writer);
+
+impl<C> Sqlite<C> {
+    /// Opens or creates `sqlite.db` in a directory. [`builder`](crate::builder) calls it.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or was created by another program.
+    pub fn open(data_dir: &Path) -> DatabaseResult<Self> {
+        // A relative path could be taken for a URI.
+        let path = std::path::absolute(data_dir.join("sqlite.db"))?;
+        let db = Connection::open(&path)?;
+        let names: Vec<(String,)> = schema::select(&db, "SELECT name FROM sqlite_schema", [])?;
+        if names.is_empty() {
+            db.execute_batch(CREATE)?;
+        } else if !names.iter().any(|(name,)| name == CHECKPOINT) {
+            let path = path.display();
+            return Err(format!(
+                "{path} is not a server's database: move it away, and restore it with `write_backup`"
+            )
+            .into());
+        }
+        // A copy that was made with `VACUUM INTO` has lost the mode.
+        db.execute_batch("PRAGMA journal_mode = WAL")?;
+        let wal = Wal::start(db, &path)?;
+        let writer = Mutex::new(Some(Writer::open(&path, &wal)?));
+        Ok(Self { path, readers: Arc::default(), writer, wal, commands: PhantomData })
+    }
+
+    fn take_writer(&self) -> Result<Writer> {
+        self.writer.lock().take().map_or_else(|| Writer::open(&self.path, &self.wal), Ok)
+    }
+}
+
+impl<C: Command> Durable for Sqlite<C> {
+    type Command = C;
+    type Response = Result<C::Response, Rejected>;
+    type Row = Rows;
+    type Transaction = Transaction;
+    type View = View;
+
+    fn begin(&self) -> DatabaseResult<Transaction> {
+        let writer = self.take_writer()?;
+        writer.begin(&self.wal)?;
+        Ok(Transaction(writer))
+    }
+
+    fn apply(transaction: &mut Transaction, command: C, context: &Context) -> DatabaseResult<Self::Response> {
+        transaction.0.apply(command, context)
+    }
+
+    fn commit(&self, transaction: Transaction, checkpoint: &[(&[u8], Option<&[u8]>)]) -> DatabaseResult<()> {
+        *self.writer.lock() = transaction.0.commit(checkpoint)?;
+        Ok(())
+    }
+
+    fn view(&self) -> DatabaseResult<View> {
+        Ok(View::open(&self.path, &self.readers)?)
+    }
+
+    fn checkpoint(view: &View) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
+        Ok(schema::select(view, "SELECT key, value FROM _autopilot_checkpoint", [])?)
+    }
+
+    fn export(view: &View, mut emit: impl FnMut(Rows) -> DatabaseResult<()>) -> DatabaseResult<()> {
+        snapshot::export(view, &mut emit)
+    }
+
+    fn import(transaction: &mut Transaction, mut rows: impl Iterator<Item = Rows>) -> DatabaseResult<()> {
+        transaction.0.import(|add| rows.try_for_each(add))
+    }
+
+    fn required_format(command: &C) -> u32 {
+        command.required_format()
+    }
+
+    fn sync(&self) -> DatabaseResult<()> {
+        let writer = self.take_writer()?;
+        writer.sync()?;
+        *self.writer.lock() = Some(writer);
+        Ok(())
+    }
+
+    fn migrate(
+        transaction: &mut Transaction,
+        from: u32,
+        context: &Context,
+    ) -> DatabaseResult<Result<(), String>> {
+        let scripts = C::MIGRATIONS.get(from as usize..context.format as usize);
+        let scripts = scripts.ok_or_else(|| format!("this version lacks migration {}", context.format))?;
+        transaction.0.migrate(scripts, from, context)
+    }
+
+    fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
+        error::failure_kind(error)
+    }
+}

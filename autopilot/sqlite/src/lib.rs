@@ -1,0 +1,37 @@
+//! A replicated SQLite database for [`autopilot_node`].
+//!
+//! Implement [`Command`], which has the migrations and applies one command, and start a server from [`builder`].
+//! `docs/guides/sqlite.md` is the guide, and `examples/shop.rs` a complete service.
+
+mod clock;
+mod command;
+mod database;
+mod deferred;
+mod error;
+mod guard;
+mod row;
+mod schema;
+mod snapshot;
+mod view;
+mod wal;
+mod writer;
+
+use autopilot_node::{Builder, OnDisk};
+
+pub use autopilot_node::Context;
+pub use rusqlite;
+
+pub use self::command::Command;
+pub use self::database::{Sqlite, Transaction};
+pub use self::error::{Error, Rejected, RejectedKind, Result};
+pub use self::row::Rows;
+pub use self::view::View;
+
+/// A server whose database is changed by the commands `C`.
+pub type Node<C> = autopilot_node::Node<OnDisk<Sqlite<C>>>;
+
+/// Returns the builder of a server of the application `name`. Its format is the number of migrations.
+pub fn builder<C: Command>(name: &str) -> Builder<OnDisk<Sqlite<C>>> {
+    const { assert!(!C::MIGRATIONS.is_empty(), "the first migration must create the tables") };
+    Node::durable_builder(name, Sqlite::open).format(C::MIGRATIONS.len() as u32)
+}
