@@ -35,7 +35,7 @@ const STATEMENTS: &[&str] = &[
 ];
 
 fn command() -> impl Strategy<Value = String> {
-    let statement = (select(&["", "", "try "][..]), select(STATEMENTS), 1..5)
+    let statement = (select(&["", "", "try "][..]), select(STATEMENTS), 1..5_u8)
         .prop_map(|(prefix, sql, number)| prefix.to_owned() + &sql.replace('#', &number.to_string()));
     vec(statement, 1..4).prop_map(|statements| statements.join(";"))
 }
