@@ -176,7 +176,9 @@ fn refused_table(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
 
 fn refused_action(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
     use AuthAction as A;
+    const TEMPORARY: &str = "a temporary table, view or trigger";
     let what = match request.action {
+        A::Insert { table_name: "sqlite_temp_master" } => TEMPORARY,
         A::Select | A::Recursive | A::Function { .. } | A::Read { .. } => return None,
         A::Insert { .. } | A::Update { .. } | A::Delete { .. } => return None,
         // `ALTER TABLE` checks a new column with it.
@@ -190,8 +192,7 @@ fn refused_action(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
         // Statistics change query plans, and with them the order of rows.
         A::Analyze { .. } | A::CreateTable { table_name: "sqlite_stat1" } => "ANALYZE",
         A::AlterTable { .. } if scope == Scope::Schema => return None,
-        A::CreateTempTrigger { .. } => "a temporary trigger",
-        _ if request.database_name.is_some_and(|name| name != "main") => "a temporary table or view",
+        _ if request.database_name.is_some_and(|name| name != "main") => TEMPORARY,
         _ if scope == Scope::Data => "a schema change outside a migration",
         A::CreateVtable { module_name, .. } if !module_name.eq_ignore_ascii_case("fts5") => {
             return Some(format!("a virtual table of the module {module_name}"));

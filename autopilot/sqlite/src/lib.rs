@@ -5,6 +5,7 @@
 
 mod clock;
 mod command;
+mod convert;
 mod database;
 mod deferred;
 mod error;
@@ -22,6 +23,7 @@ pub use autopilot_node::Context;
 pub use rusqlite;
 
 pub use self::command::Command;
+pub use self::convert::write_backup;
 pub use self::database::{Sqlite, Transaction};
 pub use self::error::{Error, Rejected, RejectedKind, Result};
 pub use self::row::Rows;
@@ -34,4 +36,15 @@ pub type Node<C> = autopilot_node::Node<OnDisk<Sqlite<C>>>;
 pub fn builder<C: Command>(name: &str) -> Builder<OnDisk<Sqlite<C>>> {
     const { assert!(!C::MIGRATIONS.is_empty(), "the first migration must create the tables") };
     Node::durable_builder(name, Sqlite::open).format(C::MIGRATIONS.len() as u32)
+}
+
+/// Runs a query off the async runtime, once this server has every command that was acknowledged before the call.
+///
+/// # Errors
+/// Those of `Node::read`, and that of the query, with the status of its [`RejectedKind`].
+pub async fn read<C: Command, T: Send + 'static>(
+    node: &Node<C>,
+    query: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
+) -> Result<T, autopilot_node::Error> {
+    Ok(node.spawn_read(|view| query(view)).await?.map_err(Error::from)?)
 }

@@ -222,6 +222,8 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
+        // Closing frees the hook's closure first, and then calls it for an open transaction.
+        let _ = self.db.rollback_hook(None::<fn()>);
         // What is discarded may have filled the disk.
         if self.is_spent {
             let _ = self.db.execute_batch("ROLLBACK");

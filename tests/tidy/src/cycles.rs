@@ -11,6 +11,7 @@ use crate::source::{Source, files, words};
 const DIRS: &[&str] = &[
     "autopilot/agent/src",
     "autopilot/node/src",
+    "autopilot/sqlite/src",
     "autopilot/operator/src",
     "autopilot/src/core",
     "autopilot/src/driver",

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "these tests wait on a real clock")]
 
 mod batching;
+mod cluster;
 mod commands;
 mod copies;
 mod files;
