@@ -24,8 +24,10 @@ const START_PAGES: i32 = 4096;
 /// The writer copies this many pages, or more if it keeps outrunning the thread.
 const REST_PAGES: i32 = 1024;
 const SLOW_PASSES_MAX: u32 = 3;
-/// The file keeps this size. Under load it shrinks by as much at a time, because truncation blocks the writer.
+/// The file keeps this size.
 const FILE_BYTES: u64 = 64 << 20;
+/// Under load, a larger file shrinks in steps, because truncation blocks the writer.
+const SHRINK_BYTES: u64 = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many polls without a commit, the file shrinks at once.
 const IDLE_POLLS: u32 = 10;
@@ -76,7 +78,7 @@ impl Wal {
     /// Call it before each transaction.
     pub(crate) fn restart_if_due(&self, writer: &Connection) -> rusqlite::Result<()> {
         if self.shared.is_writers_turn.load(SeqCst) {
-            let limit = self.shared.file_bytes().saturating_sub(FILE_BYTES).max(FILE_BYTES);
+            let limit = self.shared.file_bytes().saturating_sub(SHRINK_BYTES).max(FILE_BYTES);
             writer.execute_batch(&format!("PRAGMA main.journal_size_limit = {limit}"))?;
             writer.busy_timeout(VIEW_TIMEOUT)?;
             checkpoint(writer, "RESTART");
