@@ -141,8 +141,12 @@ impl Arguments {
         let known =
             known.filter_map(|line| line.split('#').next()?.split_whitespace().next()).map(str::to_owned);
         // Otherwise most runs would test this checkout instead of that binary.
-        let programs =
-            [("typed", &self.application), ("durable", &self.application), ("library", &self.library)];
+        let programs = [
+            ("typed", &self.application),
+            ("durable", &self.application),
+            ("sqlite", &self.application),
+            ("library", &self.library),
+        ];
         let unnamed = programs.iter().filter(|(_, path)| self.binary.is_some() && path.is_none());
         let unnamed = unnamed.map(|(name, _)| format!("cluster/{name}"));
         let selection = Selection {

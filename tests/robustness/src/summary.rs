@@ -17,7 +17,7 @@ const EXPECTED: [(&str, &str); 3] = [
     ("reads", "application lease log read-index"),
     (
         "state",
-        "election failed-exit fewer-voters file-repair more-voters out-of-space outage rebuild recovery swap",
+        "compacted-during-view election failed-exit fewer-voters file-repair more-voters out-of-space outage rebuild recovery swap",
     ),
 ];
 

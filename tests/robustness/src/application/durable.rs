@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use autopilot_node::{Context, DatabaseResult, Durable};
+use autopilot_node::{Context, DatabaseResult, Durable, FailureKind};
 use redb::{
-    Database, DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
-    WriteTransaction,
+    Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageError,
+    TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,8 @@ use crate::state::{Command, Meta, State};
 const ENTRIES: TableDefinition<'_, &str, (&str, u64)> = TableDefinition::new("entries");
 const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
 const CHECKPOINT: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("checkpoint");
+/// More than the largest state of a generated plan.
+const CACHE_BYTES: usize = 64 << 20;
 
 pub(crate) struct Store(Database);
 
@@ -27,15 +29,16 @@ impl Store {
     /// Replaces a damaged database by an empty one, as the guide for durable state asks.
     pub(crate) fn open(data_dir: &Path) -> DatabaseResult<Self> {
         let path = data_dir.join("state.redb");
+        let create = || Database::builder().set_cache_size(CACHE_BYTES).create(&path);
         // redb panics on some damaged pages.
-        match std::panic::catch_unwind(|| Database::create(&path)?.check_integrity()) {
+        match std::panic::catch_unwind(|| create()?.check_integrity()) {
             Ok(Ok(_)) => {}
             Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) if error.raw_os_error().is_some() => {
                 return Err(error.into());
             }
             _ => std::fs::remove_file(&path)?,
         }
-        let store = Self(Database::create(path)?);
+        let store = Self(create()?);
         let transaction = store.begin()?;
         // redb verifies no checksums on reads. Filling its cache keeps later damage out of the clients' histories.
         load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, "")?;
@@ -82,12 +85,14 @@ impl Durable for Store {
     type View = ReadTransaction;
 
     fn begin(&self) -> DatabaseResult<WriteTransaction> {
-        Ok(self.0.begin_write()?)
+        let mut transaction = self.0.begin_write()?;
+        transaction.set_durability(Durability::None)?;
+        Ok(transaction)
     }
 
     fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<bool> {
-        let (Command::Put { key, .. } | Command::Delete { key, .. } | Command::Increment { key }) = &command;
-        let mut state = load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, key)?;
+        let mut state =
+            load(&transaction.open_table(META)?, &transaction.open_table(ENTRIES)?, command.key())?;
         let changed = state.execute(command);
         for key in changed.iter().flatten() {
             match state.entries.remove(key) {
@@ -110,6 +115,17 @@ impl Durable for Store {
         }
         drop(table);
         Ok(transaction.commit()?)
+    }
+
+    fn sync(&self) -> DatabaseResult<()> {
+        Ok(self.0.begin_write()?.commit()?)
+    }
+
+    fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
+        match error.downcast_ref() {
+            Some(StorageError::Corrupted(_)) => FailureKind::Damaged,
+            _ => FailureKind::of(error),
+        }
     }
 
     fn view(&self) -> DatabaseResult<ReadTransaction> {

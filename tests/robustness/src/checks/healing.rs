@@ -154,7 +154,9 @@ impl Rebuilds {
                 let may_differ = truth.diverged
                     || cluster.truth.commands.contains(&Command::Recover)
                     || cluster.roles.clusters.len() > 1;
-                if truth.integrity == Integrity::Intact && !(is_state && may_differ) {
+                // The passes over a server's files skip its database.
+                let may_be_late = name.starts_with("database.") && truth.was_damaged;
+                if truth.integrity == Integrity::Intact && !(is_state && may_differ) && !may_be_late {
                     let (code, why) = if is_damage && truth.was_damaged {
                         ("healing/damage-unnoticed", "it should have repaired its files long before")
                     } else {

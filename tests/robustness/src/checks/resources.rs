@@ -25,7 +25,8 @@ fn memory_limit_mb(cluster: &Cluster) -> u64 {
     let copies = if cluster.shape.program == Program::Agent { 2 } else { 8 };
     // The manual is about release builds. The code of an unoptimized one occupies this much more.
     let code = if cfg!(debug_assertions) { 30 } else { 0 };
-    code + 60 + 2 * (67 + 34) + copies * (cluster.shape.state_mb + 2)
+    let cache = if cluster.shape.has_database() { 67 } else { 0 };
+    code + cache + 60 + 2 * (67 + 34) + copies * (cluster.shape.state_mb + 2)
 }
 
 impl Resources {

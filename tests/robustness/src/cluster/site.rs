@@ -152,7 +152,8 @@ impl Site {
             (Program::Agent, Release::Current) => command.args(["bin/autopilot", "agent"]),
             (Program::Agent, Release::Previous) => command.args(["bin/previous", "agent"]),
             (Program::Typed, _) => command.arg("bin/application"),
-            (Program::Durable, _) => command.arg("bin/application").env("DURABLE", "1"),
+            (Program::Durable, _) => command.arg("bin/application").env("DATABASE", "redb"),
+            (Program::Sqlite, _) => command.arg("bin/application").env("DATABASE", "sqlite"),
             (Program::Library, _) => command.args(["bin/library", "serve"]),
         };
         command.current_dir(&self.root);

@@ -86,7 +86,7 @@ impl Generator {
             generator.actions.iter().any(is_fault),
             "the selection leaves no fault; tolerance is only tested after one"
         );
-        let shapes: Vec<Shape> = generator.shapes(&mut Random::seed_from_u64(0)).take(200).collect();
+        let shapes: Vec<Shape> = generator.shapes(0, &mut Random::seed_from_u64(0)).take(200).collect();
         let hint = if selection.has_previous { "" } else { "; other releases need --previous" };
         ensure!(
             !shapes.is_empty(),
@@ -111,7 +111,9 @@ impl Generator {
     #[must_use]
     pub fn labels() -> BTreeSet<String> {
         let mut random = Random::seed_from_u64(0);
-        let shapes = (0..2000).map(|_| shape(&mut random, true)).filter(|shape| shape.validate().is_ok());
+        let shapes = (0..2000)
+            .flat_map(|_| with_each_database(shape(&mut random, true), 0))
+            .filter(|shape| shape.validate().is_ok());
         shapes.flat_map(|shape| shape.labels()).chain(all_actions().into_iter().map(Action::label)).collect()
     }
 
@@ -127,7 +129,7 @@ impl Generator {
         let random = &mut Random::seed_from_u64(seed);
         // The constructor has seen such a cluster.
         let cluster = loop {
-            if let Some(shape) = self.shapes(random).next() {
+            if let Some(shape) = self.shapes(seed, random).next() {
                 break shape;
             }
         };
@@ -163,8 +165,10 @@ impl Generator {
         Plan { cluster, steps }
     }
 
-    fn shapes(&self, random: &mut Random) -> impl Iterator<Item = Shape> {
-        (0..50_000).map(|_| shape(random, self.selection.has_previous)).filter(|shape| self.accepts(shape))
+    fn shapes(&self, seed: u64, random: &mut Random) -> impl Iterator<Item = Shape> {
+        (0..50_000)
+            .flat_map(move |_| with_each_database(shape(random, self.selection.has_previous), seed))
+            .filter(|shape| self.accepts(shape))
     }
 
     fn accepts(&self, shape: &Shape) -> bool {
@@ -294,6 +298,16 @@ fn shape(random: &mut Random, has_previous: bool) -> Shape {
     }
 }
 
+/// Returns the variants of a cluster, the preferred one first. The seed itself decides, so that its steps are the same
+/// for both databases.
+fn with_each_database(shape: Shape, seed: u64) -> Vec<Shape> {
+    if !shape.has_database() {
+        return vec![shape];
+    }
+    let sqlite = Shape { program: Program::Sqlite, ..shape.clone() };
+    if seed.is_multiple_of(3) { vec![shape, sqlite] } else { vec![sqlite, shape] }
+}
+
 fn step(action: Action, on: Target, random: &mut Random) -> Step {
     let for_s = if random.random_ratio(1, 4) { LASTING_S } else { random.random_range(1..=12) };
     Step {
@@ -411,6 +425,15 @@ mod tests {
             kinds.extend(plan.steps.iter().map(|step| step.action.label()));
         }
         assert_eq!(Vec::from_iter(kinds), ["disk/full", "disk/io-errors", "disk/power-cut", "disk/slow"]);
+    }
+
+    #[test]
+    fn each_database_can_be_selected_and_gets_the_same_steps() {
+        let [redb, sqlite] = ["cluster/durable", "cluster/sqlite"].map(|it| generator(&[it], &[]).unwrap());
+        for (redb, sqlite) in (0..6).map(|seed| (redb.plan(seed), sqlite.plan(seed))) {
+            assert_eq!((redb.cluster.program, sqlite.cluster.program), (Program::Durable, Program::Sqlite));
+            assert_eq!(redb.steps, sqlite.steps);
+        }
     }
 
     #[test]

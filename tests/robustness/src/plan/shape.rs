@@ -48,8 +48,10 @@ pub enum Program {
     Agent,
     /// An application with a typed state in memory.
     Typed,
-    /// An application with its state on disk.
+    /// An application with its state in redb.
     Durable,
+    /// An application on `autopilot-sqlite`.
+    Sqlite,
     /// Plain `raft` with `RaftApplication`, without the node.
     Library,
 }
@@ -98,6 +100,10 @@ impl Shape {
     #[must_use]
     pub const fn servers(&self) -> usize {
         self.voters + self.nonvoters
+    }
+
+    pub(crate) const fn has_database(&self) -> bool {
+        matches!(self.program, Program::Durable | Program::Sqlite)
     }
 
     /// Returns the setting `shutdown_wait`: the manual's 30 s, and time for the syncs and round trips of the changes.

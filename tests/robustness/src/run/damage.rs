@@ -118,12 +118,19 @@ impl Executor {
 
     fn damage_one(&mut self, index: usize, damage: Damage, choice: u16) -> bool {
         let Some(file) = self.choose_file(index, damage, choice) else { return false };
+        let is_sqlite = file.to_string_lossy().starts_with("sqlite.db");
         let integrity = match damage {
             Damage::OtherOwner => Integrity::Intact,
-            _ if file.starts_with("snapshots") || file.starts_with("state.redb") => Integrity::StateDamaged,
+            _ if is_sqlite || file.starts_with("snapshots") || file.starts_with("state.redb") => {
+                Integrity::StateDamaged
+            }
             _ => Integrity::Damaged,
         };
-        if !self.may_become(index, integrity) {
+        // SQLite's pages have no checksums, so it may take a comparison to find the damage.
+        let may_diverge = is_sqlite && integrity != Integrity::Intact;
+        let is_second =
+            self.cluster.truth.servers.iter().enumerate().any(|(other, it)| it.diverged && other != index);
+        if !self.may_become(index, integrity) || (may_diverge && is_second) {
             return false;
         }
         let server = &self.cluster.servers[index];
@@ -154,6 +161,7 @@ impl Executor {
         (truth.onset, truth.changed) = (now, now);
         let truth = &mut truth.servers[index];
         (truth.integrity, truth.unable_to_repair) = (truth.integrity.max(integrity), now);
+        truth.diverged |= may_diverge;
         truth.was_damaged |= integrity != Integrity::Intact;
         true
     }

@@ -208,6 +208,15 @@ impl Executor {
             |run: &Self| run.cluster.truth.servers.iter().all(|it| it.integrity == Integrity::Intact);
         self.wait_until(10.0 * RECOVERY, is_repaired)?;
         (0..PAUSES).try_for_each(|_| self.read_from_deposed_leader())?;
+        let is_whole = self.survive_power_cut()?;
+        if !is_whole || !self.cluster.shape.has_database() {
+            return Ok(is_whole);
+        }
+        self.compact_during_view(&self.cluster.all())?;
+        self.survive_power_cut()
+    }
+
+    fn survive_power_cut(&mut self) -> Result<bool> {
         self.journal.note("cutting the power of all servers");
         self.inject(Action::Disk(DiskFault::PowerCut), &self.cluster.all(), 0.0)?;
         let whole = self.wait_until_whole()?;

@@ -13,6 +13,7 @@ mod routines;
 mod setup;
 mod steps;
 mod targets;
+mod views;
 
 use std::fs;
 use std::path::Path;

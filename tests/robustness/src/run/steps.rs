@@ -14,7 +14,9 @@ use crate::checks::{history, tolerance};
 use crate::cluster::{Fault, Integrity};
 use crate::journal::Seconds;
 use crate::label::label;
-use crate::plan::{Action, ApplyFault, Load, MachineChange, ProcessFault, Program, Release, Step, Unit};
+use crate::plan::{
+    Action, ApplyFault, DiskFault, Load, MachineChange, ProcessFault, Program, Release, Step, Unit,
+};
 use crate::workload::bulk;
 
 impl Executor {
@@ -40,6 +42,12 @@ impl Executor {
     /// Returns whether the step had an effect.
     fn act(&mut self, step: &Step, servers: &[usize], random: &mut impl Rng) -> Result<bool> {
         let (action, duration) = (step.action, Seconds::from(step.for_s));
+        if action == Action::Disk(DiskFault::PowerCut)
+            && self.cluster.shape.has_database()
+            && step.choice % 2 == 1
+        {
+            self.compact_during_view(servers)?;
+        }
         if action.interrupts() {
             self.put_writes_in_flight(servers)?;
         }

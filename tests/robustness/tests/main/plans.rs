@@ -71,6 +71,15 @@ fn overlong_lease_is_detected() {
     assert!(report.violation("history/porcupine-keys").is_some(), "{:?}", report.violations);
 }
 
+#[test]
+#[ignore = "slow, and needs Go and what the search needs"]
+fn sqlite_survives_power_cuts_after_compactions_during_a_view() {
+    let cut = |choice| json!({"action": {"disk": "power-cut"}, "on": "all", "choice": choice});
+    let settle = || json!({"action": "settle"});
+    let steps = [cut(0), settle(), cut(1), settle(), json!({"action": "end"})];
+    run("sqlite", &json!({"program": "sqlite", "voters": 3}), &steps, None);
+}
+
 /// A generated plan accepts any refusal. Here the routine operations must also succeed.
 fn run_routine(sync_ms: u32, round_trip_ms: u32) {
     let cluster = json!({
