@@ -15,6 +15,8 @@ RELEASE = BENCH_DIR / "cargo/release"
 GO_PROGRAMS = {"etcd", "hashicorp"}
 # The binaries of the package `memory`, one per library.
 MEMORY_PROGRAMS = {"ours", "openraft09", "openraft10"}
+# The programs of other workspaces, with their packages.
+ELSEWHERE = {"autopilot": (PROJECT, {"autopilot-agent"}), "hiqlite-service": (SOURCES / "hiqlite", {"hiqlite-service"})}
 INSTALL_HINTS = {
     "cargo": "install Rust",
     "go": "install Go 1.24 or later",
@@ -49,9 +51,9 @@ def build(names: set[str]) -> Programs:
     for name in sorted(names & GO_PROGRAMS):
         print(f"building {name}", file=sys.stderr)
         compile_in(SOURCES / name, [find_tool("go"), "build", "-o", BENCH_DIR / name, "."])
-    if "autopilot" in names:
-        cargo(PROJECT, {"autopilot-agent"})
-    packages = {"memory" if name in MEMORY_PROGRAMS else name for name in names - GO_PROGRAMS - {"autopilot"}}
+    for name in sorted(names & ELSEWHERE.keys()):
+        cargo(*ELSEWHERE[name])
+    packages = {"memory" if name in MEMORY_PROGRAMS else name for name in names - GO_PROGRAMS - ELSEWHERE.keys()}
     environment = {"PROTOC": os.environ.get("PROTOC") or protoc()} if "kvload" in packages else {}
     if packages:
         # One command, so that shared dependencies are compiled once.

@@ -3,6 +3,7 @@
 //! `hashicorp/load.go` implements the same loop in Go. Keep the two in sync.
 
 mod options;
+pub mod sql;
 
 use std::time::{Duration, Instant};
 

@@ -1,11 +1,14 @@
-//! A server of `autopilot-node` with a large state. The leader fills it, and then measures appends to random keys,
-//! without and with a snapshot and a digest. It prints one line of JSON per measurement.
+//! A server of `autopilot-node` with a large state. The leader fills it, and then measures appends to random keys
+//! during each of `--phases`. It prints one line of JSON per measurement.
+//!
+//! With `--state inserts`, the leader instead runs the same load on SQLite as the program in `hiqlite/`.
 
 #[path = "../../../../autopilot/node/examples/notes.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]
 mod notes;
 #[path = "../../../../raft/examples/durable/store.rs"]
 mod raw;
+mod sqlite;
 
 use std::io;
 use std::sync::Arc;
@@ -16,6 +19,8 @@ use autopilot_node::{Builder, Node, Replicated, TypedState};
 use load::{Error, Options};
 use notes::Command;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 64;
@@ -63,17 +68,55 @@ async fn measure<F: Future<Output = Result<(), Error>> + Send>(
     during.await?;
     is_done.store(true, Relaxed);
     let results = clients.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let rate = f64::from(results.iter().map(|it| it.0).sum::<u32>()) / started.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
+    let rate = f64::from(results.iter().map(|it| it.0).sum::<u32>()) / seconds;
     let longest = results.iter().map(|it| it.1).max().unwrap_or_default();
-    println!("{}", serde_json::json!({"rate": rate, "max_ms": longest.as_secs_f64() * 1e3}));
+    println!(
+        "{}",
+        serde_json::json!({"rate": rate, "max_ms": longest.as_secs_f64() * 1e3, "seconds": seconds})
+    );
     Ok(())
 }
 
-async fn snapshot_and_digest<S>(node: &Node<S>) -> Result<(), Error> {
-    node.raft().snapshot().await?;
+async fn digest<S>(node: &Node<S>) -> Result<(), Error> {
     // A scheduled verification may replace the request.
     while node.raft().digest(node.raft().request_digests().await?.index).await.is_err() {}
     Ok(())
+}
+
+/// Downloads a backup, and discards it.
+async fn back_up(host: &str) -> Result<(), Error> {
+    let mut stream = TcpStream::connect((host, 8500)).await?;
+    let request = format!("GET /v1/snapshot HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await?;
+    if !response.starts_with(b"HTTP/1.1 200") {
+        return Err(format!("the backup failed: {}", String::from_utf8_lossy(&response)).into());
+    }
+    Ok(())
+}
+
+async fn perform<S>(phase: &str, node: &Node<S>, options: &Options) -> Result<(), Error> {
+    for work in phase.split('+') {
+        match work {
+            "idle" => tokio::time::sleep(Duration::from_secs_f64(options.require("seconds"))).await,
+            "snapshot" => drop(node.raft().snapshot().await?),
+            "digest" => digest(node).await?,
+            "backup" => back_up(&options.require::<String>("bind")).await?,
+            other => return Err(format!("unknown phase {other}").into()),
+        }
+    }
+    Ok(())
+}
+
+async fn start<S: Send + Sync + 'static>(builder: Builder<S>, options: &Options) -> Result<Node<S>, Error> {
+    let text = |name| options.require::<String>(name);
+    let builder = builder.data_dir(text("data-dir")).bind(text("bind"));
+    let builder = builder.join(text("members").split(',')).bootstrap_expect(3);
+    let node = builder.configure(|config| config.node_name = text("bind")).start().await?;
+    node.ready().await?;
+    Ok(node)
 }
 
 async fn run<S: Send + Sync + 'static, F: Future<Output = Result<(), Error>> + Send + 'static>(
@@ -81,11 +124,7 @@ async fn run<S: Send + Sync + 'static, F: Future<Output = Result<(), Error>> + S
     append: fn(Node<S>, String, String) -> F,
 ) -> Result<(), Error> {
     let options = Options::from_args();
-    let text = |name| options.require::<String>(name);
-    let builder =
-        builder.data_dir(text("data-dir")).bind(text("bind")).join([text("join")]).bootstrap_expect(3);
-    let node = builder.configure(|config| config.node_name = text("bind")).start().await?;
-    node.ready().await?;
+    let node = start(builder, &options).await?;
     if node.is_leader() {
         let keys = options.require::<u64>("megabytes") * 1_000_000 / VALUE_BYTES as u64;
         let fill = |first, node: Node<S>| async move {
@@ -101,13 +140,8 @@ async fn run<S: Send + Sync + 'static, F: Future<Output = Result<(), Error>> + S
             let key = sequence.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed) % keys;
             append(client.clone(), format!("{key:08}"), APPENDED.to_owned())
         };
-        for _ in 0..options.require::<u32>("rounds") {
-            let idle = async {
-                tokio::time::sleep(Duration::from_secs_f64(options.require("seconds"))).await;
-                Ok(())
-            };
-            measure(write.clone(), idle).await?;
-            measure(write.clone(), snapshot_and_digest(&node)).await?;
+        for phase in options.require::<String>("phases").split(',') {
+            measure(write.clone(), perform(phase, &node, &options)).await?;
         }
     }
     Ok(node.run_until(std::future::pending()).await?)
@@ -125,7 +159,9 @@ async fn main() -> Result<(), Error> {
     match &*Options::from_args().require::<String>("state") {
         "memory" => typed(Node::builder("bench", InMemory::<false>::default())).await,
         "view" => typed(Node::builder("bench", InMemory::<true>::default())).await,
-        "typed" => typed(Node::durable_builder("bench", notes::Notes::open)).await,
+        "redb" => typed(Node::durable_builder("bench", notes::Notes::open)).await,
+        "sqlite" => run(autopilot_sqlite::builder("bench"), sqlite::append).await,
+        "inserts" => sqlite::measure_inserts().await,
         "raw" => {
             let builder = Node::raw_builder("bench", |path| {
                 Ok((raw::Store::open(&path.join("notes.redb")).map_err(io::Error::other)?, ()))
