@@ -1,4 +1,4 @@
-//! Counts the rows that long operations on a database have handled. Whoever waits for such an operation has a deadline
+//! Counts the rows that long operations on a database have handled. A wait for such an operation has a deadline
 //! for its progress, and none for its total time.
 
 use std::collections::BTreeMap;

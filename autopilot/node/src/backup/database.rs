@@ -75,9 +75,9 @@ pub(super) async fn wait_for_quorum(replica: &Replica, index: LogIndex) -> Resul
 
 async fn applied(replica: &Replica, member: &ServerId, index: LogIndex) {
     // An earlier release does not report its index.
-    while !fetch(&replica.cluster, member)
+    while fetch(&replica.cluster, member)
         .await
-        .is_some_and(|it| it.applied_index.is_none_or(|at| at >= index.0))
+        .is_none_or(|it| it.applied_index.is_some_and(|at| at < index.0))
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
