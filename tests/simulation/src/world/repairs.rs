@@ -230,9 +230,11 @@ impl World {
         let own = self.servers[leader].id();
         let trusted = keep.or((self.options.mutant == Some(Mutant::RepairTrustsLeader)).then_some(own));
         let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
-        // A wrong state without a digest counts as one that cannot be read.
+        // While there are faults, a wrong state without a digest counts as one that cannot be read.
         let ids = || members.all_servers().map(|server| server.id.clone());
-        let unreadable = ids().filter(|id| is_diverged(id) && !digests.contains_key(id)).map(|id| (id, 0));
+        let unreadable = ids()
+            .filter(|id| self.is_injecting_faults() && is_diverged(id) && !digests.contains_key(id))
+            .map(|id| (id, 0));
         let quarantined =
             ids().filter(|id| self.node_of(id).is_some_and(|it| self.servers[it].is_quarantined));
         let Comparison { result, verdicts } = Comparison::new(own, &members, at.index, &digests, trusted)
