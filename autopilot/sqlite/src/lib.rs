@@ -10,6 +10,7 @@ mod database;
 mod deferred;
 mod error;
 mod guard;
+mod index_check;
 mod row;
 mod schema;
 mod snapshot;

@@ -4,9 +4,10 @@
 //! are copied; they are equal on all servers because the writer flushes them after each command.
 
 use autopilot_node::DatabaseResult;
-use rusqlite::{Connection, ffi, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
+use crate::index_check::IndexCheck;
 use crate::row::{Rows, Values};
 use crate::schema::{self, Table, quote, select};
 
@@ -34,23 +35,22 @@ pub(crate) fn export(
     let sequences = db.table_exists(Some("main"), "sqlite_sequence")?.then(Table::sequences);
     for table in schema::tables(db)?.into_iter().chain(sequences) {
         let shadow = table.name.rsplit_once('_').filter(|(owner, _)| rebuilt.iter().any(|it| it.0 == *owner));
-        let count = match shadow {
+        match shadow {
             Some((_, "data" | "idx" | "docsize")) => scan(db, &table, "", &mut |_| Ok(())),
             Some((_, "config")) => scan(db, &table, "WHERE k <> 'version'", emit),
             _ => scan(db, &table, "", emit),
         }?;
-        check_indexes(db, &table, count)?;
     }
     Ok(())
 }
 
-/// Emits at least one group, and returns the number of rows.
+/// Emits at least one group, and checks the table's indexes.
 fn scan(
     db: &Connection,
     table: &Table,
     filter: &str,
     emit: &mut dyn FnMut(Rows) -> DatabaseResult<()>,
-) -> DatabaseResult<i64> {
+) -> DatabaseResult<()> {
     let key = schema::primary_index(db, &table.name)?.filter(|_| table.rowid.is_none());
     let order = key.map_or_else(|| "NOT INDEXED".to_owned(), |index| format!("INDEXED BY {}", quote(&index)));
     let mut statement = db.prepare(&format!(
@@ -58,38 +58,21 @@ fn scan(
         table.columns.join(","),
         quote(&table.name)
     ))?;
-    let (mut rows, mut values, mut count) = (statement.raw_query(), Values::default(), 0);
+    let mut indexes = IndexCheck::all(db, table)?;
+    let (mut rows, mut values) = (statement.raw_query(), Values::default());
     while let Some(row) = rows.next()? {
         if values.0.len() >= GROUP_BYTES {
             let next = Values(Vec::with_capacity(2 * GROUP_BYTES));
             emit(Rows(table.name.clone(), std::mem::replace(&mut values, next)))?;
         }
         (0..table.columns.len()).try_for_each(|column| values.push(row.get_ref(column)?))?;
-        count += 1;
+        indexes.iter_mut().try_for_each(|index| index.add(row))?;
     }
     emit(Rows(table.name.clone(), values))?;
-    Ok(count)
-}
-
-/// Reads the pages of a table's indexes, whose damage no digest would show.
-fn check_indexes(db: &Connection, table: &Table, rows: i64) -> Result<()> {
-    let sql = "SELECT name, iif(partial, sql, NULL) FROM pragma_index_list(?) JOIN sqlite_schema USING (name) WHERE type = 'index'";
-    for (index, partial) in select::<(String, Option<String>)>(db, sql, [&table.name])? {
-        let count = format!("SELECT count(1) FROM {} INDEXED BY {}", quote(&table.name), quote(&index));
-        if let Some(sql) = partial {
-            // Only a query with the index's own condition can use it.
-            let prepare = |(at, _)| db.prepare(&format!("{count} {}", &sql[at..])).ok();
-            if let Some(mut statement) = sql.to_ascii_lowercase().match_indices("where").find_map(prepare) {
-                statement.exists([])?;
-            }
-        } else if db.query_row(&count, [], |row| row.get::<_, i64>(0))? != rows {
-            return Err(Error::failed(
-                ffi::SQLITE_CORRUPT,
-                format!("the index {index} does not match its table"),
-            ));
-        }
-    }
-    Ok(())
+    // An empty group shows the node that the export makes progress.
+    indexes
+        .iter()
+        .try_for_each(|index| index.finish(db, table, || emit(Rows(table.name.clone(), Values::default()))))
 }
 
 /// Replaces the content of a database on which triggers and foreign keys are off. Groups are passed one by one.
@@ -110,6 +93,8 @@ impl<'a> Import<'a> {
         for (kind, name, _) in schema::objects(db)? {
             db.execute_batch(&format!("DROP {kind} IF EXISTS main.{}", quote(&name)))?;
         }
+        // An `ANALYZE` from outside would give this server its own query plans.
+        db.execute_batch("DROP TABLE IF EXISTS sqlite_stat1; DROP TABLE IF EXISTS sqlite_stat4")?;
         Ok(Self { db, create, remaining: None, current: None })
     }
 

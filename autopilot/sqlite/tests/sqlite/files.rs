@@ -70,6 +70,19 @@ fn export_finds_damage_behind_the_cache() {
 }
 
 #[test]
+fn export_finds_a_flipped_bit_in_an_index() {
+    application!(Names, "CREATE TABLE t (name UNIQUE); INSERT INTO t VALUES ('needle')");
+    let dir = Replica::<Names>::new().close();
+    let path = dir.path().join("sqlite.db");
+    let mut bytes = fs::read(&path).unwrap();
+    let in_index = bytes.windows(6).rposition(|it| it == b"needle").unwrap();
+    bytes[in_index] ^= 1;
+    fs::write(path, bytes).unwrap();
+    let replica = Replica::<Names>::open(dir);
+    assert_eq!(kind(Db::export(&replica.db.view().unwrap(), |_| Ok(()))), Some(FailureKind::Damaged));
+}
+
+#[test]
 fn damage_is_never_a_result() {
     let replica = Replica::<Indexed>::open(Replica::<Indexed>::new().close());
     damage(&replica, "t");
