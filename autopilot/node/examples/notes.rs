@@ -3,6 +3,7 @@
 //! `POST /notes/KEY` appends the body to a note, and `GET /notes/KEY` reads it. Start each server with `--meta rack=NAME`.
 
 use std::io::ErrorKind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
@@ -27,26 +28,22 @@ pub(crate) enum Command {
     Append { key: String, text: String },
 }
 
+/// redb panics on some damaged pages. The node rebuilds a database that reports damage.
+fn catch_damage<T>(calls: impl FnOnce() -> DatabaseResult<T>) -> DatabaseResult<T> {
+    let damage = |_| StorageError::Corrupted("redb panicked".to_owned());
+    catch_unwind(AssertUnwindSafe(calls)).map_err(damage)?
+}
+
 impl Notes {
-    /// Sets a damaged database aside. The node then fills the new one from its log, or from its peers.
     pub(crate) fn open(data_dir: &std::path::Path) -> DatabaseResult<Self> {
-        let path = data_dir.join("notes.redb");
-        let create = || Database::builder().set_cache_size(CACHE_BYTES).create(&path);
-        // redb panics on some damaged pages.
-        let is_damaged = std::panic::catch_unwind(|| match create() {
-            Err(DatabaseError::Storage(StorageError::Io(error))) => {
-                matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
-            }
-            opened => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
-        });
-        if is_damaged.unwrap_or(true) {
-            std::fs::rename(&path, path.with_extension("damaged"))?;
-        }
-        let notes = Self(create()?);
-        let transaction = notes.begin()?;
-        transaction.open_table(NOTES)?;
-        notes.commit(transaction, &[])?;
-        Ok(notes)
+        catch_damage(|| {
+            let notes =
+                Self(Database::builder().set_cache_size(CACHE_BYTES).create(data_dir.join("notes.redb"))?);
+            let transaction = notes.begin()?;
+            transaction.open_table(NOTES)?;
+            notes.commit(transaction, &[])?;
+            Ok(notes)
+        })
     }
 
     pub(crate) fn get(view: &ReadTransaction, key: &str) -> DatabaseResult<Option<String>> {
@@ -77,7 +74,13 @@ impl Durable for Notes {
     }
 
     fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
-        match error.downcast_ref() {
+        let storage = match error.downcast_ref() {
+            Some(DatabaseError::Storage(error)) => Some(error),
+            _ => error.downcast_ref(),
+        };
+        let is_damage = |kind| matches!(kind, ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
+        match storage {
+            Some(StorageError::Io(error)) if is_damage(error.kind()) => FailureKind::Damaged,
             Some(StorageError::Corrupted(_)) => FailureKind::Damaged,
             _ => FailureKind::of(error),
         }
@@ -86,10 +89,12 @@ impl Durable for Notes {
     /// Each `?` is a local failure, which stops this server. An invalid command would be rejected in the response.
     fn apply(transaction: &mut WriteTransaction, command: Command, _: &Context) -> DatabaseResult<usize> {
         let Command::Append { key, text } = command;
-        let mut notes = transaction.open_table(NOTES)?;
-        let note = notes.get(&*key)?.map_or_else(String::new, |note| note.value().to_owned()) + &text;
-        notes.insert(&*key, &*note)?;
-        Ok(note.len())
+        catch_damage(|| {
+            let mut notes = transaction.open_table(NOTES)?;
+            let note = notes.get(&*key)?.map_or_else(String::new, |note| note.value().to_owned()) + &text;
+            notes.insert(&*key, &*note)?;
+            Ok(note.len())
+        })
     }
 
     fn commit(
@@ -97,15 +102,17 @@ impl Durable for Notes {
         transaction: WriteTransaction,
         records: &[(&[u8], Option<&[u8]>)],
     ) -> DatabaseResult<()> {
-        let mut checkpoint = transaction.open_table(CHECKPOINT)?;
-        for (key, value) in records {
-            match value {
-                Some(value) => checkpoint.insert(key, value)?,
-                None => checkpoint.remove(key)?,
-            };
-        }
-        drop(checkpoint);
-        Ok(transaction.commit()?)
+        catch_damage(|| {
+            let mut checkpoint = transaction.open_table(CHECKPOINT)?;
+            for (key, value) in records {
+                match value {
+                    Some(value) => checkpoint.insert(key, value)?,
+                    None => checkpoint.remove(key)?,
+                };
+            }
+            drop(checkpoint);
+            Ok(transaction.commit()?)
+        })
     }
 
     fn view(&self) -> DatabaseResult<ReadTransaction> {
@@ -113,8 +120,13 @@ impl Durable for Notes {
     }
 
     fn checkpoint(view: &ReadTransaction) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
-        let table = view.open_table(CHECKPOINT)?;
-        table.iter()?.map(|row| Ok(row.map(|(key, it)| (key.value().into(), it.value().into()))?)).collect()
+        catch_damage(|| {
+            let table = view.open_table(CHECKPOINT)?;
+            table
+                .iter()?
+                .map(|row| Ok(row.map(|(key, it)| (key.value().into(), it.value().into()))?))
+                .collect()
+        })
     }
 
     fn export(

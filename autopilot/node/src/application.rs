@@ -25,6 +25,7 @@ pub struct Application {
     pub(crate) state_type: Option<&'static str>,
     /// Whether that state is a [`Durable`](crate::Durable) one.
     pub(crate) is_durable: bool,
+    pub(crate) migrations_id: Option<u32>,
     /// Whether it can check that a command decodes.
     pub(crate) checks_commands: bool,
     /// Whether it can check that a snapshot decodes.
@@ -47,6 +48,7 @@ impl Application {
             format: 0,
             state_type: None,
             is_durable: false,
+            migrations_id: None,
             checks_commands: false,
             checks_snapshots: false,
             build_id: 0,

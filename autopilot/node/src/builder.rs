@@ -109,6 +109,7 @@ impl<D: Durable> Node<OnDisk<D>> {
             Ok((Machine { restore_trial: Some(database), ..machine }, state))
         });
         builder.spec.application.is_durable = true;
+        builder.spec.application.migrations_id = D::migrations_id();
         builder
     }
 }

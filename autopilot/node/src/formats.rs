@@ -20,7 +20,7 @@ use crate::control::ControlCommand;
 use crate::machine::migration::{Attempt, Stage};
 use crate::machine::typed::INITIAL_STATE;
 use crate::replica::Replica;
-use crate::reports::fetch::fetch;
+use crate::reports::fetch::{fetch, fetch_all};
 
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,6 +136,24 @@ fn common_format(replica: &Replica, reports: &Reports) -> Option<u32> {
     })
 }
 
+/// Returns why a migration could fail on some member, or have another result there.
+async fn migration_obstacle(Replica { application, budget, cluster, .. }: &Replica) -> Option<String> {
+    let budget = Arc::clone(budget);
+    // It may write every table again, first to a journal.
+    let needed = 2 * tokio::task::spawn_blocking(move || budget.database_bytes()).await.unwrap_or(0);
+    let own = application.migrations_id.unwrap_or(application.build_id);
+    fetch_all(cluster).await.into_iter().find_map(|report| {
+        let Some(report) = report else { return Some("a member does not respond".to_owned()) };
+        let name = cluster.name(&report.id);
+        if report.migrations_id.or(report.member.build) != Some(own) {
+            return Some(format!(
+                "{name} may have another migration than the leader; run one build on all servers"
+            ));
+        }
+        report.shortage(&name, needed)
+    })
+}
+
 /// The leader's work for a typed state: it stores the initial state, and puts new formats in force.
 pub(crate) struct Formats {
     replica: Arc<Replica>,
@@ -145,8 +163,10 @@ pub(crate) struct Formats {
     pub(crate) initial_state_proposed: AtomicBool,
     /// The generation of each new server for which this leader has compacted its log.
     compacted_for: Mutex<BTreeMap<ServerId, u64>>,
-    /// Why the cluster has not switched to this program's format yet.
-    pub(crate) pending_warning: Mutex<Option<String>>,
+    /// Which members do not support this program's format.
+    pending_warning: Mutex<Option<String>>,
+    /// A format that all support, and what its migration waits for.
+    migration_obstacle: Mutex<Option<(u32, String)>>,
 }
 
 impl Formats {
@@ -157,6 +177,7 @@ impl Formats {
             initial_state_proposed: AtomicBool::new(false),
             compacted_for: Mutex::default(),
             pending_warning: Mutex::default(),
+            migration_obstacle: Mutex::default(),
         }
     }
 
@@ -166,6 +187,7 @@ impl Formats {
         self.initial_state_proposed.store(false, Ordering::Release);
         self.compacted_for.lock().clear();
         *self.pending_warning.lock() = None;
+        *self.migration_obstacle.lock() = None;
     }
 
     /// Snapshots and compacts the log before a server with a different executable joins. That server then starts from the
@@ -203,22 +225,22 @@ impl Formats {
         }
         let is_higher = |format: &u32| *format > progress.format();
         let known = last_reports(&replica.cluster);
-        // A member may have been rolled back since its last report.
-        if common_format(replica, &known).is_some_and(|format| is_higher(&format))
-            && let Some(format) =
-                common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
-            && self.passes_trial(format).await
-            && replica.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
-            && !is_higher(&format)
-        {
-            tracing::info!("format {format} is in force");
-        }
         let (own, in_force) = (application.format, progress.format());
         let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
             .filter(|_| own > in_force);
         *self.pending_warning.lock() = hint.map(|hint| {
             format!("format {in_force} stays in force until every server supports format {own}: {hint}")
         });
+        // A member may have been rolled back since its last report.
+        if common_format(replica, &known).is_some_and(|format| is_higher(&format))
+            && let Some(format) =
+                common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
+            && self.may_migrate(format).await
+            && replica.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
+            && !is_higher(&format)
+        {
+            tracing::info!("format {format} is in force");
+        }
     }
 
     /// The members' latest attempts at migrations that are still due.
@@ -228,19 +250,35 @@ impl Formats {
         others.into_iter().chain(progress.migrations.latest()).filter(|it| it.format > progress.format())
     }
 
-    /// Whether a trial of the migration to this format has passed. Runs one here, unless a member has a recent result.
-    async fn passes_trial(&self, format: u32) -> bool {
+    /// Whether a trial of the migration to this format has passed, and all members can follow. Runs a trial here, unless
+    /// a member has a recent result.
+    async fn may_migrate(&self, format: u32) -> bool {
         let Replica { application, progress, control, .. } = &*self.replica;
         if !application.is_durable {
             return true;
         }
-        let stage = || self.attempts().filter(|it| it.format == format).map(|it| it.stage).max();
-        if stage() <= Some(Stage::Expired) {
+        let attempts: Vec<_> = self.attempts().filter(|it| it.format == format).collect();
+        let obstacle = match attempts.iter().any(|it| it.changes_data) {
+            true => migration_obstacle(&self.replica).await,
+            false => None,
+        };
+        *self.migration_obstacle.lock() = obstacle.clone().map(|text| (format, text));
+        let stage = attempts.iter().map(|it| it.stage).max();
+        if obstacle.is_none() && stage <= Some(Stage::Expired) {
             *progress.migrations.requested_trial.lock() = Some(format);
-            // After a failure, the next round tries again.
+            // The next round finds the result, or tries again.
             let _ = control.propose(&ControlCommand::RaiseFormat(progress.format())).await;
         }
-        stage() == Some(Stage::Passed)
+        obstacle.is_none() && stage == Some(Stage::Passed)
+    }
+
+    /// Why the cluster has not switched to this program's format yet.
+    pub(crate) fn pending(&self) -> Option<String> {
+        let obstacle =
+            self.migration_obstacle.lock().clone().filter(|it| it.0 > self.replica.progress.format());
+        let obstacle =
+            obstacle.map(|(format, text)| format!("the migration to format {format} waits: {text}"));
+        self.pending_warning.lock().clone().or(obstacle)
     }
 
     /// Why the data keeps a new format from coming into force.

@@ -38,8 +38,8 @@ pub(crate) const MANY_VOTERS: &str = "many-voters";
 /// Dead voters were removed, and have not been replaced.
 /// Remedy: restart them, or add servers.
 pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
-/// Some servers do not support the application's new format, so the old one stays in force.
-/// Remedy: upgrade or remove them.
+/// Some servers do not support the application's new format, or cannot run its migration, so the old one stays in force.
+/// Remedy: upgrade or remove them, or free the disk space that the note names.
 pub(crate) const FORMAT_PENDING: &str = "format-pending";
 /// The data rejects the migration to a new format, so the old one stays in force.
 /// Remedy: correct the data, and the migration is tried again; or deploy a corrected migration.

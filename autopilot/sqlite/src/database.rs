@@ -130,6 +130,10 @@ impl<C: Command> Durable for Sqlite<C> {
         transaction.0.migrate(scripts, from, context)
     }
 
+    fn migrations_id() -> Option<u32> {
+        Some(crc32fast::hash(C::MIGRATIONS.join("\0").as_bytes()))
+    }
+
     fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
         error::failure_kind(error)
     }

@@ -219,6 +219,7 @@ impl Actor {
             Ok(meta) if self.core.check_replacement(meta.last, self.feed.dispatched()).is_ok() => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.core.state_replaced(&meta);
+                self.snapshot_tasks.failure = None;
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));

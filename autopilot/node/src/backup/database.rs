@@ -14,7 +14,7 @@ use crate::files;
 use crate::machine::envelope;
 use crate::machine::on_disk::trial::RestoreTrial;
 use crate::replica::Replica;
-use crate::reports::fetch::fetch;
+use crate::reports::fetch::{fetch, fetch_all};
 
 /// How long a member may import no row. It must first receive the snapshot, and delete its old rows.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -45,14 +45,28 @@ pub(super) async fn try_restore(
     };
     let tried = async {
         let (bytes, file, format) = files::unblock(run).await?;
+        check_followers(replica, bytes).await?;
         replica.budget.make_room(bytes).await.map(|()| (file, format))
     };
     tried.await.map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull => ApiError::DiskFull(format!(
-            "nothing was restored: the backup does not fit on the leader: {error}"
-        )),
+        io::ErrorKind::StorageFull => {
+            ApiError::DiskFull(format!("nothing was restored: the backup does not fit: {error}"))
+        }
         _ => ApiError::BadRequest(format!("nothing was restored: the database rejects the backup: {error}")),
     })
+}
+
+/// Fails if voters lack the space for the import, and those that have it are no quorum.
+async fn check_followers(Replica { cluster, raft, .. }: &Replica, bytes: u64) -> io::Result<()> {
+    let (configuration, reports) = (raft.configuration().configuration, fetch_all(cluster).await);
+    let followers =
+        reports.iter().flatten().filter(|it| it.id != cluster.id && configuration.is_voter(&it.id));
+    let shortages: Vec<_> =
+        followers.clone().filter_map(|it| it.shortage(&cluster.name(&it.id), bytes)).collect();
+    if !shortages.is_empty() && 1 + followers.count() - shortages.len() < configuration.quorum() {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, shortages.join("; ")));
+    }
+    Ok(())
 }
 
 /// Waits until a quorum has imported the snapshot at this index.
@@ -65,7 +79,7 @@ pub(super) async fn wait_for_quorum(replica: &Replica, index: LogIndex) -> Resul
     while missing > 0 {
         let Some(Some(result)) = replica.halted.run_until_cancelled(waits.next()).await else {
             return Err(ApiError::applied_but(
-                "no quorum has imported the backup yet; the servers keep trying: see `autopilot health`",
+                "no quorum has imported the backup yet; start any server that has stopped, and see `autopilot operator autopilot health`",
             ));
         };
         missing -= usize::from(result.is_some());

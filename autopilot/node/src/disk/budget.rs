@@ -247,13 +247,18 @@ impl Budget {
         if !usage.demand.has_checkpoint {
             return Ok(usage.next_snapshot());
         }
+        Ok(usage.next_snapshot().max(self.database_bytes()))
+    }
+
+    /// The size of the application's files in the data directory.
+    pub(crate) fn database_bytes(&self) -> u64 {
         let mut others = evidence::list(&self.data_dir);
         others.extend(["log", "snapshots", volume::RESERVE_FILE].map(|name| self.data_dir.join(name)));
         others.extend(self.backups().map(|directory| directory.config.dir.clone()));
         let database: Vec<_> = volume::children(&self.data_dir)
             .filter(|path| !others.contains(path) && !evidence::is_set_aside(path))
             .collect();
-        Ok(usage.next_snapshot().max(total(&database)))
+        total(&database)
     }
 }
 

@@ -51,6 +51,7 @@ async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
                     let (name, free_mib) = (&guard.config.node_name, usage.available() >> 20);
                     format!("{name} has {free_mib} MiB left for {}", guard.config.data_dir.display())
                 });
+                *guard.free_bytes.lock() = Some(usage.free.saturating_sub(usage.reserve_target()));
                 if is_low != was_low {
                     log_transition(guard, is_low);
                 }

@@ -28,6 +28,8 @@ pub(crate) struct DiskGuard {
     reports: Arc<Reports>,
     /// A description of this server's lack of disk space, if it is low.
     local_shortage: Mutex<Option<String>>,
+    /// The space that a database may take, as last measured.
+    pub(crate) free_bytes: Mutex<Option<u64>>,
 }
 
 impl DiskGuard {
@@ -37,7 +39,7 @@ impl DiskGuard {
         budget: Arc<Budget>,
         reports: Arc<Reports>,
     ) -> Self {
-        Self { config, raft, budget, reports, local_shortage: Mutex::default() }
+        Self { config, raft, budget, reports, local_shortage: Mutex::default(), free_bytes: Mutex::default() }
     }
 
     pub(crate) fn local_shortage(&self) -> Option<String> {

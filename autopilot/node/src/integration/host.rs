@@ -122,7 +122,7 @@ impl Host for NodeHost {
             );
         }
         warn(notes::MIGRATION_REJECTED, self.membership.formats.rejection());
-        warn(notes::FORMAT_PENDING, self.membership.formats.pending_warning.lock().clone());
+        warn(notes::FORMAT_PENDING, self.membership.formats.pending());
         warnings
     }
 

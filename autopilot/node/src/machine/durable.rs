@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::migration::Outcome;
 use super::progress::panic_message;
 use super::replicated::Context;
 
@@ -98,6 +99,12 @@ pub trait Durable: Send + Sync + 'static {
         Err(io::Error::from(io::ErrorKind::Unsupported).into())
     }
 
+    /// Identifies this build's migrations, for example by a checksum of their scripts. A migration waits until all members
+    /// have the same id, since one may have been corrected. With the default, they must run the same executable.
+    fn migrations_id() -> Option<u32> {
+        None
+    }
+
     /// Classifies an error of `open` or of any method. The default is [`FailureKind::of`].
     fn failure_kind(error: &(dyn Error + 'static)) -> FailureKind {
         FailureKind::of(error)
@@ -165,12 +172,12 @@ impl Failure {
     }
 }
 
-/// Calls [`Durable::migrate`]. Returns `None` if `D` has no migrations.
+/// Calls [`Durable::migrate`].
 pub(crate) fn migrate<D: Durable>(
     transaction: &mut D::Transaction,
     from: u32,
     context: &Context,
-) -> io::Result<Option<Result<(), String>>> {
+) -> io::Result<Outcome> {
     let is_default =
         |error: &io::Error| error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
     match D::migrate(transaction, from, context) {

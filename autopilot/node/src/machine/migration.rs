@@ -24,11 +24,14 @@ pub(crate) struct Migration {
     pub(crate) is_trial: bool,
 }
 
+/// `None` if there is nothing to migrate. An error says why the data rejects the migration, which then changes nothing.
+pub(crate) type Outcome = Option<Result<(), String>>;
+
 /// An application's state machine.
 pub(crate) trait Migrate: StateMachine {
-    /// Runs between two commits. The inner error says why the data rejects the migration, which then changes nothing.
-    fn migrate(&mut self, _: Migration) -> io::Result<Result<(), String>> {
-        Ok(Ok(()))
+    /// Runs between two commits.
+    fn migrate(&mut self, _: Migration) -> io::Result<Outcome> {
+        Ok(None)
     }
 }
 
@@ -48,6 +51,8 @@ pub(crate) enum Stage {
 pub(crate) struct Attempt {
     pub(crate) format: u32,
     pub(crate) stage: Stage,
+    /// False if the application has no migrations.
+    pub(crate) changes_data: bool,
     /// Why the last finished attempt was rejected.
     pub(crate) rejection: Option<String>,
 }
@@ -71,16 +76,22 @@ impl Migrations {
     pub(super) fn run(&self, machine: &mut impl Migrate, migration: Migration) -> io::Result<bool> {
         let (format, started) = (migration.to, Instant::now());
         let previous = self.latest().and_then(|attempt| attempt.rejection);
-        *self.latest.lock() =
-            Some((Attempt { format, stage: Stage::Running, rejection: previous.clone() }, None));
-        let rejection =
-            machine.migrate(migration)?.err().map(|it| it.chars().take(REASON_CHARS_MAX).collect());
+        *self.latest.lock() = Some((
+            Attempt { format, stage: Stage::Running, changes_data: false, rejection: previous.clone() },
+            None,
+        ));
+        if previous.is_none() {
+            tracing::info!(from = migration.from, trial = migration.is_trial, "migrating to format {format}");
+        }
+        let outcome = machine.migrate(migration)?;
+        let changes_data = outcome.is_some();
+        let rejection = outcome.and_then(Result::err).map(|it| it.chars().take(REASON_CHARS_MAX).collect());
         if let Some(reason) = rejection.as_ref().filter(|_| rejection != previous) {
             tracing::warn!("the migration to format {format} was rejected, and changed nothing: {reason}");
         }
         let stage = if rejection.is_some() { Stage::Rejected } else { Stage::Passed };
         let expires = Instant::now() + VALIDITY_MIN + started.elapsed() * VALIDITY_PER_COST;
-        *self.latest.lock() = Some((Attempt { format, stage, rejection }, Some(expires)));
+        *self.latest.lock() = Some((Attempt { format, stage, changes_data, rejection }, Some(expires)));
         Ok(stage == Stage::Passed)
     }
 }

@@ -6,7 +6,7 @@ use raft::{Checkpoint, ClusterId, Digester, SnapshotWriter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::migration::Migration;
+use super::migration::{Migration, Outcome};
 use super::replicated::Context;
 
 /// A state with typed commands: a [`Replicated`](crate::Replicated) one, or one [`OnDisk`](crate::OnDisk). It cannot be
@@ -56,8 +56,8 @@ pub(crate) trait Store: Send + 'static {
     }
 
     /// See [`Migrate::migrate`](super::migration::Migrate::migrate).
-    fn migrate(&mut self, _: Migration, _: &Context) -> io::Result<Result<(), String>> {
-        Ok(Ok(()))
+    fn migrate(&mut self, _: Migration, _: &Context) -> io::Result<Outcome> {
+        Ok(None)
     }
 
     /// Returns `None` if the state does not survive a restart.

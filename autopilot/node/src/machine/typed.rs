@@ -20,7 +20,7 @@ use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateM
 use serde::de::DeserializeOwned;
 
 use super::command_meta::CommandMeta;
-use super::migration::{Migrate, Migration};
+use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
 use super::replicated::{CommandIndex, Context, missing_apply};
 use super::store::{Header, Store, TypedState};
@@ -197,7 +197,7 @@ impl<S: Store> StateMachine for TypedMachine<S> {
 }
 
 impl<S: Store> Migrate for TypedMachine<S> {
-    fn migrate(&mut self, migration: Migration) -> io::Result<Result<(), String>> {
+    fn migrate(&mut self, migration: Migration) -> io::Result<Outcome> {
         self.applier.progress.changes.fetch_add(1, Ordering::Release);
         let Migration { at, to: format, .. } = migration;
         let index = CommandIndex::first_in(at.index);

@@ -63,7 +63,7 @@ impl<S: TypedState> Node<S> {
             let in_force = self.format();
             if required > in_force {
                 return Err(ApiError::Conflict(format!(
-                    "the command was not proposed: it needs format {required}, and format {in_force} is in force until every server supports a higher one"
+                    "the command was not proposed: it needs format {required}, and format {in_force} is in force until every server supports a higher one and the data is migrated; the health report says what is missing"
                 )));
             }
         }

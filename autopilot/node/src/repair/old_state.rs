@@ -10,7 +10,10 @@ use crate::replica::Replica;
 
 /// Saves this server's state as a backup archive, and returns a message that says where. A failure does not prevent the
 /// repair.
-pub(crate) async fn save(Replica { application, budget, raft, stopping, .. }: &Replica) -> String {
+pub(crate) async fn save(Replica { application, budget, progress, raft, stopping, .. }: &Replica) -> String {
+    if progress.unreadable.lock().is_some() {
+        return format!("its damaged database is set aside in {}", budget.data_dir.display());
+    }
     let (data_dir, application, stopping) = (budget.data_dir.clone(), application.clone(), stopping.clone());
     let path = data_dir.join(format!("state.{}", evidence::replaced_suffix()));
     let description = format!("its old state is in {}", path.display());

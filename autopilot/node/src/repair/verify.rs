@@ -19,7 +19,7 @@ use crate::cluster_client::ClusterClient;
 use crate::notes;
 use crate::peer_client::cluster_of;
 use crate::replica::Replica;
-use crate::reports::fetch::fetch;
+use crate::reports::fetch::{fetch, fetch_all};
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
@@ -157,7 +157,7 @@ impl Verifier {
         if !digests.values().any(|digest| digest.as_ref().is_err_and(|error| has_failed(error))) {
             return Ok(comparison);
         }
-        let reports = join_all(digests.keys().map(|id| fetch(cluster, id))).await;
+        let reports = fetch_all(cluster).await;
         let reports = || reports.iter().flatten();
         let unreadable = reports().filter(|it| it.is_unreadable && !known.contains_key(&it.id));
         let unreadable = unreadable.filter_map(|it| Some((it.id.clone(), it.member.build?.into()))).collect();

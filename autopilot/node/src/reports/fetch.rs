@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use autopilot::health::Enforcement;
 use axum::http::StatusCode;
+use futures_util::future::join_all;
 use raft::ServerId;
 
 use super::compat;
@@ -21,6 +22,12 @@ pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Repo
         _ => compat::fetch(cluster, id, &peer).await?,
     };
     (report.id == *id).then_some(report)
+}
+
+/// Asks all members, including this server.
+pub(crate) async fn fetch_all(cluster: &ClusterClient) -> Vec<Option<Report>> {
+    let configuration = cluster.raft.configuration().configuration;
+    join_all(configuration.all_servers().map(|server| fetch(cluster, &server.id))).await
 }
 
 /// Returns what can be inferred about the security settings of a member that gives no report.

@@ -39,6 +39,11 @@ pub(crate) struct Report {
     /// Its latest attempt at a format that is not in force.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) migration: Option<Attempt>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) migrations_id: Option<u32>,
+    /// The free space beside its database, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) free_bytes: Option<u64>,
 }
 
 /// The problems that become findings.
@@ -51,6 +56,12 @@ pub(crate) struct Problems {
 }
 
 impl Report {
+    /// Describes its lack of disk space for this much data.
+    pub(crate) fn shortage(&self, name: &str, bytes: u64) -> Option<String> {
+        let free = self.free_bytes.filter(|free| *free < bytes)?;
+        Some(format!("{name} has {} MiB of disk space, and needs {}", free >> 20, bytes.div_ceil(1 << 20)))
+    }
+
     pub(crate) fn new(
         id: ServerId,
         name: &str,
@@ -102,6 +113,8 @@ impl Report {
             applied_index: None,
             is_unreadable: false,
             migration: None,
+            migrations_id: None,
+            free_bytes: None,
         }
     }
 }

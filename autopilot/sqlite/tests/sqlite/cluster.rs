@@ -110,6 +110,34 @@ async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn corrected_migration_waits_until_all_servers_have_it() {
+    application!(Corrected, USERS, "CREATE INDEX names ON users (name)");
+    let mut cluster = TestCluster::start_with(
+        2,
+        || builder::<V1>("users"),
+        |config| {
+            tolerate_load(config);
+            quick_elections(config);
+        },
+    )
+    .await;
+    cluster.upgrade(0, || builder::<Corrected>("users")).await;
+    cluster.ready().await;
+    cluster.upgrade(1, || builder::<V2>("users")).await;
+    let node: Node<Corrected> = cluster.node_as(0).clone();
+    wait_until("the finding", async || {
+        node.health()
+            .await
+            .is_ok_and(|it| it.notes.iter().any(|note| note.text.contains("another migration")))
+    })
+    .await;
+    assert_eq!(node.format(), 1);
+    cluster.upgrade(1, || builder::<Corrected>("users")).await;
+    wait_until("the migration", async || node.format() == 2).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn older_backup_is_migrated_or_changes_nothing() {
     let cluster = TestCluster::start_with(
         2,

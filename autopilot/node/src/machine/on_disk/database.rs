@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -23,6 +24,11 @@ const SUFFIXES: [&str; 6] = ["-wal", "-shm", "-journal", "-lock", ".wal", ""];
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type OpenDatabase<D> = Box<dyn Fn(&Path) -> DatabaseResult<D> + Send + Sync>;
+
+/// Drops a transaction or an instance that has failed, and may panic again.
+pub(super) fn discard<T>(failed: T) {
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(failed)));
+}
 
 /// A server's database, which may be closed and opened again. An *instance* is one result of `open`.
 pub(crate) struct Database<D> {
@@ -85,7 +91,7 @@ impl<D: Durable> Database<D> {
     pub(super) fn close(&self, mut instance: Arc<D>) -> io::Result<()> {
         self.publish(None);
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while let Err(shared) = Arc::try_unwrap(instance) {
+        while let Err(shared) = Arc::try_unwrap(instance).map(discard) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("a read keeps the database open"));
             }

@@ -8,13 +8,13 @@ use bytes::{Buf, Bytes};
 use raft::{Checkpoint, ClusterId, Digester, EntryId, SnapshotWriter};
 
 use super::checkpoint::{self, OWNER, POSITION, SHAPE};
-use super::database::Database;
+use super::database::{Database, discard};
 use super::rows;
 use super::scan::{self, Scan};
 use super::shape::Shape;
 use crate::codec;
 use crate::machine::durable::{self, Durable, Failure, FailureKind, catch_panic};
-use crate::machine::migration::Migration;
+use crate::machine::migration::{Migration, Outcome};
 use crate::machine::progress::Progress;
 use crate::machine::replicated::Context;
 use crate::machine::store::{Header, Store};
@@ -116,7 +116,10 @@ impl<D: Durable> DiskStore<D> {
         if self.is_restoring && error.kind() == io::ErrorKind::StorageFull {
             // That frees the space of the failed transaction, and some databases refuse all calls after an I/O error.
             *self.progress.obstacle.lock() = Some("it lacks the disk space to restore a snapshot");
-            return self.close().err().unwrap_or(error);
+            let text = format!(
+                "{error}; nothing is lost, and the restore needs more free space in the data directory"
+            );
+            return self.close().err().unwrap_or_else(|| io::Error::new(error.kind(), text));
         }
         let Some(kind) = Failure::kind_of(&error) else { return error };
         let is_damaged = kind == FailureKind::Damaged
@@ -220,9 +223,12 @@ impl<D: Durable> Store for DiskStore<D> {
     fn write<T>(&mut self, batch: impl FnOnce(&mut D::Transaction) -> io::Result<T>) -> io::Result<T> {
         let mut transaction =
             self.take_transaction().map_err(|error| self.fail("begin a transaction", error))?;
-        let result = batch(&mut transaction)?;
-        self.transaction = Some(transaction);
-        Ok(result)
+        let result = batch(&mut transaction);
+        match result {
+            Ok(_) => self.transaction = Some(transaction),
+            Err(_) => discard(transaction),
+        }
+        result
     }
 
     fn apply(
@@ -237,12 +243,13 @@ impl<D: Durable> Store for DiskStore<D> {
         self.fail(&format!("apply {command}"), error)
     }
 
-    fn migrate(&mut self, migration: Migration, context: &Context) -> io::Result<Result<(), String>> {
+    fn migrate(&mut self, migration: Migration, context: &Context) -> io::Result<Outcome> {
+        *self.progress.obstacle.lock() = Some("it is running a migration");
         let migrated = self.write(|transaction| {
             catch_panic::<D, _>(|| durable::migrate::<D>(transaction, migration.from, context))
         });
         let outcome = match migrated {
-            Ok(None) => return Ok(Ok(())),
+            Ok(None) => return Ok(None),
             Ok(Some(outcome)) => outcome,
             // It would stop every server in turn.
             Err(error) if migration.is_trial && Failure::kind_of(&error).is_some() => Err(error.to_string()),
@@ -250,7 +257,7 @@ impl<D: Durable> Store for DiskStore<D> {
         };
         self.is_rewritten = outcome.is_ok() && !migration.is_trial;
         self.transaction.take_if(|_| !self.is_rewritten);
-        Ok(outcome)
+        Ok(Some(outcome))
     }
 
     fn load(&mut self) -> io::Result<Option<(Checkpoint, Header)>> {
