@@ -31,6 +31,8 @@ pub(super) struct Usage {
     pub(super) largest_snapshot: u64,
     /// The part of the next snapshot that is already written or received.
     pub(super) written: u64,
+    /// The size of a database's WAL. The database may yet grow by as much.
+    pub(super) journal: u64,
     pub(super) demand: Demand,
 }
 
@@ -69,7 +71,9 @@ impl Usage {
     /// The space that must stay available, so that the next snapshot and all later ones fit.
     fn needed(&self) -> u64 {
         let growth = self.stored_and_compacted().map_or(0, |(now, later)| later.saturating_sub(now));
-        (self.next_snapshot() + growth).saturating_sub(self.written) + self.reserve_target() * 3 / 2
+        (self.next_snapshot() + growth).saturating_sub(self.written)
+            + self.journal
+            + self.reserve_target() * 3 / 2
     }
 
     /// How much of the space of the snapshot that was being written `before` has yet to come back. The oldest snapshot

@@ -71,6 +71,8 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
     let (size, free) = size_and_free(data_dir)?;
     let mut usage =
         Usage { size, free, reserved: size_of(&data_dir.join(RESERVE_FILE)), demand, ..Usage::default() };
+    usage.journal =
+        children(data_dir).filter(|it| it.to_string_lossy().ends_with("-wal")).map(|it| size_of(&it)).sum();
     for path in children(&data_dir.join("snapshots")) {
         let (bytes, name) =
             (size_of(&path.join("state.bin")), path.file_name().unwrap_or_default().to_string_lossy());
@@ -184,6 +186,16 @@ mod tests {
         }
         let at = |applied_index| measure(dir.path(), Demand { applied_index, ..Demand::default() }).unwrap();
         assert_eq!((at(6).snapshots, at(6).written, at(7).written), (100, 40, 30));
+    }
+
+    #[test]
+    fn database_needs_room_for_its_wal() {
+        let dir = tempfile::tempdir().unwrap();
+        let usage =
+            || Usage { size: 100 << 20, free: 15 << 20, ..measure(dir.path(), Demand::default()).unwrap() };
+        assert!(!usage().is_low(false));
+        File::create(dir.path().join("shop.db-wal")).unwrap().set_len(19 << 20).unwrap();
+        assert!(usage().is_low(false));
     }
 
     #[test]

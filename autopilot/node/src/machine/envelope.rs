@@ -103,7 +103,7 @@ impl<M: Migrate> Envelope<M> {
                 true => format!("the command at log index {first}"),
                 false => format!("one of the commands at log indexes {first} to {last}"),
             };
-            Err(self.progress.panicked(&location, &*panic))
+            Err(self.progress.panicked(&location, &*panic, self.has_checkpoints))
         })
     }
 

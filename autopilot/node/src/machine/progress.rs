@@ -79,10 +79,17 @@ impl Progress {
     }
 
     /// Like [`Progress::fail`], for a panic while `commands` were applied.
-    pub(crate) fn panicked(&self, commands: &str, panic: &(dyn Any + Send)) -> io::Error {
+    pub(crate) fn panicked(&self, commands: &str, panic: &(dyn Any + Send), is_on_disk: bool) -> io::Error {
         let message = panic_message(panic);
+        let advice = match is_on_disk {
+            true => {
+                "the log is intact: if the other servers go on, this database may be damaged, so move it away to have \
+                     it rebuilt; otherwise"
+            }
+            false => "the data is intact:",
+        };
         self.fail(format!(
-            "the application panicked while it applied {commands}: {message}; the data is intact: start a version that handles this command"
+            "the application panicked while it applied {commands}: {message}; {advice} start a version that handles this command"
         ))
     }
 }

@@ -35,6 +35,8 @@ pub(crate) trait Store: Send + 'static {
     /// What commands are applied to.
     type Target;
 
+    const IS_ON_DISK: bool = false;
+
     /// Returns what the first leader of a cluster stores in the log.
     fn initial_state(&self) -> io::Result<Vec<u8>>;
 

@@ -80,7 +80,7 @@ impl Applier {
             match panic.downcast_ref::<String>() {
                 // It has changed nothing, on any server.
                 Some(text) if *text == missing_apply::<S::Target>() => Ok(error_response(text)),
-                _ => Err(self.progress.panicked(&self.location(), &*panic)),
+                _ => Err(self.progress.panicked(&self.location(), &*panic, S::IS_ON_DISK)),
             }
         })
     }

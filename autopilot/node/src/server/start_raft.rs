@@ -15,7 +15,7 @@ use super::raft_port::SharedTransport;
 use crate::config::AgentConfig;
 use crate::discovery::Discovery;
 use crate::disk::budget::Budget;
-use crate::disk::volume;
+use crate::disk::{evidence, volume};
 use crate::partition::Partition;
 use crate::peer_client::PeerClient;
 use crate::recovery::detach::{self, DetachError};
@@ -95,7 +95,10 @@ impl RaftStart {
         .await;
         let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
-            damage: described.clone(),
+            damage: match evidence::list(&self.config.data_dir).last() {
+                Some(path) => format!("{described} (damaged files were set aside in {})", path.display()),
+                None => described.clone(),
+            },
             obstacle: reason.text,
         })?;
         self.events.report(Repair::Rejoined, &format!("{described}; {text}"));

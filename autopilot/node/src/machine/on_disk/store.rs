@@ -209,6 +209,8 @@ impl<D: Durable> Store for DiskStore<D> {
     type Response = D::Response;
     type Target = D::Transaction;
 
+    const IS_ON_DISK: bool = true;
+
     fn initial_state(&self) -> io::Result<Vec<u8>> {
         Ok(Vec::new())
     }
