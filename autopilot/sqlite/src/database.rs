@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use autopilot_node::{Context, DatabaseResult, Durable, FailureKind};
 use parking_lot::Mutex;
-use rusqlite::Connection;
+use rusqlite::{Connection, ffi};
 
 use crate::command::Command;
-use crate::error::{self, Rejected, Result};
+use crate::error::{self, Error, Rejected, Result};
 use crate::row::Rows;
 use crate::schema::{self, CHECKPOINT};
 use crate::snapshot;
@@ -20,7 +20,7 @@ use crate::writer::Writer;
 /// `sqlite_sequence` cannot be dropped, so every database has it from the start.
 const CREATE: &str = "
     PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
-    CREATE TABLE _autopilot_checkpoint (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+    CREATE TABLE _autopilot_checkpoint (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER) WITHOUT ROWID;
     CREATE TABLE first (id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE first;
     PRAGMA user_version = 1; COMMIT";
 
@@ -98,7 +98,12 @@ impl<C: Command> Durable for Sqlite<C> {
     }
 
     fn checkpoint(view: &View) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
-        Ok(schema::select(view, "SELECT key, value FROM _autopilot_checkpoint", [])?)
+        let mut statement = view.prepare("SELECT key, value, checksum FROM _autopilot_checkpoint")?;
+        let records = statement.query_and_then([], |row| match <(Vec<u8>, Vec<u8>, u32)>::try_from(row) {
+            Ok((key, value, sum)) if sum == schema::checksum(&key, &value) => Ok((key, value)),
+            _ => Err(Error::failed(ffi::SQLITE_CORRUPT, "a record of the checkpoint is damaged")),
+        })?;
+        Ok(records.collect::<Result<_>>()?)
     }
 
     fn export(view: &View, mut emit: impl FnMut(Rows) -> DatabaseResult<()>) -> DatabaseResult<()> {

@@ -7,6 +7,14 @@ use crate::error::{Error, Result};
 /// The table of the node's own records.
 pub(crate) const CHECKPOINT: &str = "_autopilot_checkpoint";
 
+/// Protects a record of the checkpoint. A server needs those to start, before any comparison can find their damage.
+pub(crate) fn checksum(key: &[u8], value: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(key);
+    hasher.update(value);
+    hasher.finalize()
+}
+
 /// A table that stores rows. A full-text table is stored in several, its shadow tables.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Table {

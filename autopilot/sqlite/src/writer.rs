@@ -28,8 +28,8 @@ const RELEASE: &str = "RELEASE /* autopilot */ command";
 const FLUSH_FULL_TEXT: &str = "SAVEPOINT /* autopilot */ flush";
 const RESET_ROWID: &str = "REPLACE /* autopilot */ INTO _autopilot._autopilot_reset VALUES (0)";
 const RESET_CHANGES: &str = "DELETE /* autopilot */ FROM _autopilot._autopilot_reset WHERE id = 1";
-const PUT_RECORD: &str =
-    "INSERT /* autopilot */ INTO _autopilot_checkpoint VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
+const PUT_RECORD: &str = "INSERT /* autopilot */ INTO _autopilot_checkpoint VALUES (?1, ?2, ?3)
+    ON CONFLICT DO UPDATE SET value = ?2, checksum = ?3";
 const DELETE_RECORD: &str = "DELETE /* autopilot */ FROM _autopilot_checkpoint WHERE key = ?";
 
 /// A command uses no temporary files, whose errors it could ignore without a trace.
@@ -148,7 +148,9 @@ impl Writer {
         }
         for (key, value) in checkpoint {
             match value {
-                Some(value) => self.db.prepare_cached(PUT_RECORD)?.execute([key, value])?,
+                Some(value) => {
+                    self.db.prepare_cached(PUT_RECORD)?.execute((key, value, schema::checksum(key, value)))?
+                }
                 None => self.db.prepare_cached(DELETE_RECORD)?.execute([key])?,
             };
         }

@@ -83,6 +83,15 @@ fn export_finds_a_flipped_bit_in_an_index() {
 }
 
 #[test]
+fn changed_record_of_the_checkpoint_is_damage() {
+    let replica = Replica::<Indexed>::new();
+    replica.db.commit(replica.db.begin().unwrap(), &[(b"key", Some(b"value"))]).unwrap();
+    let other = Connection::open(replica.dir.path().join("sqlite.db")).unwrap();
+    other.execute_batch("UPDATE _autopilot_checkpoint SET value = zeroblob(5)").unwrap();
+    assert_eq!(kind(Db::checkpoint(&replica.db.view().unwrap())), Some(FailureKind::Damaged));
+}
+
+#[test]
 fn damage_is_never_a_result() {
     let replica = Replica::<Indexed>::open(Replica::<Indexed>::new().close());
     damage(&replica, "t");
