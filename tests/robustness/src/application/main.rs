@@ -20,6 +20,14 @@ use axum::{Router, routing::any};
 use kv::{Read, Request};
 use state::{Command, State};
 
+impl Command {
+    /// Returns a prefix of all keys that it reads or writes.
+    fn key(&self) -> &str {
+        let (Self::Put { key, .. } | Self::Delete { key, .. } | Self::Increment { key }) = self;
+        key
+    }
+}
+
 impl Replicated for State {
     type Command = Command;
     type Response = bool;

@@ -30,14 +30,6 @@ pub(crate) enum Command {
     },
 }
 
-impl Command {
-    /// Returns a prefix of all keys that it reads or writes.
-    pub(crate) fn key(&self) -> &str {
-        let (Self::Put { key, .. } | Self::Delete { key, .. } | Self::Increment { key }) = self;
-        key
-    }
-}
-
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
     /// Each value with the revision that wrote it.
