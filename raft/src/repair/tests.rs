@@ -124,8 +124,14 @@ fn unreadable_members_are_rebuilt_one_at_a_time_and_only_from_a_sound_peer() {
         }
         let quarantined = quarantined.iter().map(|id| (*id).into()).collect();
         let comparison = Comparison::new(&"b".into(), &configuration, LogIndex(1), &digests, None).unwrap();
-        let comparison =
-            comparison.with_unreadable(&"b".into(), LogIndex(1), &digests, &unreadable, &quarantined);
+        let comparison = comparison.with_unreadable(
+            &"b".into(),
+            &configuration,
+            LogIndex(1),
+            &digests,
+            &unreadable,
+            &quarantined,
+        );
         let verdicts = comparison.verdicts.into_iter().filter(|(_, verdict)| !verdict.sources.is_empty());
         verdicts.map(|(id, _)| id.to_string()).collect::<String>()
     };
@@ -134,4 +140,20 @@ fn unreadable_members_are_rebuilt_one_at_a_time_and_only_from_a_sound_peer() {
         ["a", "b", "", "", ""]
     );
     assert_eq!([rebuilt("xx1", &["a"]), rebuilt("xx1", &["c"])], ["a", ""]);
+}
+
+#[test]
+fn only_voter_keeps_serving_although_it_is_unreadable() {
+    let configuration = Configuration::new(vec![Server::voter("a", "a"), Server::nonvoter("b", "b")]);
+    let (digests, unreadable) = ([("b".into(), Digest::new(0, 1))].into(), [("a".into(), 0)].into());
+    let comparison = Comparison::new(&"a".into(), &configuration, LogIndex(1), &digests, None).unwrap();
+    let comparison = comparison.with_unreadable(
+        &"a".into(),
+        &configuration,
+        LogIndex(1),
+        &digests,
+        &unreadable,
+        &[].into(),
+    );
+    assert!(comparison.verdicts.is_empty());
 }

@@ -78,11 +78,12 @@ impl Comparison {
     /// Adds a verdict on one of the members that keep failing to read their state, each given with its program.
     ///
     /// Its state is damaged only if a member with the same program can read its own. A damaged member still serves most
-    /// requests, so it waits while another is quarantined.
+    /// requests, so it waits while another is quarantined, and a leader waits for a sound voter that can take over.
     #[must_use]
     pub fn with_unreadable(
         mut self,
         leader: &ServerId,
+        configuration: &Configuration,
         index: LogIndex,
         digests: &BTreeMap<ServerId, Digest>,
         unreadable: &BTreeMap<ServerId, u64>,
@@ -97,6 +98,7 @@ impl Comparison {
         sources.sort_by_key(|id| id == leader);
         let damaged = unreadable.iter().filter(|(id, program)| {
             quarantined.iter().all(|other| other == *id)
+                && (*id != leader || sources.iter().any(|source| configuration.is_voter(source)))
                 && sources.iter().any(|source| digests[source].program == **program)
         });
         // The leader goes first, because backups and new members need its state.

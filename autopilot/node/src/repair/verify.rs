@@ -162,7 +162,7 @@ impl Verifier {
         let unreadable = reports().filter(|it| it.is_unreadable && !known.contains_key(&it.id));
         let unreadable = unreadable.filter_map(|it| Some((it.id.clone(), it.member.build?.into()))).collect();
         let quarantined = reports().filter(|it| it.is_quarantined).map(|it| it.id.clone()).collect();
-        Ok(comparison.with_unreadable(&cluster.id, index, &known, &unreadable, &quarantined))
+        Ok(comparison.with_unreadable(&cluster.id, configuration, index, &known, &unreadable, &quarantined))
     }
 
     fn record_warnings(&self, term: Term, result: &Verdict, verification: &Verification) {

@@ -237,9 +237,15 @@ impl World {
             .map(|id| (id, 0));
         let quarantined =
             ids().filter(|id| self.node_of(id).is_some_and(|it| self.servers[it].is_quarantined));
-        let Comparison { result, verdicts } = Comparison::new(own, &members, at.index, &digests, trusted)
-            .ok()?
-            .with_unreadable(own, at.index, &digests, &unreadable.collect(), &quarantined.collect());
+        let Comparison { result, verdicts } =
+            Comparison::new(own, &members, at.index, &digests, trusted).ok()?.with_unreadable(
+                own,
+                &members,
+                at.index,
+                &digests,
+                &unreadable.collect(),
+                &quarantined.collect(),
+            );
         if !matches!(result, Verdict::Agree | Verdict::Incomplete | Verdict::Diverged(_)) {
             self.record_coverage("differences only reported");
         }
