@@ -209,9 +209,10 @@ impl Task {
         self.publish_findings();
         self.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);
+        // First, so that whoever wakes for the state finds its plan.
+        self.published.plan.send_replace(plan.clone());
         let previous_state = self.published.state.send_replace(Arc::new(round.state));
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
-        self.published.plan.send_replace(plan.clone());
         self.notify_pending = true;
         plan
     }

@@ -1,8 +1,11 @@
 //! The documented alerts and dashboard use only metrics that servers export.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::fixtures::{Cluster, get, get_json, list, wait_for};
+use autopilot_node::testing::support::wait_until;
+
+use super::fixtures::{Cluster, get, get_json, list};
 use crate::{Agent, Setup};
 
 const DOCUMENTS: [&str; 2] =
@@ -16,8 +19,10 @@ fn metric_names(document: &str) -> BTreeSet<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_metrics_are_exported() {
-    let mut cluster = Cluster::start(3).await;
-    // A joining server gives autopilot a decision to make.
+    // A server on probation gives every round a decision to make.
+    const PROBATION: Duration = Duration::from_secs(600);
+    let mut cluster =
+        Cluster::start_with(3, |config| config.autopilot.server_stabilization_time = PROBATION).await;
     cluster.add("joined").await;
     let backup = serde_json::json!({ "interval": "1h", "dir": cluster.path("backups") });
     let settings = serde_json::json!({ "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] }, "backup": backup });
@@ -28,16 +33,16 @@ async fn documented_metrics_are_exported() {
     let mut expected: BTreeSet<&str> = DOCUMENTS.into_iter().flat_map(metric_names).collect();
     // Only a server with a certificate exports this one, and the test in `embedded.rs` checks it.
     assert!(expected.remove("consul_agent_tls_cert_expiry"));
-    // Only a server with a backup schedule has these.
-    let scheduled = get(&cluster[4], "/v1/agent/metrics?format=prometheus").await;
-    expected.retain(|name| !(name.starts_with("autopilot_backup_") && scheduled.text().contains(name)));
     assert!(expected.len() > 10, "{expected:?}");
-    wait_for(&cluster[0], "/v1/agent/metrics?format=prometheus", |response| {
-        let exported: BTreeSet<&str> =
-            response.text().lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
-        expected.is_subset(&exported)
-    })
-    .await;
+    for name in expected {
+        // Only a server with a backup schedule has the metrics of backups.
+        let server = &cluster[if name.starts_with("autopilot_backup_") { 4 } else { 0 }];
+        wait_until(name, async || {
+            let response = get(server, "/v1/agent/metrics?format=prometheus").await;
+            response.text().lines().any(|line| line.split(['{', ' ']).next() == Some(name))
+        })
+        .await;
+    }
     let json = get_json(&cluster[0], "/v1/agent/metrics").await;
     assert!(list(&json["Gauges"]).iter().any(|gauge| gauge["Name"] == "consul.raft.applied_index"), "{json}");
 }

@@ -97,7 +97,7 @@ pub(crate) async fn count_decisions(mut instances: watch::Receiver<Option<Autopi
         if let Some(autopilot) = current {
             let (mut states, mut last_counted) = (autopilot.state_changes(), Time::default());
             while states.changed().await.is_ok() {
-                // The state is published a moment before its plan.
+                // The plan may already be that of the next state.
                 let plan = autopilot.last_plan();
                 if std::mem::replace(&mut last_counted, plan.at) == plan.at {
                     continue;
