@@ -44,8 +44,9 @@ pub struct Config {
     pub inflight_max: usize,
     /// Maximum bytes of entries in flight per follower, excluding the first request. Default 16 MiB.
     pub inflight_bytes_max: usize,
-    /// Bytes of entries in memory at which a leader refuses proposals as overloaded: the state machine or the
-    /// snapshots do not keep up. Default 512 MiB; at least 1, and at least twice `snapshot_threshold_bytes`.
+    /// The size of the log at which a leader refuses proposals as overloaded: the state machine or the snapshots do not
+    /// keep up. Applied entries by which the log on disk grows with a large state do not count. Default 512 MiB; at least 1,
+    /// and at least twice `snapshot_threshold_bytes`.
     pub log_bytes_max: usize,
     /// Serve [`RaftCore`](crate::core::RaftCore) lease reads without a quorum round trip. Default false. This
     /// and `election_timeout` must be the same on every member: after responding to a leader or restarting, a
@@ -76,7 +77,7 @@ pub struct Config {
     /// half as many bytes of trailing log are kept, or up to half of `log_bytes_max` for followers that still
     /// need them.
     ///
-    /// The default, 64 MiB, bounds only the log in memory: a [`FileLog`](crate::storage::FileLog) grows on disk to
+    /// With the default, 64 MiB, a log that the server can [read](crate::storage::LogReader) grows on disk to
     /// the size of a larger state. With both default thresholds, a [durable state machine](crate::StateMachine) takes
     /// snapshots only on demand. Any other value is used exactly.
     pub snapshot_threshold_bytes: usize,

@@ -400,6 +400,30 @@ pub enum DigestError {
     Stopped,
 }
 
+/// Why an entry was not read. Nothing was changed.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EntryError {
+    /// This server's log no longer has it, so a retry fails again.
+    #[error("the entry is compacted; the log starts at index {first}")]
+    Compacted {
+        /// The first index that can be read.
+        first: LogIndex,
+    },
+    /// This server does not know it to be committed. Retry later.
+    #[error("the entry is not committed; the commit index is {commit}")]
+    NotCommitted {
+        /// The last index that can be read.
+        commit: LogIndex,
+    },
+    /// Too many calls wait for the disk. Retry later.
+    #[error("too many reads of the log are pending")]
+    Overloaded,
+    /// The server has stopped, or its storage has failed.
+    #[error("the server has stopped")]
+    Stopped,
+}
+
 /// Why a running server was not repaired or recovered.
 #[derive(Debug, Error)]
 #[non_exhaustive]

@@ -108,8 +108,8 @@ pub use driver::{
 };
 #[cfg(feature = "tokio")]
 pub use error::{
-    BootstrapError, ChangeError, DigestError, IdentifyError, ProposeError, ReadError, ReloadError,
-    RepairError, RestoreError, SnapshotError, StartError, TransferError,
+    BootstrapError, ChangeError, DigestError, EntryError, IdentifyError, ProposeError, ReadError,
+    ReloadError, RepairError, RestoreError, SnapshotError, StartError, TransferError,
 };
 #[cfg(feature = "tokio")]
 pub use raft_types::Clock;

@@ -77,7 +77,7 @@ async fn restart_with_blocked_replay(cluster: &mut Cluster<Counter>, id: &'stati
     cluster.config.snapshot_threshold_bytes = 1000;
     cluster.resume(id).await.unwrap();
     let metrics = cluster[id].raft.current_metrics();
-    assert!(metrics.log_bytes < 3000 && metrics.bytes_since_snapshot > 10_000, "{metrics:?}");
+    assert!(metrics.log_bytes < 3000 && metrics.commit_index > metrics.applied_index, "{metrics:?}");
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn log_grows_with_state_on_disk_only() {
         cluster.write(1, MIB).await;
     }
     cluster
-        .wait_on("a", |metrics| metrics.bytes_since_snapshot > 105 * MIB && metrics.log_bytes < 80 * MIB)
+        .wait_on("a", |metrics| metrics.bytes_since_snapshot > 105 * MIB && metrics.log_bytes <= 16 * MIB)
         .await;
     cluster.stop("a").await;
     cluster.resume("a").await.unwrap();

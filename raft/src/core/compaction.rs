@@ -1,16 +1,16 @@
-//! Drops old entries from memory and from the disk.
+//! Drops old entries from the log.
 //!
 //! ```text
 //! on disk     |--- trailing ---|---------------------------------------------|
-//!                            origin
-//! in memory                                 |--- trailing ---|---------------|
-//!                                                         evicted          last
+//!            base            origin
+//! in memory                                                  |---- cache ----|
 //! ```
 //!
 //! A restart continues from the *origin*: the newest snapshot or, if it is later, the checkpoint. The disk keeps every
-//! entry after the origin. Applied entries can be *evicted* earlier, that is, dropped from memory only, so that a large
-//! state needs fewer snapshots. A follower that needs an evicted entry gets a new snapshot. The *trailing* entries are
-//! the `trailing_logs` entries that are kept for lagging followers.
+//! entry after the origin. The *trailing* entries before it are kept for lagging followers.
+//!
+//! Applied entries that the driver cannot read are *evicted*: the core treats them as compacted, although a restart still
+//! needs them. A follower that needs one gets a new snapshot.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::message::SnapshotMeta;
 use super::progress::Mode;
 use super::role::RoleState;
 use super::state::RaftCore;
+use crate::config::SNAPSHOT_THRESHOLD_BYTES;
 
 const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The minimum time between compaction steps, needed because a busy server steps the core many times per client batch.
@@ -50,7 +51,7 @@ impl RaftCore {
         self.log.bytes_between(self.droppable_index(), self.applied)
     }
 
-    /// Whether a restart needs entries that are only on disk.
+    /// Whether a restart needs entries before [`RaftCore::first_index`].
     #[must_use]
     pub fn has_evicted(&self) -> bool {
         self.log.base().index > self.origin().index
@@ -58,10 +59,40 @@ impl RaftCore {
 
     /// Schedules the removal of the applied entries from memory, except for the trailing ones. They stay on disk. Do
     /// not call it while a snapshot is written, or the log may not continue that snapshot.
+    ///
+    /// Followers can no longer get those entries. A driver that can read its log uses [`RaftCore::set_cache_limit`] instead.
     pub fn evict_applied(&mut self) {
         self.compaction.evicted =
             self.compaction.evicted.max(self.applied.min(self.commit).min(self.writes.durable()));
         self.compaction.target = self.compaction_limit();
+    }
+
+    /// Evicts the entries up to `through`, trailing ones included. The state must include them.
+    pub(super) fn evict_now(&mut self, through: LogIndex) {
+        self.compaction.evicted = self.compaction.evicted.max(through);
+        self.compact_through(through);
+        self.compact_disk();
+    }
+
+    /// The size of the state, if the log may grow that large before the next snapshot.
+    pub(crate) fn large_state_bytes(&self) -> Option<usize> {
+        let is_adaptive =
+            self.cache.limit.is_some() && self.config.snapshot_threshold_bytes == SNAPSHOT_THRESHOLD_BYTES;
+        Some(self.snapshot_bytes()).filter(|bytes| is_adaptive && *bytes > SNAPSHOT_THRESHOLD_BYTES)
+    }
+
+    fn snapshot_bytes(&self) -> usize {
+        self.snapshot.as_ref().map_or(0, |meta| usize::try_from(meta.size).unwrap_or(usize::MAX))
+    }
+
+    /// How much of the log up to `through` counts towards `log_bytes_max`. A large state is meant to have a long log, so
+    /// entries on disk that are applied, or were found at the start, are exempt up to the size at which a snapshot is due.
+    pub(super) fn backlog_bytes(&self, through: LogIndex) -> usize {
+        let exempt = self.large_state_bytes().map_or(0, |state| {
+            let settled = self.applied.max(self.start_index).min(self.log.cache_base().index);
+            self.log.bytes_between(LogIndex::ZERO, settled).min(state.saturating_add(state / 4))
+        });
+        self.log.bytes_between(LogIndex::ZERO, through) - exempt
     }
 
     /// Schedules compaction as after a snapshot, because the state machine has made `meta.last` durable and a restart
@@ -92,7 +123,8 @@ impl RaftCore {
     }
 
     fn move_origin(&mut self) {
-        self.compaction.bytes = self.log.bytes_between(self.origin().index, self.applied);
+        self.compaction.evicted_bytes = 0;
+        self.count_applied_bytes();
         self.compaction.target = self.compaction_limit();
         self.compact_disk();
     }
@@ -100,16 +132,29 @@ impl RaftCore {
     /// Sets the origin to a snapshot that replaces the state.
     pub(super) fn set_origin_snapshot(&mut self, meta: &SnapshotMeta) {
         self.snapshot = Some(meta.clone());
-        (self.compaction.checkpoint, self.compaction.bytes) = (None, 0);
+        self.compaction.checkpoint = None;
+        self.compaction.evicted_bytes = 0;
+        self.compaction.bytes = 0;
     }
 
     pub(super) fn on_applied(&mut self, index: LogIndex) {
-        let before = self.applied.max(self.origin().index);
         self.applied = self.applied.max(index);
-        self.compaction.bytes += self.log.bytes_between(before, self.applied);
+        self.count_applied_bytes();
+        // A long log serves lagging followers without its trailing entries.
+        if self.compaction.bytes >= SNAPSHOT_THRESHOLD_BYTES
+            && self.large_state_bytes().is_some()
+            && self.needed_by_followers() >= self.origin().index
+        {
+            self.compact_to_snapshot();
+        }
     }
 
-    /// The last index that this server does not need in memory.
+    fn count_applied_bytes(&mut self) {
+        self.compaction.bytes =
+            self.compaction.evicted_bytes + self.log.bytes_between(self.origin().index, self.applied);
+    }
+
+    /// The last index that the core may drop.
     pub(super) fn droppable_index(&self) -> LogIndex {
         self.origin().index.max(self.compaction.evicted)
     }
@@ -134,11 +179,11 @@ impl RaftCore {
         needed.filter(|index| *index >= base).min().unwrap_or(LogIndex(u64::MAX))
     }
 
-    /// The memory that the leader and a lagging follower each spend on the entries by which it lags. It grows with the
-    /// state: while a follower that can keep up at all receives a snapshot, less than that snapshot's size is written.
-    pub(super) fn catch_up_bytes(&self) -> usize {
-        let state = self.snapshot.as_ref().map_or(0, |meta| usize::try_from(meta.size).unwrap_or(usize::MAX));
-        self.config.snapshot_threshold_bytes.max(self.config.log_bytes_max / 8).saturating_add(state)
+    /// The limit on the trailing entries that a follower still needs. It grows with the state: while a follower that can
+    /// keep up at all receives a snapshot, less than that snapshot's size is written.
+    fn retained_bytes_max(&self) -> usize {
+        let least = self.config.snapshot_threshold_bytes.max(self.config.log_bytes_max / 8);
+        least.saturating_add(self.snapshot_bytes()).min(self.config.log_bytes_max / 2)
     }
 
     /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
@@ -149,16 +194,20 @@ impl RaftCore {
         let trailing = LogIndex(droppable.0.saturating_sub(self.config.trailing_logs));
         // Raises `through` until the entries that are kept after it take at most `limit`.
         let first_within = |mut through: LogIndex, limit: usize| {
-            while self.log.bytes_between(through, droppable) > limit {
-                through = through.next();
+            let mut high = droppable;
+            while through < high {
+                let middle = LogIndex(through.0.midpoint(high.0));
+                if self.log.bytes_between(middle, droppable) > limit {
+                    through = middle.next();
+                } else {
+                    high = middle;
+                }
             }
             through
         };
         let through = first_within(trailing.max(base), self.config.snapshot_threshold_bytes / 2);
         match self.needed_by_followers() {
-            needed if needed < through => {
-                first_within(needed, self.catch_up_bytes().min(self.config.log_bytes_max / 2))
-            }
+            needed if needed < through => first_within(needed, self.retained_bytes_max()),
             _ => through,
         }
     }
@@ -178,10 +227,12 @@ impl RaftCore {
     /// between steps if the log is filling up.
     pub(super) fn compact_step(&mut self) {
         let due = self.compaction_due();
-        if due == Time::NEVER || (self.now < due && self.log.bytes() < self.config.log_bytes_max / 2) {
+        if due == Time::NEVER
+            || (self.now < due && self.backlog_bytes(self.log.last().index) < self.config.log_bytes_max / 2)
+        {
             return;
         }
-        let through = self.log.base().index.0.saturating_add(COMPACT_STEP_ENTRIES);
+        let through = self.log.cache_base().index.0.saturating_add(COMPACT_STEP_ENTRIES);
         self.compact_through(self.compaction.target.min(LogIndex(through)));
         self.compact_disk();
         if self.compaction_due() != Time::NEVER {
@@ -191,12 +242,13 @@ impl RaftCore {
 
     fn compact_through(&mut self, through: LogIndex) {
         if through > self.log.base().index {
+            self.compaction.evicted_bytes += self.log.bytes_between(self.origin().index, through);
             self.log.compact_through(through);
             self.configurations.compact_through(through);
         }
     }
 
-    /// Drops from the disk what is neither in memory nor needed for a restart.
+    /// Drops from the disk what neither the core nor a restart needs.
     fn compact_disk(&mut self) {
         let through = if self.has_evicted() { self.origin() } else { self.log.base() };
         if through.index > self.compaction.disk_base {

@@ -3,7 +3,8 @@
 use raft_types::{Configuration, LogIndex, ServerId};
 
 use super::log::Log;
-use super::message::{EntryKind, SnapshotMeta};
+use super::message::{Entry, EntryKind, SnapshotMeta};
+use super::summary;
 
 /// The configurations in the snapshot and log, by index. The last one is active, committed or not. The list
 /// is never empty: before bootstrap it holds an empty configuration at index zero.
@@ -11,10 +12,11 @@ use super::message::{EntryKind, SnapshotMeta};
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
 impl Configurations {
-    /// `evicted` holds the configurations in entries after the snapshot that are on disk but not in memory.
+    /// `evicted` and `uncached` hold the configurations that are on disk but not in memory.
     pub(super) fn recompute(
         snapshot: Option<&SnapshotMeta>,
         evicted: &[(LogIndex, Configuration)],
+        uncached: &[Entry],
         log: &Log,
     ) -> Self {
         let first = snapshot.map_or_else(
@@ -24,6 +26,9 @@ impl Configurations {
         let mut all = Self(vec![first]);
         for (index, configuration) in evicted {
             all.push(*index, configuration.clone());
+        }
+        for (index, configuration) in summary::configurations(uncached) {
+            all.push(index, configuration.clone());
         }
         for entry in log.iter_from(log.base().index.next()) {
             if let EntryKind::Configuration(configuration) = entry.kind() {

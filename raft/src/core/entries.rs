@@ -87,6 +87,12 @@ impl Entries {
         self.blocks_from(position).flatten()
     }
 
+    /// The id and the size of each entry.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (EntryId, usize)> {
+        let ends = self.iter_from(1).map(|entry| entry.offset).chain([self.end]);
+        self.iter_from(0).zip(ends).map(|(entry, end)| (entry.id, end.wrapping_sub(entry.offset)))
+    }
+
     /// Copies the entries at these positions, which must exist.
     pub(crate) fn copy(&self, positions: Range<usize>) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(positions.len());

@@ -154,7 +154,7 @@ impl RaftCore {
             self.respond_after_hard_state(reply, refusal);
             return;
         }
-        if self.is_full_for(&entries, commit) {
+        if self.is_full_for(&entries) {
             // Still advance the commit index: only committed entries can be applied and compacted.
             self.commit_through(commit.min(at.index));
             self.out.push(Effect::Ignore { reply });
@@ -179,23 +179,15 @@ impl RaftCore {
         prev.index < base && std::iter::once(prev).chain(early).any(|id| self.conflicts_with_compacted(id))
     }
 
-    /// Whether the in-memory log is too full to grow, because the state machine or snapshots lag. The leader
+    /// Whether the log is too full to grow, because the state machine or snapshots lag. The leader
     /// retries on each heartbeat.
     ///
     /// Only committed entries count towards the limit. They are eventually compacted, whereas uncommitted
     /// ones may need the very next entry in order to commit.
-    ///
-    /// The limit is lower for entries that the leader has already committed, because no write waits for them.
-    fn is_full_for(&self, entries: &[Entry], leader_commit: LogIndex) -> bool {
+    fn is_full_for(&self, entries: &[Entry]) -> bool {
         let first_new = entries.iter().find(|entry| self.log.term_at(entry.id.index) != Some(entry.id.term));
-        let Some(index) = first_new.map(|entry| entry.id.index) else { return false };
-        let mut limit = self.config.log_bytes_max;
-        if index <= leader_commit {
-            limit = limit.min(self.catch_up_bytes().saturating_add(self.config.snapshot_threshold_bytes));
-        }
-        index > self.log.last().index
-            && self.log.bytes() >= limit
-            && self.log.bytes() - self.uncommitted_log_bytes() >= limit
+        first_new.is_some_and(|entry| entry.id.index > self.log.last().index)
+            && self.backlog_bytes(self.commit) >= self.config.log_bytes_max
     }
 
     /// Drops the entries that are already compacted here; `None` if that is all of them.

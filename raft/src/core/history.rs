@@ -32,14 +32,14 @@ impl RaftCore {
         history.tentative(index == self.commit && self.may_hold_uncommitted_restore())
     }
 
-    /// Extends the origin's history with the evicted entries and those in memory.
-    pub(super) fn restore_history(&mut self, evicted: &[Entry]) {
+    /// Extends the origin's history with the landmarks among the entries on disk, and the entries in memory.
+    pub(super) fn restore_history(&mut self, landmarks: &[Entry]) {
         let origin = self.history.last().index;
-        for entry in evicted.iter().filter(|entry| entry.id.index > origin) {
+        for entry in landmarks.iter().filter(|entry| entry.id.index > origin) {
             landmark::append(&mut self.history, entry.id, &entry.kind, &entry.extensions);
         }
-        if self.log.base().index > origin {
-            self.history.skip_to(self.log.base());
+        if self.log.cache_base().index > origin {
+            self.history.skip_to(self.log.cache_base());
         }
         for entry in self.log.iter_from(origin.next()) {
             landmark::append(&mut self.history, entry.id, entry.kind(), entry.extensions());

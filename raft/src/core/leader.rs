@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 
+use super::fetch::ReadAhead;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
 use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
 use super::progress::{Divergence, Mode, SentRequest};
@@ -83,7 +84,7 @@ impl RaftCore {
     pub fn is_overloaded(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
         leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
-            || self.log.bytes() >= self.config.log_bytes_max
+            || self.backlog_bytes(self.log.last().index) >= self.config.log_bytes_max
     }
 
     fn follower_ids(&self) -> Vec<ServerId> {
@@ -109,12 +110,7 @@ impl RaftCore {
                 self.send_snapshot(id);
                 return;
             };
-            let entries = self.log.slice(
-                next,
-                self.log.last().index,
-                self.config.append_entries_max,
-                self.config.append_bytes_max,
-            );
+            let Some(entries) = self.entries_to_send(id, next) else { return };
             if entries.is_empty() && mode == Mode::Replicate && self.has_announced_commit(id) {
                 return;
             }
@@ -162,12 +158,20 @@ impl RaftCore {
         let sequence = self.take_sequence();
         let (now, term, commit) = (self.now, self.hard_state.term, self.commit);
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
-        let bytes = self.log.bytes_between(prev.index, last);
+        let is_cached = prev.index >= self.log.cache_base().index;
+        let bytes = if is_cached {
+            self.log.bytes_between(prev.index, last)
+        } else {
+            entries.iter().map(Entry::size).sum()
+        };
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
         progress.record_sent(sequence, now, SentRequest::Append { prev: prev.index, last, bytes });
         progress.commit_sent = commit;
+        if is_cached {
+            progress.read_ahead = ReadAhead::default();
+        }
         if progress.mode == Mode::Replicate {
             progress.next = last.next();
         }

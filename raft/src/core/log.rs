@@ -1,26 +1,41 @@
-//! The core's copy of the log: everything after the last compaction, in memory.
+//! The core's view of the log: the newest entries in a cache, and the terms and sizes of those before them.
 //!
-//! Only applied entries are dropped. A follower that needs one gets a snapshot, so the core never reads from the disk.
 //! Durability is tracked in [`super::writes`].
 
 use raft_types::{EntryId, LogIndex, Term};
 
 use super::entries::{Entries, StoredEntry};
 use super::message::Entry;
+use super::summary::Spans;
 
 #[derive(Debug)]
 pub(super) struct Log {
-    /// The last compacted entry, which precedes the first of `entries`; zero before any compaction.
+    /// The last compacted entry; zero before any compaction.
     base: EntryId,
+    /// The entries after `base`, through `cache_base`.
+    uncached: Spans,
+    /// The entry before the first of `entries`.
+    cache_base: EntryId,
     entries: Entries,
-    bytes: usize,
+    cached_bytes: usize,
 }
 
 impl Log {
-    pub(super) fn new(base: EntryId, entries: Vec<Entry>) -> Self {
-        let mut stored = Entries::default();
-        stored.take(entries);
-        Self { base, bytes: stored.bytes(0..stored.len()), entries: stored }
+    pub(super) fn new(base: EntryId, mut uncached: Spans, cached: Vec<Entry>) -> Self {
+        uncached.compact_through(base.index);
+        let mut entries = Entries::default();
+        entries.take(cached);
+        let cache_base = uncached.last().unwrap_or(base);
+        Self { base, uncached, cache_base, cached_bytes: entries.bytes(0..entries.len()), entries }
+    }
+
+    pub(super) const fn cache_base(&self) -> EntryId {
+        self.cache_base
+    }
+
+    /// Whether the log has this entry, but only on disk.
+    pub(super) fn is_uncached(&self, index: LogIndex) -> bool {
+        index <= self.cache_base.index && index > self.base.index
     }
 
     pub(super) const fn base(&self) -> EntryId {
@@ -28,12 +43,12 @@ impl Log {
     }
 
     pub(super) fn last(&self) -> EntryId {
-        self.entries.last().map_or(self.base, |entry| entry.id)
+        self.entries.last().map_or(self.cache_base, |entry| entry.id)
     }
 
     /// The total size of the entries in memory.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) const fn cached_bytes(&self) -> usize {
+        self.cached_bytes
     }
 
     /// The term at an index; `None` before the base and after the end.
@@ -41,18 +56,21 @@ impl Log {
         if index == self.base.index {
             return Some(self.base.term);
         }
+        if self.is_uncached(index) {
+            return self.uncached.term_at(index);
+        }
         self.get(index).map(|entry| entry.id.term)
     }
 
     pub(super) fn get(&self, index: LogIndex) -> Option<&StoredEntry> {
-        let offset = index.0.checked_sub(self.base.index.0 + 1)?;
+        let offset = index.0.checked_sub(self.cache_base.index.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Entries from `from` through `through`: at most `count` of them, with a total size of at most `bytes`. The first
+    /// Cached entries from `from` through `through`: at most `count` of them, with a total size of at most `bytes`. The first
     /// entry is returned even if it is larger.
     pub(super) fn slice(&self, from: LogIndex, through: LogIndex, count: usize, bytes: usize) -> Vec<Entry> {
-        if from <= self.base.index || from > through {
+        if from <= self.cache_base.index || from > through {
             return Vec::new();
         }
         let start = self.count_through(from.previous());
@@ -63,14 +81,15 @@ impl Log {
         self.entries.copy(start..end)
     }
 
-    /// The number of stored entries at or before `index`.
+    /// The number of cached entries at or before `index`.
     fn count_through(&self, index: LogIndex) -> usize {
-        usize::try_from(index.ahead_of(self.base.index)).unwrap_or(usize::MAX).min(self.entries.len())
+        usize::try_from(index.ahead_of(self.cache_base.index)).unwrap_or(usize::MAX).min(self.entries.len())
     }
 
-    /// Total size of the stored entries after `after`, up to and including `through`.
+    /// Total size of the entries after `after`, up to and including `through`. That of uncached ones is an estimate.
     pub(super) fn bytes_between(&self, after: LogIndex, through: LogIndex) -> usize {
         self.entries.bytes(self.count_through(after)..self.count_through(through))
+            + self.uncached.bytes_between(after.max(self.base.index), through)
     }
 
     pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &StoredEntry> {
@@ -89,27 +108,53 @@ impl Log {
     }
 
     pub(super) fn truncate_from(&mut self, from: LogIndex) {
-        assert!(from > self.base.index, "compacted entries are committed");
+        assert!(from > self.cache_base.index, "uncached entries are committed");
         self.entries.truncate(self.count_through(from.previous()));
         self.count_bytes();
     }
 
-    /// Drops the entries up to and including `index`, which must be in memory.
+    /// Drops the entries up to and including `index`, which must be in the log.
     pub(super) fn compact_through(&mut self, index: LogIndex) {
-        let base = self.get(index).expect("only entries that are here are compacted").id;
-        self.entries.drop_first(self.count_through(index));
-        self.base = base;
-        self.count_bytes();
+        self.base =
+            EntryId { term: self.term_at(index).expect("only entries that are here are compacted"), index };
+        self.uncached.compact_through(index);
+        self.drop_cached_through(self.base);
+    }
+
+    /// Drops the oldest entries from the cache, until those up to `through` take at most `limit`.
+    pub(super) fn shrink_cache(&mut self, through: LogIndex, limit: usize) {
+        let mut bytes = self.bytes_between(self.cache_base.index, through);
+        if bytes <= limit {
+            return;
+        }
+        // A margin keeps this rare.
+        let target = limit - limit / 64;
+        let mut last = self.cache_base;
+        for (id, size) in self.entries.sizes() {
+            self.uncached.push(id, size);
+            last = id;
+            bytes -= size;
+            if bytes <= target {
+                break;
+            }
+        }
+        self.drop_cached_through(last);
+    }
+
+    fn drop_cached_through(&mut self, last: EntryId) {
+        if last.index > self.cache_base.index {
+            self.entries.drop_first(self.count_through(last.index));
+            self.cache_base = last;
+            self.count_bytes();
+        }
     }
 
     fn count_bytes(&mut self) {
-        self.bytes = self.entries.bytes(0..self.entries.len());
+        self.cached_bytes = self.entries.bytes(0..self.entries.len());
     }
 
     pub(super) fn reset(&mut self, base: EntryId) {
-        self.base = base;
-        self.entries.clear();
-        self.bytes = 0;
+        *self = Self::new(base, Spans::default(), Vec::new());
     }
 
     /// The index at which the leader should retry after `prev` did not match: below every entry that cannot
@@ -150,7 +195,7 @@ mod tests {
             .zip(base + 1..)
             .map(|(term, index)| Entry::new(EntryId::new(*term, index), EntryKind::Command, Bytes::new()))
             .collect();
-        Log::new(EntryId::new(1, base), entries)
+        Log::new(EntryId::new(1, base), Spans::default(), entries)
     }
 
     #[test]
@@ -194,10 +239,13 @@ mod tests {
     #[test]
     fn compaction_and_truncation_update_byte_count() {
         let mut log = log(0, &[1, 1, 2, 2]);
-        let one = log.bytes() / 4;
+        let one = log.cached_bytes() / 4;
         log.compact_through(LogIndex(2));
         log.truncate_from(LogIndex(4));
-        assert_eq!((log.base(), log.last(), log.bytes()), (EntryId::new(1, 2), EntryId::new(2, 3), one));
+        assert_eq!(
+            (log.base(), log.last(), log.cached_bytes()),
+            (EntryId::new(1, 2), EntryId::new(2, 3), one)
+        );
         assert_eq!(log.term_at(LogIndex(1)), None);
         assert_eq!(log.term_at(LogIndex(2)), Some(Term(1)));
     }

@@ -12,7 +12,7 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], `state`, this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`, `history`, `integrity`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `cache`, `restore`, `history`, `integrity`.
 //!
 //! # Names in etcd's raft and the MIT labs
 //!
@@ -22,6 +22,7 @@
 //! | `Ready`, `Advance` | `Effect`, `Input::Persisted`, `Input::Applied`; the core itself keeps the order |
 //! | `ProposeConfChange`, `TransferLeadership`, `ReadIndex` | `Input::Change`, `Input::ChangeMembership`, `Input::Transfer`, `Input::Read` |
 //! | `ReportUnreachable`, `ReportSnapshot` | `Input::SendFailed` |
+//! | `Storage.Entries` | `RaftCore::next_fetch`, `RaftCore::fetched` |
 //! | learners | `Suffrage::Nonvoter` |
 //! | `Make` with `ApplyMsg` | `stream::channel`, `ApplyStream` |
 //! | `Start(command)` | `Raft::submit` |
@@ -29,6 +30,7 @@
 //! | `Persister` | `MemoryLog::copy` |
 
 mod applied;
+mod cache;
 mod catch_up;
 mod cluster;
 mod commit_stall;
@@ -36,6 +38,7 @@ mod compaction;
 mod configurations;
 mod election;
 pub(crate) mod entries;
+mod fetch;
 mod follower;
 mod follower_read;
 mod history;
@@ -57,6 +60,7 @@ mod role;
 mod snapshot;
 mod state;
 mod status;
+pub(crate) mod summary;
 mod transfer;
 mod writes;
 
@@ -67,6 +71,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use crate::config::Config;
 
 pub use crate::deprecated::core::*;
+pub use fetch::{Consumer, Fetch, FetchError, LogDamage};
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
     WriteId,
@@ -74,8 +79,10 @@ pub use io::{
 pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, SnapshotMeta};
 pub use state::{Prefix, RaftCore};
 pub use status::{FollowerView, Status};
+pub use summary::LogSummary;
 
 use configurations::Configurations;
+use fetch::Cache;
 use follower::RequestHeader;
 use log::Log;
 use role::RoleState;
@@ -94,9 +101,9 @@ pub struct Persisted {
     pub hard_state: HardState,
     /// The newest snapshot.
     pub snapshot: Option<SnapshotMeta>,
-    /// The entry before the first of `entries`.
+    /// The entry before the first of the log.
     pub base: EntryId,
-    /// The log.
+    /// The log, after any entries in [`Prefix::summary`].
     pub entries: Vec<Entry>,
     /// The stored commit index; zero if the store keeps none.
     pub commit: LogIndex,
@@ -162,7 +169,7 @@ impl RaftCore {
         effects: &mut Vec<Effect>,
     ) -> Result<Self, RestoreError> {
         let Persisted { mut hard_state, snapshot, base, entries, commit } = persisted;
-        let evicted = std::mem::take(&mut prefix.history);
+        let LogSummary { spans, landmarks } = std::mem::take(&mut prefix.summary);
         let record = std::mem::take(&mut prefix.fence);
         let origin = prefix.checkpoint.as_ref().or(snapshot.as_ref());
         let history = origin.unwrap_or(&SnapshotMeta::default()).history();
@@ -171,7 +178,7 @@ impl RaftCore {
         if prefix.evicted_bytes == 0 {
             gap?;
         }
-        let log = Log::new(base, entries);
+        let log = Log::new(base, spans, entries);
         // The server crashed after storing a leader's snapshot but before persisting its incarnation.
         let incarnation_missing = hard_state.term == Term(0) && snapshot.is_some();
         // A term is always persisted before its entries are.
@@ -182,7 +189,7 @@ impl RaftCore {
         }
         let durable = log.last().index;
         let mut core = Self {
-            configurations: Configurations::recompute(origin, &prefix.configurations, &log),
+            configurations: Configurations::recompute(origin, &prefix.configurations, &landmarks, &log),
             me,
             config: config.clone(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
@@ -198,6 +205,7 @@ impl RaftCore {
             successor_deadline: now,
             lease: Lease::new(),
             log,
+            cache: Cache::default(),
             commit: snapshot_last.index,
             applied: snapshot_last.index,
             apply_target: ApplyTarget::new(snapshot_last.index, now),
@@ -217,8 +225,8 @@ impl RaftCore {
             step_down_reason: None,
             out: Vec::new(),
         };
-        core.restore_log(gap.is_ok(), &evicted);
-        core.restore_commit_index(commit.max(core.log.base().index));
+        core.restore_log(gap.is_ok(), &landmarks);
+        core.restore_commit_index(commit.max(core.log.cache_base().index));
         if incarnation_missing {
             core.start_new_incarnation();
         }
@@ -230,13 +238,13 @@ impl RaftCore {
     }
 
     /// Finishes what a crash may have interrupted after a snapshot was stored.
-    fn restore_log(&mut self, reaches_origin: bool, evicted: &[Entry]) {
+    fn restore_log(&mut self, reaches_origin: bool, landmarks: &[Entry]) {
         if reaches_origin && self.log_lacks_entry(self.origin()) {
             self.reset_log(self.history.clone());
             // A configuration in the log that the snapshot replaced was never committed.
-            self.configurations = Configurations::recompute(self.snapshot.as_ref(), &[], &self.log);
+            self.configurations = Configurations::recompute(self.snapshot.as_ref(), &[], &[], &self.log);
         } else {
-            self.restore_history(evicted);
+            self.restore_history(landmarks);
             // A full log would accept no entries.
             self.compact();
         }
@@ -267,6 +275,7 @@ impl RaftCore {
             if !self.storage_failed {
                 self.run_timers();
                 self.compact_step();
+                self.cache_step();
             }
         }
         self.finish(effects);
@@ -302,6 +311,7 @@ impl RaftCore {
         let mut core =
             Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;
         core.set_meeting_timeout(self.integrity.meeting_timeout);
+        core.cache.limit = self.cache.limit;
         // Responses to the old requests may still arrive.
         *self = Self {
             next_sequence: self.next_sequence,
@@ -510,7 +520,7 @@ impl RaftCore {
             }
             RoleState::Follower | RoleState::Candidate(_) => self.election_deadline,
         };
-        by_role.min(self.follower_reads.deadline()).min(self.compaction_due())
+        by_role.min(self.follower_reads.deadline()).min(self.compaction_due()).min(self.fetch_retry_due())
     }
 
     // Log mutation.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_types::{EntryId, Incarnation, LogIndex, Time};
 
+use super::fetch::ReadAhead;
 use super::io::{Peer, Sequence};
 use super::latency::Latency;
 use super::message::Features;
@@ -78,6 +79,7 @@ pub(super) struct Progress {
     pub(super) round_trip: Latency,
     /// The response time of requests with new entries: a round trip and a sync.
     pub(super) append_latency: Latency,
+    pub(super) read_ahead: ReadAhead,
     outstanding: BTreeMap<Sequence, (Time, SentRequest)>,
     /// The leader's last log index and the time at the start of the current catch-up round ([`Progress::keeps_up`]).
     round: Option<(LogIndex, Time)>,
@@ -101,6 +103,7 @@ impl Progress {
             acked_sequence: Sequence(0),
             round_trip: Latency::default(),
             append_latency: Latency::default(),
+            read_ahead: ReadAhead::default(),
             outstanding: BTreeMap::new(),
             round: None,
         }

@@ -262,7 +262,7 @@ impl RaftCore {
         // Nothing counts as applied until the driver reports it.
         self.applied = LogIndex::ZERO;
         self.set_origin_snapshot(&meta);
-        self.configurations = Configurations::recompute(Some(&meta), &[], &self.log);
+        self.configurations = Configurations::recompute(Some(&meta), &[], &[], &self.log);
         self.restore_state_machine(meta);
         self.acknowledge_snapshot(reply);
     }

@@ -10,7 +10,7 @@ use super::role::RoleState;
 use super::state::RaftCore;
 
 impl RaftCore {
-    /// The newest snapshot, if the in-memory log continues from it without a gap.
+    /// The newest snapshot, if the log continues from it without a gap.
     fn sendable_snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshot.as_ref().filter(|meta| meta.last.index >= self.log.base().index)
     }
@@ -22,7 +22,7 @@ impl RaftCore {
         is_behind && progress.acked_sequence > Sequence(0) && self.is_responsive(progress)
     }
 
-    /// Whether a follower needs a snapshot, and the in-memory log does not continue from any existing one. The driver
+    /// Whether a follower needs a snapshot, and the log does not continue from any existing one. The driver
     /// should then take one, however few entries it covers.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
@@ -156,6 +156,7 @@ impl RaftCore {
         let base = history.last();
         self.history = history;
         self.log.reset(base);
+        self.cache.reset();
         self.start_index = self.start_index.min(base.index);
         self.compaction.reset(base.index);
         self.configurations.truncate_after_reset(base.index);

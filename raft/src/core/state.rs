@@ -7,10 +7,12 @@ use raft_types::{ClusterId, Configuration, EntryId, History, Incarnation, LogInd
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::configurations::Configurations;
+use super::fetch::Cache;
 use super::io::{Effect, HardState, Peer, RequestId, Sequence};
 use super::log::Log;
-use super::message::{Entry, Features, SnapshotMeta};
+use super::message::{Features, SnapshotMeta};
 use super::role::RoleState;
+use super::summary::LogSummary;
 use super::writes::Writes;
 use crate::config::Config;
 use crate::fence::{Fence, Record};
@@ -38,6 +40,7 @@ pub struct RaftCore {
     pub(super) failed_elections: u32,
     pub(super) lease: Lease,
     pub(super) log: Log,
+    pub(super) cache: Cache,
     /// The history of the whole log, committed or not.
     pub(super) history: History,
     pub(super) commit: LogIndex,
@@ -111,12 +114,13 @@ impl Freshness {
 pub struct Prefix {
     /// The checkpoint, if it is later than the snapshot.
     pub checkpoint: Option<SnapshotMeta>,
-    /// The size of the committed entries that are on disk but were not loaded. The driver applies them from there.
+    /// The size of the [evicted](RaftCore::evict_applied) entries, which the driver applies from the disk.
     pub evicted_bytes: usize,
     /// The configurations among those entries.
     pub configurations: Vec<(LogIndex, Configuration)>,
-    /// Of those entries, at least the first of each term, the configurations and the barriers. Commands need no data.
-    pub history: Vec<Entry>,
+    /// The committed entries that were not loaded. The core [fetches](RaftCore::set_cache_limit) those after
+    /// [`Persisted::base`](super::Persisted::base), and takes only the history from evicted ones.
+    pub summary: LogSummary,
     /// The stored [`RaftCore::fence_record`].
     pub fence: Record,
 }
@@ -125,8 +129,10 @@ pub struct Prefix {
 pub(super) struct Compaction {
     /// The origin, if it is not the snapshot.
     pub(super) checkpoint: Option<SnapshotMeta>,
-    /// Entries up to this index may be dropped from memory.
+    /// Entries up to this index may be evicted.
     pub(super) evicted: LogIndex,
+    /// Bytes of the evicted entries after the origin.
+    pub(super) evicted_bytes: usize,
     /// The entries up to this one were submitted for deletion from the disk.
     pub(super) disk_base: LogIndex,
     /// Bytes of the applied entries after the origin.
@@ -141,7 +147,7 @@ impl Compaction {
         let (evicted, disk_base) =
             if prefix.evicted_bytes > 0 { (base, LogIndex::ZERO) } else { (LogIndex::ZERO, base) };
         let (checkpoint, bytes) = (prefix.checkpoint, prefix.evicted_bytes);
-        Self { checkpoint, evicted, disk_base, bytes, target: LogIndex::ZERO, due: now }
+        Self { checkpoint, evicted, evicted_bytes: bytes, disk_base, bytes, target: LogIndex::ZERO, due: now }
     }
 
     /// Resets the state for an empty log that starts after `base`.

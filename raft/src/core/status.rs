@@ -197,8 +197,8 @@ impl RaftCore {
         self.log.term_at(index)
     }
 
-    /// The entries in `from..=through` that are in the log, limited to `bytes`. The first entry is returned
-    /// even if it is larger.
+    /// The entries in `from..=through`, limited to `bytes`; none if `from` is not in memory. The first entry is
+    /// returned even if it is larger.
     #[must_use]
     pub fn entries(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Vec<Entry> {
         self.log.slice(from, through, usize::MAX, bytes)
@@ -207,7 +207,7 @@ impl RaftCore {
     /// Bytes of all entries in memory.
     #[must_use]
     pub const fn log_bytes(&self) -> usize {
-        self.log.bytes()
+        self.log.cached_bytes()
     }
 
     /// Whether [`Input::StorageFailed`](super::Input::StorageFailed) was seen.

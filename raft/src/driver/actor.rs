@@ -170,9 +170,9 @@ impl Actor {
             Report::CheckpointStored { meta, removed_before, stored } => {
                 self.on_checkpoint_stored(meta, removed_before, stored);
             }
-            Report::ReplayFailed { error } => self.on_replay_failed(&error),
+            Report::Fetched { fetch, result } => self.on_fetched(fetch, result),
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
-            Report::LogRewritten { result } => self.repair.log_rewritten(result),
+            Report::LogRewritten { result } => self.finish_rewrite(result),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
             Report::SnapshotDiscarded { last, origin, removed } => self.on_discarded(last, origin, &removed),
             Report::RestoreStored { request, last, stored } => {
@@ -198,7 +198,7 @@ impl Actor {
             // still complete the entries that it has.
             self.reads.abandon();
             self.snapshot_tasks.cancel_all();
-            (self.repair.rewrite, self.repair.submitted_rewrite) = (None, None);
+            self.repair.rewrite = None;
             self.drain_effects();
             self.pending.abandon_from(LogIndex::ZERO);
         }
@@ -304,15 +304,13 @@ impl Actor {
                 Input::Barrier { request }
             }
             Command::Repair(command) => return self.on_repair(*command),
+            Command::Entry { index, reply } => return self.look_up(index, reply),
             Command::Identify { server, reply } => return self.identify(server, reply),
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);
                 Input::VerifyLeader { request: self.add_waiter(Waiter::Verify(reply)) }
             }
-            Command::Reload { config, reply } => {
-                let _ = reply.send(self.reload(&config));
-                return;
-            }
+            Command::Reload { config, reply } => return drop(reply.send(self.reload(&config))),
             Command::LeaseRead { reply } => {
                 Input::LeaseRead { request: self.add_waiter(Waiter::LeaseRead(reply)) }
             }
@@ -364,6 +362,8 @@ impl Actor {
             self.drain_effects();
             self.feed_disk();
         }
+        self.serve_lookups();
+        self.begin_fetch();
     }
 
     pub(super) fn drain_effects(&mut self) {
@@ -531,6 +531,7 @@ impl Actor {
         self.publisher.publish_stopped(&metrics);
         self.deferred.reject_as_stopped();
         self.backlog.refuse(&ProposeError::Stopped);
+        self.lookups.clear();
         self.transport.shutdown();
         self.snapshot_tasks.cancel_all();
         if let Some(storing) = &self.pending_restore {

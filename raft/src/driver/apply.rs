@@ -19,7 +19,7 @@ use super::snapshot_worker::{SnapshotJob, SnapshotWorker};
 use crate::core::{Entry, EntryKind, SnapshotMeta};
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{Checkpoint, StateMachine};
-use crate::storage::{Evicted, SnapshotStore, StorageError};
+use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry::{self, Saturation};
 
 /// After this many single entries, each within [`SPIN_TIMEOUT`] of the previous one, the thread spins instead
@@ -50,13 +50,9 @@ pub(super) enum Work {
     Snapshot(SnapshotMeta),
     /// Store this checkpoint, then remove the snapshots that end before this index.
     Checkpoint(SnapshotMeta, LogIndex),
-    /// Apply the next batch from the disk.
-    Replay(Replay),
+    /// Like `Entries`, for old ones that were on disk at the start.
+    Replay(Vec<Entry>),
 }
-
-/// Reads the committed entries that are on disk but not in memory. The lock is uncontended, because one work item runs
-/// at a time.
-pub(super) type Replay = Arc<Mutex<Evicted>>;
 
 thread_local! {
     /// The server whose state machine runs on this thread now; zero for none.
@@ -359,10 +355,7 @@ impl ApplyWorker {
         }
         Ok(match work {
             Work::Entries(entries) => self.apply(&entries, true)?,
-            Work::Replay(evicted) => match evicted.lock().unwrap_or_else(PoisonError::into_inner).read() {
-                Ok(entries) => self.apply(&entries, false)?,
-                Err(error) => WorkResult::Other(Report::ReplayFailed { error }),
-            },
+            Work::Replay(entries) => self.apply(&entries, false)?,
             Work::Checkpoint(meta, removed_before) => {
                 self.commit(&meta)?;
                 self.snapshot_worker.submit(SnapshotJob::Checkpoint { meta, removed_before });

@@ -1,5 +1,4 @@
-//! Schedules the state machine's next work item: restoring a snapshot, replaying entries from the disk, taking a
-//! snapshot, or applying committed entries.
+//! Schedules the state machine's next work item: restoring a snapshot, taking one, or applying committed entries.
 
 use std::time::Duration;
 
@@ -7,9 +6,8 @@ use raft_types::LogIndex;
 
 use super::apply::Work;
 use super::state::Actor;
-use crate::core::{Input, Role};
+use crate::core::{Consumer, Input, Role};
 use crate::state_machine::persistence::Persistence;
-use crate::storage::StorageError;
 use crate::telemetry;
 
 /// The maximum size of a batch for the state machine, not counting its first entry.
@@ -33,14 +31,14 @@ impl Actor {
     /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be checked at
     /// the next wake-up. A deterministic test, which runs background jobs as tasks, always waits.
     pub(super) fn waits_for_state_machine(&self) -> bool {
-        let has_more_work = self.apply_limit() > self.feed.dispatched() || self.feed.has_restore_or_replay();
+        let has_more_work = self.apply_limit() > self.feed.dispatched() || self.feed.has_restore();
         let has_requests = !self.reads.is_empty() || self.snapshot_tasks.has_requests();
         self.feed.is_busy() && (has_more_work || has_requests || self.jobs.run_as_test_tasks())
     }
 
     pub(super) fn poll_applied(&mut self) {
         if let Some(index) = self.apply.take_applied_index() {
-            self.feed.finish_entries(index);
+            self.feed.finish();
             self.step(Input::Applied { index });
             self.serve_reads();
         }
@@ -50,19 +48,20 @@ impl Actor {
         if self.feed.is_busy() || self.core.storage_failed() {
             return;
         }
-        if let Some(work) = self.feed.next_restore_or_replay() {
+        if let Some(work) = self.feed.next_restore() {
             self.submit_work(work);
         } else if !self.begin_compaction()
             && self.apply_limit() > self.feed.dispatched()
             && !self.try_delay_apply()
         {
-            let entries = self.core.entries(self.feed.dispatched().next(), self.apply_limit(), APPLY_BYTES);
-            debug_assert!(
-                !entries.is_empty(),
-                "the state machine would never report an empty batch as applied"
-            );
-            if let Some(last) = entries.last() {
-                self.feed.set_dispatched(last.id.index);
+            let from = self.feed.dispatched().next();
+            let entries =
+                self.core.read_committed(Consumer::StateMachine, from, self.apply_limit(), APPLY_BYTES);
+            // Without entries, a fetch brings them.
+            let Some(last) = entries.last().map(|entry| entry.id.index) else { return };
+            self.feed.set_dispatched(last);
+            if last < self.core.first_cached_index() && last <= self.core.start_index() {
+                return self.submit_work(Work::Replay(entries));
             }
             if let Some(since) = self.pending.oldest(self.feed.dispatched()) {
                 telemetry::record_elapsed(telemetry::COMMIT_TIME, since);
@@ -86,14 +85,6 @@ impl Actor {
             self.pending.abandon_from(LogIndex::ZERO);
             self.reads.fail_through(self.core.commit_index());
             self.snapshot_tasks.fail_stalled_requests();
-        }
-    }
-
-    pub(super) fn on_replay_failed(&mut self, error: &StorageError) {
-        self.feed.finish();
-        // A leader's snapshot deletes the log that it replaces.
-        if !self.feed.has_restore() {
-            self.on_storage_failed(error);
         }
     }
 

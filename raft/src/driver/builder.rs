@@ -23,6 +23,7 @@ use crate::transport::Transport;
 
 /// Capacity of the queue of requests from other servers.
 const INBOX: usize = 1024;
+const LOG_CACHE_BYTES: usize = 16 << 20;
 
 /// Builds a server. A log store, a snapshot store and a transport are required.
 pub struct RaftBuilder {
@@ -36,6 +37,7 @@ pub struct RaftBuilder {
     seed: Option<u64>,
     superseded: Option<(ClusterId, ClusterId)>,
     meeting_timeout: Duration,
+    log_cache_bytes: usize,
 }
 
 /// Why [`RaftBuilder::try_start`] failed.
@@ -71,6 +73,14 @@ impl RaftBuilder {
     #[must_use]
     pub fn log_store(mut self, store: impl LogStore) -> Self {
         self.log_store = Some(Box::new(store));
+        self
+    }
+
+    /// Sets how many bytes of committed entries stay in memory, if the store has a [reader](crate::storage::LogReader), as
+    /// [`FileLog`](crate::storage::FileLog) does. Default: 16 MiB. It is at most 1.5 times [`Config::snapshot_threshold_bytes`].
+    #[must_use]
+    pub const fn log_cache_bytes(mut self, bytes: usize) -> Self {
+        self.log_cache_bytes = bytes;
         self
     }
 
@@ -149,8 +159,9 @@ impl RaftBuilder {
 
         let store = Arc::clone(&snapshots);
         let config = self.config.clone();
+        let cache_bytes = self.log_cache_bytes.min(config.snapshot_threshold_bytes / 2 * 3);
         let read = move || {
-            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config);
+            let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes);
             (log_store, state_machine, resumed)
         };
         self.executor.with_local_recorder(async { telemetry::register() }).await;
@@ -161,24 +172,25 @@ impl RaftBuilder {
         let seed = self.seed.unwrap_or_else(|| rand::rng().random());
         let (clock, mut effects) = (self.executor.clock().clone(), Vec::new());
         let loaded = resumed.and_then(|Resumed { persisted, applied, storage }| {
-            let mut core =
-                RaftCore::restore_with(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects)
-                    .map_err(log_gap_error)?;
-            if let Some((_, successor)) =
-                self.superseded.filter(|(cluster, _)| core.cluster() == Some(*cluster))
-            {
-                core.supersede(successor);
-            }
-            core.set_meeting_timeout(self.meeting_timeout);
-            if applied > core.applied_index() {
-                core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
-            }
-            Ok((core, storage))
+            let core =
+                RaftCore::restore_with(me.clone(), &self.config, seed, clock.now(), persisted, &mut effects);
+            Ok((core.map_err(log_gap_error)?, applied, storage))
         });
-        let (core, storage) = match loaded {
+        let (mut core, applied, storage) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => return Err(StartFailure { error, state_machine: Some(state_machine) }),
         };
+        if let Some((_, successor)) = self.superseded.filter(|(cluster, _)| core.cluster() == Some(*cluster))
+        {
+            core.supersede(successor);
+        }
+        core.set_meeting_timeout(self.meeting_timeout);
+        if storage.reader.is_some() {
+            core.set_cache_limit(cache_bytes);
+        }
+        if applied > core.applied_index() {
+            core.step(clock.now(), Input::Applied { index: applied }, &mut effects);
+        }
 
         let (commands, commands_receiver) = mpsc::channel(self.config.proposal_queue);
         let (inbox, inbox_receiver) = mpsc::channel(INBOX);
@@ -196,22 +208,20 @@ impl RaftBuilder {
             let _signal = signal;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         }));
-        let Config { command_bytes_max, proposal_queue: batch_max, .. } = self.config;
-        Ok(Raft {
-            inner: Arc::new(Inner {
-                me,
-                command_bytes_max,
-                snapshots: weak_snapshots,
-                commands,
-                batch_permits: Arc::new(Semaphore::new(batch_max)),
-                batch_max,
-                chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
-                clock,
-                views,
-                stop,
-                stopped,
-            }),
-        })
+        let inner = Inner {
+            me,
+            command_bytes_max: self.config.command_bytes_max,
+            snapshots: weak_snapshots,
+            commands,
+            batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
+            batch_max: self.config.proposal_queue,
+            chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
+            clock,
+            views,
+            stop,
+            stopped,
+        };
+        Ok(Raft { inner: Arc::new(inner) })
     }
 }
 
@@ -238,6 +248,7 @@ impl Raft {
             seed: None,
             superseded: None,
             meeting_timeout: Duration::ZERO,
+            log_cache_bytes: LOG_CACHE_BYTES,
         }
     }
 }

@@ -55,6 +55,8 @@ pub enum Operation {
     Applied,
     /// A snapshot is about to be stored, either a local one or the leader's.
     Store,
+    /// Entries are about to be read from the log.
+    Read,
 }
 
 impl Executor {

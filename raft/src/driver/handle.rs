@@ -30,7 +30,7 @@ use crate::transport::SnapshotState;
 ///   threads. The directory is then free, and the server is no longer leader.
 /// * **Backpressure bounds memory.** A leader rejects proposals while too much is uncommitted
 ///   (`uncommitted_bytes_max`), or while its state machine and snapshots lag (`log_bytes_max`). A follower with a
-///   full in-memory log rejects entries until it has capacity. The others continue, and the leader retries with
+///   full log rejects entries until it has capacity. The others continue, and the leader retries with
 ///   each heartbeat.
 /// * **Each payload has its own buffer**, shared by log and state machine. To retain a small part, copy it: a slice
 ///   keeps the whole buffer alive.

@@ -27,6 +27,7 @@ mod foreign_peers;
 mod handle;
 mod identify;
 mod log_age;
+mod log_reads;
 mod members;
 mod metrics;
 mod observe;

@@ -10,13 +10,15 @@ use super::requests::replies::ApplyReply;
 use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Client;
 use crate::config::{ConfigError, ReloadableConfig};
-use crate::core::{ExpectedPeer, Peer, Request, RequestId, Sequence, SnapshotMeta, WriteId};
+use crate::core::{Entry, ExpectedPeer, Fetch, Peer, Request, RequestId, Sequence, SnapshotMeta, WriteId};
 use crate::error::{
-    BootstrapError, ChangeError, IdentifyError, ProposeError, ReadError, RestoreError, SnapshotError,
-    TransferError,
+    BootstrapError, ChangeError, EntryError, IdentifyError, ProposeError, ReadError, RestoreError,
+    SnapshotError, TransferError,
 };
 use crate::storage::StorageError;
 use crate::transport::Responder;
+
+pub(super) type EntryReply = oneshot::Sender<Result<Entry, EntryError>>;
 
 /// A client request.
 pub(super) enum Command {
@@ -32,6 +34,10 @@ pub(super) enum Command {
     },
     Read {
         reply: oneshot::Sender<Result<LogIndex, ReadError>>,
+    },
+    Entry {
+        index: LogIndex,
+        reply: EntryReply,
     },
     /// Confirms with a quorum that this server still leads.
     Verify {
@@ -121,6 +127,7 @@ impl Command {
             }
             Self::Restore(external) => drop(external.reply.send(Err(RestoreError::Stopped))),
             Self::Read { .. }
+            | Self::Entry { .. }
             | Self::Verify { .. }
             | Self::Reload { .. }
             | Self::LeaseRead { .. }
@@ -191,9 +198,9 @@ pub(super) enum Report {
         /// False if the snapshot store does not support checkpoints.
         stored: Result<bool, StorageError>,
     },
-    /// The log on disk could not be read. The state machine is unchanged.
-    ReplayFailed {
-        error: StorageError,
+    Fetched {
+        fetch: Fetch,
+        result: Result<Vec<Entry>, StorageError>,
     },
     SnapshotReceived(Box<ReceivedSnapshot>),
     /// Another server's snapshot was stored to replace the state.

@@ -139,9 +139,11 @@ impl Actor {
         }
         let is_writing = !self.disk.is_idle() || self.repair.is_rewriting();
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
-        let is_applying = self.feed.is_busy() || self.feed.has_restore_or_replay();
-        let needs_snapshot_first = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
-        if is_writing || is_storing || is_applying || needs_snapshot_first || core.storage_failed() {
+        let is_applying = self.feed.is_busy() || self.feed.has_restore();
+        let is_tail_on_disk = self.feed.dispatched().next() < core.first_cached_index();
+        let is_unprepared =
+            matches!(source, Source::OwnLog(_)) && (core.checkpoint().is_some() || is_tail_on_disk);
+        if is_writing || is_storing || is_applying || is_unprepared || core.storage_failed() {
             return Err(RepairError::Busy);
         }
         Ok(())

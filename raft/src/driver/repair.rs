@@ -10,10 +10,11 @@ use tokio::sync::oneshot;
 
 use super::executor::catch_panic;
 use super::handle::Raft;
+use super::observe::observers::Observation;
 use super::queues::{Command, Report};
 use super::requests::repair::{Action, RepairCommand, RepairReply};
 use super::state::Actor;
-use super::state::repair::{NO_CHECKPOINTS, STALE_SNAPSHOT};
+use super::state::repair::{NO_CHECKPOINTS, Rewrite, STALE_SNAPSHOT};
 use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
 use crate::storage::{Recovered, SnapshotSink, SnapshotStore, StorageError};
@@ -67,7 +68,7 @@ impl Raft {
     }
 
     /// Writes term, vote and log to new files from memory, which repairs damage to the old ones. Other writes wait. If
-    /// part of the log is only on disk, a snapshot replaces it first.
+    /// part of the log is only on disk, a snapshot or a checkpoint replaces it first.
     ///
     /// # Errors
     /// See [`RepairError`] and [`LogStore::rewrite`](crate::storage::LogStore::rewrite).
@@ -140,7 +141,7 @@ impl Actor {
             }
             Action::RewriteLog if self.repair.is_rewriting() => Err(RepairError::Busy),
             Action::RewriteLog => {
-                self.repair.rewrite = Some(reply);
+                self.request_rewrite().reply = Some(reply);
                 return;
             }
             Action::Recover(_) if self.repair.recovery.is_some() => Err(RepairError::Busy),
@@ -162,11 +163,37 @@ impl Actor {
         self.publish_now();
     }
 
+    pub(super) fn request_rewrite(&mut self) -> &mut Rewrite {
+        self.core.pin_cache(true);
+        self.repair.rewrite.get_or_insert_default()
+    }
+
+    pub(super) fn finish_rewrite(&mut self, result: Result<(), StorageError>) {
+        self.core.pin_cache(false);
+        let Some(Rewrite { reply, damage, .. }) = self.repair.rewrite.take() else { return };
+        match (damage, &result) {
+            (Some(damage), Ok(())) => self.observers.notify(Observation::LogRepaired { damage }),
+            (Some(damage), Err(error)) => tracing::error!(%error, damage, "cannot repair the log"),
+            (None, _) => {}
+        }
+        if let Some(reply) = reply {
+            let _ = reply.send(result.map_err(RepairError::from));
+        }
+    }
+
     /// Submits a requested rewrite once no write is waiting and the whole log is in memory.
     pub(super) fn begin_rewrite(&mut self) {
-        let is_submitted = !self.disk.has_queued() && self.effects.is_empty() && !self.core.has_evicted();
-        let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
+        let Some(rewrite) = self.repair.rewrite.as_mut().filter(|rewrite| !rewrite.is_submitted) else {
+            return;
+        };
         let (core, first) = (&self.core, self.core.first_index());
+        if self.disk.has_queued()
+            || !self.effects.is_empty()
+            || core.has_evicted()
+            || first < core.first_cached_index()
+        {
+            return;
+        }
         let state = Recovered {
             hard_state: core.hard_state().clone(),
             base: EntryId {
@@ -176,7 +203,7 @@ impl Actor {
             entries: core.entries(first, core.last().index, usize::MAX),
             commit: core.commit_index(),
         };
-        self.repair.submitted_rewrite = Some(reply);
+        rewrite.is_submitted = true;
         if let Some(report) = self.disk.submit_rewrite(state) {
             self.on_report(report);
         }

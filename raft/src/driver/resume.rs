@@ -7,11 +7,11 @@ use raft_types::{EntryId, LogIndex};
 
 use super::rejoin;
 use crate::config::Config;
-use crate::core::{EntryKind, Persisted, Prefix, RestoreError};
+use crate::core::{Persisted, Prefix, RestoreError, summary};
 use crate::error::StartError;
 use crate::state_machine::persistence::{Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotHeader, StateMachine};
-use crate::storage::{Evicted, LazyLog, LogStore, Origin, Recovered, SnapshotStore, StorageError};
+use crate::storage::{LazyLog, LogReader, LogStore, Origin, Recovered, SnapshotStore, StorageError};
 use crate::telemetry;
 
 /// The state from which a server continues.
@@ -26,10 +26,7 @@ pub(super) struct Resumed {
 /// The properties of the state machine and the log, as found at startup.
 pub(super) struct StorageInfo {
     pub(super) persistence: Persistence,
-    /// The entries to apply from the disk before those in memory.
-    pub(super) replay: Option<Evicted>,
-    /// Whether the store can leave old entries on disk at a restart, so that a long log needs no memory.
-    pub(super) loads_log_lazily: bool,
+    pub(super) reader: Option<Arc<dyn LogReader>>,
     pub(super) header: Option<Arc<dyn SnapshotHeader>>,
 }
 
@@ -39,16 +36,17 @@ pub(super) fn resume(
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
     config: &Config,
+    cache_bytes: usize,
 ) -> Result<Resumed, StartError> {
-    // Load as many bytes as a running server keeps in memory, trailing entries included.
-    let mut log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
+    let mut log = log_store.recover_lazily(cache_bytes)?;
+    let reader = log.reader();
     let mut fence = snapshots.load_fence()?;
     if fence.rejoining.is_some() {
         let checkpoint = machine.load_checkpoint().map_err(StartError::Checkpoint)?;
         let persistence = checkpoint.map_or(Persistence::Memory, |_| Persistence::Checkpointed);
         let old = (log_store, log.recent.hard_state.term);
         if let Some(recent) = rejoin::complete(old, snapshots, (machine, persistence), &mut fence)? {
-            log = LazyLog { recent, evicted: None, ..log };
+            log = recent.into();
         }
     }
     let header = machine.snapshot_header();
@@ -57,32 +55,19 @@ pub(super) fn resume(
     let (last, origin_id, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
 
-    let LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy } = log;
-    let mut prefix = Prefix { checkpoint: origin.checkpoint, fence, ..Prefix::default() };
-    if let Some(evicted) = &evicted {
-        prefix.history = evicted.history().to_vec();
-        (prefix.evicted_bytes, prefix.configurations) =
-            (evicted.bytes_after(origin_id.index), evicted.configurations().to_vec());
-    }
-    let loaded = entries.iter().filter_map(|entry| match &entry.kind {
-        EntryKind::Configuration(configuration) => Some((entry.id.index, configuration)),
-        _ => None,
-    });
-    let configurations =
-        prefix.configurations.iter().map(|(index, configuration)| (*index, configuration)).chain(loaded);
+    let base = log.base();
+    let LazyLog { recent: Recovered { hard_state, entries, commit, .. }, summary, .. } = log;
+    let configurations = summary::configurations(&summary.landmarks).chain(summary::configurations(&entries));
     for (index, configuration) in
         configurations.filter(|(index, _)| (origin_id.index.next()..=applied).contains(index))
     {
         machine.configuration_committed(index, configuration);
     }
-    // Replay from the disk only if the loaded entries do not reach back to the origin.
-    let mut replay = evicted.filter(|_| RestoreError::check(base, origin_id).is_err());
-    replay.iter_mut().for_each(|evicted| evicted.skip_through(applied));
+    let prefix = Prefix { checkpoint: origin.checkpoint, summary, fence, ..Prefix::default() };
     // Only committed entries are ever applied.
     let persisted =
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
-    let replay = replay.filter(|evicted| !evicted.is_exhausted());
-    let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy, header };
+    let storage = StorageInfo { persistence, reader, header };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
 }
 

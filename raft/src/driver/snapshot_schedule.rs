@@ -20,8 +20,6 @@ pub(super) enum CompactionKind {
     Snapshot,
     /// Compact up to the applied index of a state machine on disk.
     Checkpoint,
-    /// Drop the applied entries from memory, but keep them on disk.
-    Eviction,
 }
 
 /// The entries applied since the last snapshot.
@@ -77,7 +75,7 @@ impl Actor {
     /// Whether checkpoints take the place of automatic snapshots.
     pub(super) fn uses_checkpoints(&self) -> bool {
         let thresholds = (self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
-        self.capabilities.has_checkpoints
+        self.has_checkpoints
             && thresholds == (SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES)
             && self.core.configuration().voters().any(|voter| voter.id != self.core.me().id)
     }
@@ -90,12 +88,12 @@ impl Actor {
         // A leader's snapshot may be about to replace the one that would be rewritten.
         let is_new = applied > snapshot
             || (snapshot_tasks.is_latest_unusable && applied == snapshot && !snapshot_tasks.is_receiving());
-        // A repair wants to rewrite the log files, but first needs a snapshot of the entries that are only on disk.
+        // A rewrite of the log files waits until a restart no longer needs the evicted entries.
         let is_rewrite_waiting = self.repair.is_rewrite_waiting() && core.has_evicted();
-        if is_new && (snapshot_tasks.is_snapshot_requested() || is_rewrite_waiting) {
+        if is_new && (snapshot_tasks.is_snapshot_requested() || (is_rewrite_waiting && !uses_checkpoints)) {
             return Some(CompactionKind::Snapshot);
         }
-        if snapshot_tasks.checkpoint_reply.is_some() {
+        if snapshot_tasks.checkpoint_reply.is_some() || (is_rewrite_waiting && uses_checkpoints) {
             return Some(CompactionKind::Checkpoint);
         }
         let must_replace_checkpoint = core.checkpoint().is_some() && !uses_checkpoints;
@@ -103,18 +101,12 @@ impl Actor {
             is_new && (snapshot_tasks.is_latest_unusable || must_replace_checkpoint || core.wants_snapshot());
         let is_threshold_reached =
             applied > core.origin().index && self.has_reached_threshold(uses_checkpoints);
-        if self.now() >= snapshot_tasks.retry_at && (is_needed || is_threshold_reached) {
-            return Some(if is_needed || !uses_checkpoints {
-                CompactionKind::Snapshot
-            } else {
-                CompactionKind::Checkpoint
-            });
-        }
-        // Evict nothing while snapshots fail: the log then fills its memory limit and blocks writes, which also bounds
-        // its size on disk.
-        let is_evictable =
-            !is_threshold_reached && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
-        is_evictable.then_some(CompactionKind::Eviction)
+        let kind = if is_needed || !uses_checkpoints {
+            CompactionKind::Snapshot
+        } else {
+            CompactionKind::Checkpoint
+        };
+        (self.now() >= snapshot_tasks.retry_at && (is_needed || is_threshold_reached)).then_some(kind)
     }
 
     /// Whether the log has grown by enough bytes or entries. Enough entries count only from `not_before`, the end of
@@ -132,9 +124,7 @@ impl Actor {
             let rank = servers.iter().filter(|server| server.id < core.me().id).count();
             (rank as u64, servers.len().max(1) as u64)
         };
-        let scales_with_state = self.capabilities.loads_log_lazily
-            && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64
-            && state_bytes > bytes_max;
+        let scales_with_state = !uses_checkpoints && core.large_state_bytes().is_some();
         let has_enough_entries = match self.config.snapshot_threshold {
             SNAPSHOT_THRESHOLD => {
                 !scales_with_state && growth.is_due(growth.entry_threshold(state_bytes, bytes_max), slot)

@@ -1,4 +1,4 @@
-//! Takes, sends and receives snapshots, and starts checkpoints and evictions.
+//! Takes, sends and receives snapshots, and starts checkpoints.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -187,8 +187,7 @@ impl Actor {
         }
     }
 
-    /// Starts a snapshot or a checkpoint, or evicts entries, if that is due. Returns whether the state machine got
-    /// work.
+    /// Starts a snapshot or a checkpoint, if that is due. Returns whether the state machine got work.
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
         let is_blocked =
@@ -204,10 +203,6 @@ impl Actor {
                 Work::Checkpoint(meta, index)
             }
             CompactionKind::Checkpoint => Work::Checkpoint(meta, self.core.first_index().previous()),
-            CompactionKind::Eviction => {
-                self.core.evict_applied();
-                return false;
-            }
         };
         self.snapshot_tasks.is_taking = true;
         self.snapshot_tasks.delay_next(self.now(), self.config.snapshot_interval);
@@ -228,7 +223,7 @@ impl Actor {
             Ok(false) => Err(NO_CHECKPOINTS),
             Err(error) => return self.on_snapshot_taken(Err(error)),
         };
-        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.capabilities.has_checkpoints) =
+        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.has_checkpoints) =
             (false, None, result.is_ok());
         let reply = self
             .snapshot_tasks
@@ -274,9 +269,11 @@ impl Actor {
                 for waiter in self.snapshot_tasks.waiters.drain(..) {
                     let _ = waiter.reply.send(Err(failed().into()));
                 }
-                let rewrite = self.repair.rewrite.take_if(|_| self.core.has_evicted());
-                for reply in self.snapshot_tasks.checkpoint_reply.take().into_iter().chain(rewrite) {
+                if let Some(reply) = self.snapshot_tasks.checkpoint_reply.take() {
                     let _ = reply.send(Err(failed().into()));
+                }
+                if self.repair.is_rewrite_waiting() && self.core.has_evicted() {
+                    self.finish_rewrite(Err(failed()));
                 }
             }
         }

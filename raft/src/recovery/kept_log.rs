@@ -34,8 +34,13 @@ impl KeptLog {
             origin.map_or_else(|| History::new(None, base).tentative(true), |meta| meta.history());
         let origin = history.last();
         let mut committed = if history.is_tentative() { EntryId::default() } else { origin };
-        let evicted = log.evicted.iter().flat_map(|evicted| evicted.history().iter());
-        for entry in evicted.chain(&log.recent.entries).filter(|entry| entry.id.index > origin.index) {
+        for entry in log
+            .summary
+            .landmarks
+            .iter()
+            .chain(&log.recent.entries)
+            .filter(|entry| entry.id.index > origin.index)
+        {
             landmark::append(&mut history, entry.id, &entry.kind, &entry.extensions);
         }
         history.skip_to(log.recent.last());

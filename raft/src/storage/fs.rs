@@ -49,6 +49,16 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// `NotFound` or another I/O error.
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>>;
 
+    /// Like [`FileSystem::reader`], from `offset` on. The default reads and discards the bytes before it.
+    ///
+    /// # Errors
+    /// `NotFound` or another I/O error.
+    fn reader_at(&self, path: &Path, offset: u64) -> io::Result<Box<dyn Read + Send>> {
+        let mut reader = self.reader(path)?;
+        io::copy(&mut reader.by_ref().take(offset), &mut io::sink())?;
+        Ok(reader)
+    }
+
     /// The length of a file in bytes.
     ///
     /// # Errors
@@ -249,6 +259,12 @@ impl FileSystem for StdFileSystem {
 
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
         Ok(Box::new(fs::File::open(path)?))
+    }
+
+    fn reader_at(&self, path: &Path, offset: u64) -> io::Result<Box<dyn Read + Send>> {
+        let mut file = fs::File::open(path)?;
+        file.seek(SeekFrom::Start(offset))?;
+        Ok(Box::new(file))
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {

@@ -1,20 +1,39 @@
 //! Recovers a log without loading its older entries into memory, and finds its origin.
 
+use std::fmt;
+use std::sync::Arc;
+
 use raft_types::{EntryId, LogIndex, Term};
 
-use super::wal::Evicted;
 use super::{Recovered, SnapshotStore, StorageError, newest_snapshot};
-use crate::core::{RestoreError, SnapshotMeta};
+use crate::core::{Entry, LogSummary, RestoreError, SnapshotMeta};
+
+/// Reads the entries of a log while its [`LogStore`](super::LogStore) is written from another thread.
+pub trait LogReader: Send + Sync + 'static {
+    /// Returns consecutive entries from `from` on: at least one, none after `through`, and not much more than a megabyte
+    /// unless the first is larger. They are committed, and their writes have returned. Blocks.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`], or another error that persists, counts as damage to the log. No error counts if `from`
+    /// has been compacted or replaced by a snapshot meanwhile.
+    fn read(&self, from: LogIndex, through: LogIndex) -> Result<Vec<Entry>, StorageError>;
+}
+
+impl fmt::Debug for dyn LogReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LogReader")
+    }
+}
 
 /// The state loaded by [`LogStore::recover_lazily`](super::LogStore::recover_lazily).
 #[derive(Debug)]
 pub struct LazyLog {
-    /// The entries in memory. Their base is the last evicted entry, if there is one.
+    base: EntryId,
+    /// The entries after `base` that were not loaded.
+    pub(crate) summary: LogSummary,
+    /// The entries after those.
     pub(crate) recent: Recovered,
-    pub(crate) evicted: Option<Evicted>,
-    /// Whether the store could leave entries on disk, so that a long log needs no memory at a restart.
-    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "the driver reads it"))]
-    pub(crate) is_lazy: bool,
+    pub(crate) reader: Option<Arc<dyn LogReader>>,
 }
 
 /// The stored state to which the log's entries apply.
@@ -47,33 +66,62 @@ impl Origin {
 
 impl From<Recovered> for LazyLog {
     fn from(recent: Recovered) -> Self {
-        Self { recent, evicted: None, is_lazy: false }
+        Self { base: recent.base, summary: LogSummary::default(), recent, reader: None }
     }
 }
 
 impl LazyLog {
+    /// Describes a log that `reader` can read. After `state.base` it has the committed entries in `summary`, if any, and then
+    /// `state.entries`.
+    #[must_use]
+    pub fn new(state: Recovered, mut summary: LogSummary, reader: Arc<dyn LogReader>) -> Self {
+        let base = state.base;
+        summary.compact_through(base.index);
+        let recent = Recovered { base: summary.last().unwrap_or(base), ..state };
+        Self { base, summary, recent, reader: Some(reader) }
+    }
+
+    /// Returns the reader, if the store has one. It also sees later writes.
+    #[must_use]
+    pub fn reader(&self) -> Option<Arc<dyn LogReader>> {
+        self.reader.clone()
+    }
+
     /// Reads the remaining entries, and returns what [`LogStore::recover`](super::LogStore::recover) would have.
     ///
     /// # Errors
     /// The store cannot be read.
     pub fn load(self) -> Result<Recovered, StorageError> {
-        let Self { mut recent, evicted: Some(mut evicted), .. } = self else { return Ok(self.recent) };
+        let Self { base, mut recent, reader, .. } = self;
+        let Some(reader) = reader.filter(|_| recent.base != base) else { return Ok(recent) };
         let mut entries = Vec::new();
-        while !evicted.is_exhausted() {
-            entries.append(&mut evicted.read()?);
+        let mut next = base.index.next();
+        while next <= recent.base.index {
+            entries.append(&mut reader.read(next, recent.base.index)?);
+            let missing = || {
+                StorageError::io("read", format_args!("entry {next}"), std::io::ErrorKind::NotFound.into())
+            };
+            next = entries
+                .last()
+                .map(|entry| entry.id.index.next())
+                .filter(|after| *after > next)
+                .ok_or_else(missing)?;
         }
         entries.append(&mut recent.entries);
-        Ok(Recovered { base: evicted.base, entries, ..recent })
+        Ok(Recovered { base, entries, ..recent })
     }
 
     /// Returns the entry before the log's first one.
     #[must_use]
-    pub fn base(&self) -> EntryId {
-        self.evicted.as_ref().map_or(self.recent.base, |evicted| evicted.base)
+    pub const fn base(&self) -> EntryId {
+        self.base
     }
 
     fn term_at(&self, index: LogIndex) -> Option<Term> {
-        self.recent.term_at(index).or_else(|| self.evicted.as_ref()?.term_at(index))
+        if index <= self.base.index {
+            return (index == self.base.index).then_some(self.base.term);
+        }
+        self.recent.term_at(index).or_else(|| self.summary.spans.term_at(index))
     }
 
     /// Whether the log contains this entry, or starts right after it.
@@ -89,16 +137,8 @@ impl LazyLog {
     ) -> Result<Result<Origin, RestoreError>, StorageError> {
         let snapshot = newest_snapshot(snapshots, self.recent.last().index, |index| self.term_at(index))?;
         let origin = Origin { snapshot, checkpoint: None };
-        let Some(gap) =
-            RestoreError::check(self.recent.base, origin.last()).err().filter(|_| !self.holds(origin.last()))
-        else {
-            return Ok(Ok(origin));
-        };
+        let Err(gap) = RestoreError::check(self.base, origin.last()) else { return Ok(Ok(origin)) };
         let checkpoint = snapshots.load_checkpoint()?.filter(|meta| self.holds(meta.last));
-        Ok(if checkpoint.is_some() {
-            Ok(Origin { checkpoint, ..origin })
-        } else {
-            Err(RestoreError { base: self.base(), ..gap })
-        })
+        Ok(if checkpoint.is_some() { Ok(Origin { checkpoint, ..origin }) } else { Err(gap) })
     }
 }

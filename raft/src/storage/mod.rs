@@ -18,19 +18,17 @@ use std::io;
 
 use raft_types::{EntryId, LogIndex, Term};
 
-use crate::core::{Entry, HardState, SnapshotMeta, Write};
+use crate::core::{Entry, FetchError, HardState, SnapshotMeta, Write};
 use crate::fence;
 
 pub use crate::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
-pub use lazy::LazyLog;
 pub(crate) use lazy::Origin;
+pub use lazy::{LazyLog, LogReader};
 pub use memory::{MemoryLog, MemorySnapshots};
 pub use scrub::{Scrubber, StoredFile, StoredKind};
 pub use snapshot_file::FileSnapshots;
-#[cfg(feature = "tokio")]
-pub(crate) use wal::Evicted;
 pub use wal::{FileLog, LogOptions};
 
 /// Stores the Raft log, the current term and the vote.
@@ -45,7 +43,8 @@ pub trait LogStore: Send + 'static {
     fn recover(&mut self) -> Result<Recovered, StorageError>;
 
     /// Like [`LogStore::recover`], but may load only the newest `bytes` of entries and leave older committed ones on
-    /// disk. The server calls this method. By default it loads all entries, and the server then keeps the log short.
+    /// disk, for a [`LogReader`]. The server calls this method. By default it loads all entries, and the server then
+    /// keeps the log short and in memory.
     ///
     /// # Errors
     /// As [`LogStore::recover`].
@@ -388,6 +387,22 @@ impl StorageError {
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_full(source))
+    }
+}
+
+impl From<&StorageError> for FetchError {
+    fn from(error: &StorageError) -> Self {
+        // ENOMEM, ENFILE and EMFILE.
+        const EXHAUSTED: [i32; 3] = [12, 23, 24];
+        match error {
+            StorageError::Corrupt { .. } => Self::Corrupt,
+            StorageError::Io { source, .. }
+                if cfg!(unix) && source.raw_os_error().is_some_and(|code| EXHAUSTED.contains(&code)) =>
+            {
+                Self::Busy
+            }
+            _ => Self::Io,
+        }
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Each call to [`write`](LogStore::write) produces one frame, with one write and one `fdatasync`, however many
 //! entries, votes and truncations it holds. Truncation appends a record and nothing is overwritten, so the call is
-//! atomic across a crash. A call with more than 16 MiB is split into several frames, and a crash may keep only a prefix
+//! atomic across a crash. A call with more than 1 MiB is split into several frames, and a crash may keep only a prefix
 //! of its writes. Each segment starts with the term, vote and log bounds at that moment, and is renamed into place only
 //! once those are durable. A fully compacted segment is deleted after the compaction record is synced.
 //!
@@ -23,13 +23,12 @@
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
 mod check;
-mod evicted;
 mod frame;
+mod index;
 mod preallocation;
 mod record;
 mod recovery;
 mod rewrite;
-mod sealed;
 mod segment;
 mod watermark;
 
@@ -47,7 +46,7 @@ use super::validation::LogState;
 use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
 pub(super) use check::{check_segment, needed_segments};
-pub(crate) use evicted::Evicted;
+use index::{Location, SegmentReader};
 use preallocation::{PreallocatedSegment, Progress};
 pub(super) use watermark::SyncedLengths;
 use watermark::Watermark;
@@ -74,8 +73,8 @@ impl Default for LogOptions {
 
 /// The batch buffer is freed if it grows beyond this size.
 const BUFFER_RETAINED_MAX: usize = 4 << 20;
-/// A frame above this size accepts no more writes. Frames are limited to 4 GiB, and one call may exceed that.
-const FRAME_BYTES: usize = 16 << 20;
+/// A frame above this size accepts no more writes. A read needs a whole frame in memory, for its checksum.
+const FRAME_BYTES: usize = 1 << 20;
 
 /// A file-based write-ahead log, with one write and one `fdatasync` per call to [`LogStore::write`].
 ///
@@ -101,6 +100,9 @@ pub struct FileLog {
     /// The segment list before the current write, for rollback. Kept to reuse its allocation.
     segments_before: Segments,
     buffer: Vec<u8>,
+    /// Where each write in the buffer goes.
+    locations: Vec<Location>,
+    reader: Arc<SegmentReader>,
 }
 
 impl fmt::Debug for FileLog {
@@ -188,10 +190,12 @@ impl FileLog {
     /// Creates a log in an existing directory. No I/O happens before [`LogStore::recover`].
     #[must_use]
     pub fn new(fs: Arc<dyn FileSystem>, directory: impl Into<PathBuf>, options: LogOptions) -> Self {
+        let directory = directory.into();
         Self {
             next_segment: None,
+            reader: Arc::new(SegmentReader::new(Arc::clone(&fs), directory.clone())),
             fs,
-            directory: directory.into(),
+            directory,
             options,
             must_exist: false,
             _lock: None,
@@ -201,6 +205,7 @@ impl FileLog {
             unsealed: false,
             segments_before: Segments::default(),
             buffer: Vec::new(),
+            locations: Vec::new(),
         }
     }
 
@@ -298,6 +303,7 @@ impl FileLog {
         }
         active.file.sync_data().map_err(|error| StorageError::io("sync", active.path.display(), error))?;
         active.synced = active.offset;
+        self.reader.index().record(writes, &self.locations);
         self.advance_watermark(&active, first_needed_segment);
         while let Some(sequence) = active.segments.pop_before(first_needed_segment) {
             remove_segment(self.fs.as_ref(), &segment_path(&self.directory, sequence));
@@ -393,6 +399,7 @@ impl FileLog {
             *buffer = Vec::new();
         }
         buffer.clear();
+        self.locations.clear();
         let mut start = 0;
         frame::begin(buffer);
         for write in writes {
@@ -401,6 +408,11 @@ impl FileLog {
                 start = buffer.len();
                 frame::begin(buffer);
             }
+            self.locations.push(Location {
+                segment: active.segments.current(),
+                frame: active.offset + start as u64,
+                record: active.offset + buffer.len() as u64,
+            });
             first_needed_segment = first_needed_segment.max(active.put(buffer, write)?);
         }
         active.finish_frame(buffer, start)?;

@@ -237,7 +237,7 @@ impl World {
         self.servers[node].paused_until = self.now + duration;
     }
 
-    fn fail_disk_for(&mut self, node: usize, duration: Duration) {
+    pub(crate) fn fail_disk_for(&mut self, node: usize, duration: Duration) {
         if !self.servers[node].is_up() || self.servers[node].disk.failed {
             return;
         }

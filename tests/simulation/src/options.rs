@@ -67,6 +67,8 @@ pub struct Options {
     pub self_repair: bool,
     /// How servers compact their logs.
     pub compaction: Compaction,
+    /// The limit on each server's cache of entries; `None` keeps the whole log in memory.
+    pub log_cache_bytes: Option<usize>,
     /// The size of the log's segments.
     pub segment_bytes: u64,
     /// A second cluster with the same server ids on the same network.
@@ -179,6 +181,8 @@ impl Options {
             real_storage: true,
             self_repair: false,
             compaction: Compaction::Snapshots,
+            log_cache_bytes: [None, None, Some(0), Some(300), Some(3000)]
+                [stream(seed, "cache").random_range(0..5)],
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
             other_cluster: None,
             cluster: 0,
@@ -333,6 +337,7 @@ impl Options {
             real_storage: !mutant.is_some_and(Mutant::alters_disk),
             self_repair: false,
             compaction: Compaction::Snapshots,
+            log_cache_bytes: None,
             segment_bytes: 4096,
             other_cluster: None,
             cluster: 0,

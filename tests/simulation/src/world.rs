@@ -11,6 +11,7 @@ mod delivery;
 mod departures;
 mod effects;
 mod event;
+mod fetches;
 mod fleet;
 mod identity;
 mod other_cluster;
@@ -389,6 +390,7 @@ impl World {
                 self.disk_done(node, generation, through, notify);
             }
             Event::Persisted { node, generation, through } => self.persisted(node, generation, through),
+            Event::FetchDone { node, generation, fetch } => self.fetch_done(node, generation, fetch),
             Event::ApplyDone { node, generation } => self.apply_done(node, generation),
             Event::SnapshotDone { node, generation, snapshot } => {
                 self.snapshot_done(node, generation, *snapshot);

@@ -1,16 +1,13 @@
 //! What the state machine has been given, and what it gets next.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use raft_types::{LogIndex, Time};
 
 use crate::core::SnapshotMeta;
-use crate::driver::apply::{Replay, Work};
-use crate::storage::Evicted;
+use crate::driver::apply::Work;
 
-/// Keeps the state machine's work in order, one item at a time: a restore, then the entries on disk, then those in
-/// memory.
+/// Keeps the state machine's work in order, one item at a time: a restore, then the entries after it.
 pub(in crate::driver) struct Feed {
     is_busy: bool,
     /// When the work in progress began, or when its stall was last reported. `None` if it has no time limit.
@@ -19,15 +16,11 @@ pub(in crate::driver) struct Feed {
     due: Time,
     dispatched: LogIndex,
     restore: Option<SnapshotMeta>,
-    /// The entries up to `dispatched` that are still to be applied from the disk.
-    replay: Option<Replay>,
 }
 
 impl Feed {
-    pub(in crate::driver) fn new(applied: LogIndex, evicted: Option<Evicted>) -> Self {
-        let dispatched = evicted.as_ref().map_or(applied, |evicted| evicted.last.index);
-        let replay = evicted.map(|evicted| Arc::new(evicted.into()));
-        Self { is_busy: false, since: None, due: Time::NEVER, dispatched, restore: None, replay }
+    pub(in crate::driver) const fn new(applied: LogIndex) -> Self {
+        Self { is_busy: false, since: None, due: Time::NEVER, dispatched: applied, restore: None }
     }
 
     pub(in crate::driver) const fn is_busy(&self) -> bool {
@@ -53,13 +46,9 @@ impl Feed {
         self.restore.is_some()
     }
 
-    pub(in crate::driver) const fn has_restore_or_replay(&self) -> bool {
-        self.restore.is_some() || self.replay.is_some()
-    }
-
-    pub(in crate::driver) fn next_restore_or_replay(&mut self) -> Option<Work> {
-        let Some(meta) = self.restore.take() else { return self.replay.clone().map(Work::Replay) };
-        (self.dispatched, self.replay) = (meta.last.index, None);
+    pub(in crate::driver) fn next_restore(&mut self) -> Option<Work> {
+        let meta = self.restore.take()?;
+        self.dispatched = meta.last.index;
         Some(Work::Restore(meta))
     }
 
@@ -70,11 +59,6 @@ impl Feed {
 
     pub(in crate::driver) const fn finish(&mut self) {
         self.is_busy = false;
-    }
-
-    pub(in crate::driver) fn finish_entries(&mut self, through: LogIndex) {
-        self.finish();
-        self.replay.take_if(|_| through >= self.dispatched);
     }
 
     /// Returns true once for each `limit` that the work in progress takes.

@@ -6,17 +6,17 @@ pub(super) mod proposals;
 pub(super) mod repair;
 pub(super) mod snapshots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use raft_types::Time;
+use raft_types::{LogIndex, Time};
 use tokio::sync::{mpsc, watch};
 
 use self::feed::Feed;
 use self::foreign_peers::ForeignPeers;
 use self::proposals::{Backlog, Deferred};
 use self::repair::Repair;
-use self::snapshots::{PendingRestore, SnapshotTasks, StorageCapabilities};
+use self::snapshots::{PendingRestore, SnapshotTasks};
 use super::apply::{Apply, ReentryGuard};
 use super::disk::Disk;
 use super::executor::Jobs;
@@ -25,7 +25,7 @@ use super::observe::observers::Observers;
 use super::observe::publisher::Publisher;
 use super::observe::views::Views;
 use super::observe::watchers::MetricsPublisher;
-use super::queues::Report;
+use super::queues::{EntryReply, Report};
 use super::reads::Reads;
 use super::requests::pending::Pending;
 use super::requests::waiters::Waiter;
@@ -35,7 +35,7 @@ use crate::config::{Config, ReloadableConfig};
 use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId};
 use crate::state_machine::persistence::Persistence;
 use crate::state_machine::{SnapshotHeader, StateMachine};
-use crate::storage::{LogStore, SnapshotStore, StorageError};
+use crate::storage::{LogReader, LogStore, SnapshotStore, StorageError};
 use crate::transport::{Responder, Transport};
 
 /// Capacity of the queue for completion reports from the background jobs.
@@ -58,7 +58,11 @@ pub(super) struct Actor {
     pub(super) persistence: Persistence,
     pub(super) snapshot_header: Option<Arc<dyn SnapshotHeader>>,
     pub(super) feed: Feed,
-    pub(super) capabilities: StorageCapabilities,
+    /// Whether the state machine and the snapshot store support checkpoints, as far as is known.
+    pub(super) has_checkpoints: bool,
+    pub(super) log_reader: Option<Arc<dyn LogReader>>,
+    /// The calls of [`Raft::entry`](crate::Raft::entry) that wait for the disk.
+    pub(super) lookups: VecDeque<(LogIndex, EntryReply)>,
     pub(super) snapshot_tasks: SnapshotTasks,
     pub(super) membership: Membership,
     next_id: u64,
@@ -112,7 +116,7 @@ impl Actor {
     ) -> Result<(Self, Views), StorageError> {
         let reentry_guard = ReentryGuard::new();
         let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
-        let StorageInfo { persistence, replay, loads_log_lazily, header } = storage;
+        let StorageInfo { persistence, reader, header } = storage;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
@@ -132,8 +136,10 @@ impl Actor {
             apply,
             persistence,
             snapshot_header: header,
-            feed: Feed::new(core.applied_index(), replay),
-            capabilities: StorageCapabilities::new(loads_log_lazily, persistence),
+            feed: Feed::new(core.applied_index()),
+            has_checkpoints: persistence == Persistence::Checkpointed,
+            log_reader: reader,
+            lookups: VecDeque::new(),
             snapshot_tasks: SnapshotTasks::new(now, config.snapshot_interval, seed),
             membership: Membership::Unknown,
             next_id: 0,

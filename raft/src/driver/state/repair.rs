@@ -6,13 +6,22 @@ use tokio::sync::oneshot;
 use crate::driver::requests::repair::{Recovery, RepairReply};
 use crate::error::RepairError;
 use crate::fence::Record;
-use crate::storage::StorageError;
 
 /// The server cannot compact its log to a checkpoint.
 pub(in crate::driver) const NO_CHECKPOINTS: RepairError =
     RepairError::Refused("this server compacts its log with snapshots");
 pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
     RepairError::Refused("the snapshot is not newer than this server's state");
+
+/// A rewrite of the log. It waits until all writes are submitted, and a restart needs no entry that is only on disk.
+#[derive(Default)]
+pub(in crate::driver) struct Rewrite {
+    /// The reply stays here, because a job that is sent while the disk thread exits is neither run nor dropped.
+    pub(in crate::driver) reply: Option<RepairReply>,
+    /// The damage, if a read has found any.
+    pub(in crate::driver) damage: Option<String>,
+    pub(in crate::driver) is_submitted: bool,
+}
 
 #[derive(Default)]
 pub(in crate::driver) struct Repair {
@@ -27,12 +36,7 @@ pub(in crate::driver) struct Repair {
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
     /// The last entry of the snapshot that is replacing a diverged state, and its request.
     pub(in crate::driver) restoring: Option<(EntryId, RepairReply)>,
-    /// The request for a log rewrite. It waits until all writes are submitted, and until a snapshot covers the entries
-    /// that are only on disk.
-    pub(in crate::driver) rewrite: Option<RepairReply>,
-    /// The request for a log rewrite that the disk has been given. The reply stays here, because a job that is sent while
-    /// the disk thread exits is neither run nor dropped.
-    pub(in crate::driver) submitted_rewrite: Option<RepairReply>,
+    pub(in crate::driver) rewrite: Option<Rewrite>,
     /// A recovery from quorum loss, which runs at the end of this event loop iteration.
     pub(in crate::driver) recovery: Option<Box<(Recovery, RepairReply)>>,
     /// Stays set if a stop interrupts the recovery. The core may then no longer match the stores.
@@ -54,16 +58,10 @@ impl Repair {
     }
 
     pub(in crate::driver) const fn is_rewrite_waiting(&self) -> bool {
-        self.rewrite.is_some()
+        matches!(self.rewrite, Some(Rewrite { is_submitted: false, .. }))
     }
 
     pub(in crate::driver) const fn is_rewriting(&self) -> bool {
-        self.rewrite.is_some() || self.submitted_rewrite.is_some()
-    }
-
-    pub(in crate::driver) fn log_rewritten(&mut self, result: Result<(), StorageError>) {
-        if let Some(reply) = self.submitted_rewrite.take() {
-            let _ = reply.send(result.map_err(RepairError::from));
-        }
+        self.rewrite.is_some()
     }
 }

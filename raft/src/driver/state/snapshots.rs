@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use crate::core::{ExpectedPeer, Peer, Request, RequestId, SnapshotMeta};
 use crate::driver::requests::repair::RepairReply;
 use crate::error::SnapshotError;
-use crate::state_machine::persistence::Persistence;
 use crate::transport::{Responder, ResumeOffset};
 
 pub(in crate::driver) type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
@@ -148,20 +147,6 @@ impl SnapshotTasks {
         for waiter in self.waiters.drain(..) {
             let _ = waiter.reply.send(Err(SnapshotError::NothingNew));
         }
-    }
-}
-
-/// What the stores and the state machine support.
-pub(in crate::driver) struct StorageCapabilities {
-    /// Whether the store can leave old entries on disk at a restart.
-    pub(in crate::driver) loads_log_lazily: bool,
-    /// Whether checkpoints can replace snapshots. Cleared once the snapshot store turns out not to support them.
-    pub(in crate::driver) has_checkpoints: bool,
-}
-
-impl StorageCapabilities {
-    pub(in crate::driver) fn new(loads_log_lazily: bool, persistence: Persistence) -> Self {
-        Self { loads_log_lazily, has_checkpoints: persistence == Persistence::Checkpointed }
     }
 }
 

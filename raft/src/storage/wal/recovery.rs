@@ -4,22 +4,17 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use raft_types::{EntryId, LogIndex};
 
 use super::super::fs::FileSystem;
 use super::super::validation::{LogState, NUMBER_LIMIT};
 use super::super::{LazyLog, Recovered, StorageError};
-use super::evicted::{Evicted, EvictedSummary, Position};
+use super::index::{Index, Location};
 use super::record::Record;
 use super::segment::{Records, Segment};
-use super::{ActiveSegment, FileLog, Segments, frame, remove_segment, sealed, segment_path, watermark};
-use crate::core::{Entry, HardState};
-
-/// A log with more bytes than this is read by several threads.
-const BYTES_FOR_THREADS: u64 = 32 << 20;
-const THREADS_MAX: usize = 4;
+use super::{ActiveSegment, FileLog, Segments, frame, remove_segment, segment_path, watermark};
+use crate::core::{Entry, HardState, LogSummary};
 
 /// The sequence numbers of the segments in a directory, ascending.
 pub(super) fn sequences(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<u64>, StorageError> {
@@ -59,7 +54,7 @@ pub(super) struct Recovery {
 }
 
 /// Reads and validates the whole log before changing anything on disk. Only the newest `bytes_max` of entries stay in
-/// memory; older committed ones are evicted, to be read from disk again later.
+/// memory; older committed ones are read from disk again when they are needed.
 pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageError> {
     let fs = log.fs.as_ref();
     let mut found =
@@ -80,13 +75,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     let (Some((last, sealed_segments)), Some((first, _))) = (needed.split_last(), needed.first()) else {
         unreachable!("there is at least one segment");
     };
-    let bytes = log.options.segment_bytes.saturating_mul(sealed_segments.len() as u64);
-    let threads =
-        if bytes < BYTES_FOR_THREADS { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
-    // All segments but the last are sealed: complete and durable.
-    sealed::read(fs, sealed_segments, threads.min(THREADS_MAX), &mut |(sequence, path), records| {
-        replay.replay_batch(*sequence, path, records)
-    })?;
+    sealed_segments.iter().try_for_each(|segment| replay.sealed_segment(fs, segment))?;
     let tail = replay.last_segment(fs, last)?;
     let first_needed = replay.first_segment;
     replay.check(&log.directory, *first)?;
@@ -191,7 +180,8 @@ struct Replay {
     /// The size of `entries`, and the size beyond which committed ones move to `summary`.
     bytes: usize,
     bytes_max: usize,
-    summary: EvictedSummary,
+    summary: LogSummary,
+    index: Index,
     /// The sequence number of the oldest segment that is still needed.
     first_segment: u64,
     segments: Segments,
@@ -213,13 +203,14 @@ impl Replay {
             .map_or(self.start, |last| last.index)
     }
 
-    fn restart_after(&mut self, start: LogIndex, at: Position) {
+    fn restart_after(&mut self, start: LogIndex) {
         (self.start, self.bytes) = (start, 0);
         self.entries.clear();
-        self.summary.reset(at);
+        self.summary = LogSummary::default();
+        self.index = Index::default();
     }
 
-    fn truncate(&mut self, from: LogIndex, at: Position) -> Result<(), String> {
+    fn truncate(&mut self, from: LogIndex) -> Result<(), String> {
         if from <= self.base.index {
             return Err(format!("entries from {from} on removed, but compacted through {}", self.base));
         }
@@ -229,21 +220,37 @@ impl Replay {
         let kept = self.entries.partition_point(|entry| entry.id.index < from);
         self.bytes -= self.entries.drain(kept..).map(|entry| entry.size()).sum::<usize>();
         self.start = self.start.min(from.previous());
-        self.summary.truncate(from, at);
+        self.index.truncate_from(from);
         self.segments.truncated(from);
         Ok(())
     }
 
     /// Drops the oldest committed entries from memory until the rest fit. Call it only after a commit record: until
     /// then, the entries up to the commit index may not be the committed ones.
-    fn evict(&mut self, commit: LogIndex) {
+    fn unload(&mut self, commit: LogIndex) {
         while self.bytes > self.bytes_max
             && self.entries.front().is_some_and(|entry| entry.id.index <= commit)
             && let Some(entry) = self.entries.pop_front()
         {
             self.bytes -= entry.size();
-            self.summary.push(entry);
+            self.summary.push(&entry);
         }
+    }
+
+    /// Reads a segment before the last, which is complete and durable.
+    fn sealed_segment(
+        &mut self,
+        fs: &dyn FileSystem,
+        (sequence, path): &(u64, PathBuf),
+    ) -> Result<(), StorageError> {
+        let mut segment = Segment::open(fs, path, *sequence)?;
+        let mut records = Vec::new();
+        while !segment.is_at_end() {
+            let at = segment.offset();
+            segment.consume_durable_frame(&mut records)?;
+            self.replay_frame(*sequence, path, at, &mut records)?;
+        }
+        Ok(())
     }
 
     /// Reads the last segment, which may end in an interrupted write.
@@ -263,6 +270,7 @@ impl Replay {
                 Ok(frame) => {
                     let (synced, holds_records) = (frame.synced, !frame.body.is_empty());
                     segment.consume_frame(frame, &mut records)?;
+                    self.replay_frame(*sequence, path, at, &mut records)?;
                     if holds_records {
                         data_end = segment.offset();
                     }
@@ -280,7 +288,6 @@ impl Replay {
                 }
             }
         }
-        self.replay_batch(*sequence, path, records)?;
         Ok(Tail {
             path: path.clone(),
             end: segment.offset(),
@@ -291,16 +298,23 @@ impl Replay {
         })
     }
 
-    /// Replays a batch of records, which may or may not be the first of its segment.
-    fn replay_batch(&mut self, sequence: u64, path: &Path, records: Records) -> Result<(), StorageError> {
-        let mut records = records.into_iter();
+    /// Replays and removes the records of the frame at this offset.
+    fn replay_frame(
+        &mut self,
+        sequence: u64,
+        path: &Path,
+        frame: u64,
+        records: &mut Records,
+    ) -> Result<(), StorageError> {
+        let mut records = records.drain(..);
         if self.segments.list.back().is_none_or(|(current, _)| *current != sequence) {
             self.segments.push(sequence);
             self.path = path.display().to_string();
             self.check_start_record(&mut records)?;
         }
         for (at, record) in records {
-            self.apply(record, (sequence, at)).map_err(|detail| self.corrupt(at, detail))?;
+            self.apply(record, Location { segment: sequence, frame, record: at })
+                .map_err(|detail| self.corrupt(at, detail))?;
         }
         Ok(())
     }
@@ -345,7 +359,7 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&mut self, record: Record, at: Position) -> Result<(), String> {
+    fn apply(&mut self, record: Record, at: Location) -> Result<(), String> {
         match record {
             Record::HardState(hard_state) => {
                 check_numbers(&[hard_state.term.0])?;
@@ -353,19 +367,20 @@ impl Replay {
             }
             Record::Reset(base) => {
                 check_numbers(&[base.term.0, base.index.0])?;
-                self.restart_after(base.index, at);
+                self.restart_after(base.index);
                 self.base = base;
                 self.commit = LogIndex::ZERO;
                 self.segments.reset();
-                self.first_segment = at.0;
+                self.first_segment = at.segment;
             }
-            Record::Truncate(from) => self.truncate(from, at)?,
+            Record::Truncate(from) => self.truncate(from)?,
             Record::Entry(entry) => {
                 check_numbers(&[entry.id.term.0])?;
                 if entry.id.index != self.last().next() {
                     return Err(format!("entry {} does not follow index {}", entry.id, self.last()));
                 }
                 self.segments.appended(entry.id.index);
+                self.index.append(entry.id.index, entry.id.index, at);
                 self.bytes += entry.size();
                 self.entries.push_back(entry);
             }
@@ -375,14 +390,14 @@ impl Replay {
                     self.base = through;
                 }
                 if through.index >= self.last() {
-                    self.restart_after(self.base.index, at);
+                    self.restart_after(self.base.index);
                 }
                 self.set_first_needed(first_segment)?;
             }
             Record::Commit(index) => {
                 check_numbers(&[index.0])?;
                 self.commit = self.commit.max(index);
-                self.evict(index);
+                self.unload(index);
             }
             Record::Start(_) => return Err("start record in the middle of a segment".to_owned()),
         }
@@ -407,13 +422,11 @@ impl Replay {
         let log_state =
             LogState { hard_state: hard_state.clone(), base, last: self.last().max(base.index), commit };
         self.entries.drain(..self.entries.partition_point(|entry| entry.id.index <= base.index));
-        let evicted = Evicted::new(log, &self.segments, base, std::mem::take(&mut self.summary));
-        let (base, entries) =
-            (evicted.as_ref().map_or(base, |evicted| evicted.last), std::mem::take(&mut self.entries).into());
-        (
-            log_state,
-            LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy: true },
-        )
+        self.index.compact_through(base.index);
+        *log.reader.index() = std::mem::take(&mut self.index);
+        let recent =
+            Recovered { hard_state, base, entries: std::mem::take(&mut self.entries).into(), commit };
+        (log_state, LazyLog::new(recent, std::mem::take(&mut self.summary), log.reader.clone()))
     }
 }
 

@@ -7,11 +7,9 @@ use std::path::Path;
 
 use super::super::validation::LogState;
 use super::super::{Recovered, StorageError};
-use super::{ActiveSegment, FileLog, Segments, first_frame, recovery, remove_segment};
+use super::index::Index;
+use super::{ActiveSegment, FRAME_BYTES, FileLog, Segments, first_frame, recovery, remove_segment};
 use crate::core::{Entry, Write};
-
-/// A frame ends with the entry that takes it past this size.
-const FRAME_BYTES: usize = 1 << 20;
 
 /// Replaces the log on disk with `state`.
 pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageError> {
@@ -28,7 +26,7 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
     let sequence = highest_possible + 2;
     let path = log.segment_path(sequence);
     let temporary = path.with_extension("tmp");
-    let mut active = write_segment(log, &temporary, sequence, state)
+    let (mut active, index) = write_segment(log, &temporary, sequence, state)
         .inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
 
     // If the rename or a sync fails, it is unknown which log is on disk, so the store stays unusable (poisoned).
@@ -39,6 +37,7 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
         .and_then(|()| log.fs.sync_dir(parent))
         .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
     (active.path, log.poisoned) = (path, false);
+    *log.reader.index() = index;
     log.advance_watermark(&active, sequence);
     // Record that the new segment is durable. If that fails, the next write reports it.
     log.seal_deferring_error(active);
@@ -54,7 +53,7 @@ fn write_segment(
     path: &Path,
     sequence: u64,
     state: &Recovered,
-) -> Result<ActiveSegment, StorageError> {
+) -> Result<(ActiveSegment, Index), StorageError> {
     let failed = |error| StorageError::io("rewrite", path.display(), error);
     let Recovered { hard_state, base, entries, commit } = state;
     let log_state =
@@ -75,6 +74,7 @@ fn write_segment(
         segments,
     };
     active.append(&start)?;
+    let mut index = Index::default();
     let mut rest = entries.as_slice();
     while !rest.is_empty() {
         let mut bytes = 0;
@@ -85,10 +85,12 @@ fn write_segment(
         };
         let entries: Vec<Entry> = rest.iter().take_while(within_frame).cloned().collect();
         rest = &rest[entries.len()..];
-        log.encode(&mut active, &[Write { entries, ..Write::default() }])?;
+        let writes = [Write { entries, ..Write::default() }];
+        log.encode(&mut active, &writes)?;
+        index.record(&writes, &log.locations);
         active.append(&log.buffer)?;
     }
     active.file.sync_data().map_err(failed)?;
     active.synced = active.offset;
-    Ok(active)
+    Ok((active, index))
 }

@@ -33,17 +33,7 @@ pub(super) struct Segment {
 impl Segment {
     /// Opens a segment and positions the cursor at its first frame, which must exist.
     pub(super) fn open(fs: &dyn FileSystem, path: &Path, sequence: u64) -> Result<Self, StorageError> {
-        let open = || -> io::Result<_> { Ok((fs.file_len(path)?, fs.reader(path)?)) };
-        let (length, reader) = open().map_err(|error| StorageError::io("read", path.display(), error))?;
-        let mut segment = Self {
-            path: path.to_owned(),
-            sequence,
-            reader,
-            length,
-            bytes: Vec::new(),
-            start: 0,
-            consumed: 0,
-        };
+        let mut segment = Self::open_at(fs, path, sequence, 0)?;
         segment.buffer(frame::PREAMBLE_LEN)?;
         frame::check_preamble(&path.display().to_string(), segment.rest())?;
         segment.advance(frame::PREAMBLE_LEN);
@@ -51,6 +41,17 @@ impl Segment {
             return Err(segment.corrupt(segment.offset(), "the segment's first frame is missing"));
         }
         Ok(segment)
+    }
+
+    pub(super) fn open_at(
+        fs: &dyn FileSystem,
+        path: &Path,
+        sequence: u64,
+        start: u64,
+    ) -> Result<Self, StorageError> {
+        let open = || -> io::Result<_> { Ok((fs.file_len(path)?, fs.reader_at(path, start)?)) };
+        let (length, reader) = open().map_err(|error| StorageError::io("read", path.display(), error))?;
+        Ok(Self { path: path.to_owned(), sequence, reader, length, bytes: Vec::new(), start, consumed: 0 })
     }
 
     /// The file offset of the cursor.

@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::super::fs::{File, FileSystem, read_file, replace_file};
 use super::super::{SHORT_LOG, StorageError};
-use super::evicted::Position;
+
+/// A segment's sequence number, and an offset in it.
+type Position = (u64, u64);
 
 const NAME: &str = "synced";
 /// The most writes of the log by which the file can be behind after a power failure.

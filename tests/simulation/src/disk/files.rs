@@ -14,7 +14,7 @@ use std::sync::Arc;
 use raft::core::{SnapshotMeta, Write};
 use raft::repair::KeptLog;
 use raft::storage::{
-    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogStore, Recovered, Scrubber,
+    DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogReader, LogStore, Recovered, Scrubber,
     SnapshotStore, StorageError, StoredFile, StoredKind,
 };
 use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
@@ -47,6 +47,7 @@ pub struct Files {
 #[derive(Debug)]
 struct OpenStores {
     log: FileLog,
+    reader: Option<Arc<dyn LogReader>>,
     snapshots: FileSnapshots,
     scrubber: Scrubber,
 }
@@ -105,6 +106,12 @@ impl Files {
     #[must_use]
     pub fn image(&self) -> Self {
         Self { fs: self.fs.image(), open: None, ..*self }
+    }
+
+    /// The reader of the open log.
+    #[must_use]
+    pub fn log_reader(&self) -> Option<&dyn LogReader> {
+        self.open.as_ref()?.reader.as_deref()
     }
 
     /// Whether a fault is injected.
@@ -259,10 +266,12 @@ impl Files {
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);
         // With this small memory budget, most entries are read a second time by `load`, as when a log is replayed.
-        let recovered = log.recover_lazily(500)?.load()?;
+        let lazy = log.recover_lazily(500)?;
+        let reader = lazy.reader();
+        let recovered = lazy.load()?;
         let newest = recovered.newest_snapshot(&snapshots)?;
         let snapshot = newest.map(|meta| read_snapshot(&snapshots, meta.last)).transpose()?;
-        self.open = Some(OpenStores { log, snapshots, scrubber: directory.scrubber() });
+        self.open = Some(OpenStores { log, reader, snapshots, scrubber: directory.scrubber() });
         Ok(RecoveredState { recovered, snapshot })
     }
 

@@ -63,6 +63,11 @@ impl World {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
         prefix.fence = server.disk.fence.clone();
         let applied = server.state_machine.last_applied;
+        if self.options.log_cache_bytes.is_some() {
+            let committed = persisted.entries.partition_point(|entry| entry.id.index <= persisted.commit);
+            let unloaded = persisted.entries.drain(..self.compaction_random.random_range(0..=committed));
+            unloaded.for_each(|entry| prefix.summary.push(&entry));
+        }
         if self.options.compaction == Compaction::Snapshots
             || server.log.term_at(applied.index) != Some(applied.term)
         {
@@ -70,10 +75,9 @@ impl World {
         }
         prefix.checkpoint = persisted.snapshot.take_if(|meta| server.disk.checkpoint == Some(meta.last));
         let committed = persisted.entries.partition_point(|entry| entry.id.index <= persisted.commit);
-        for entry in persisted.entries.drain(..self.compaction_random.random_range(0..=committed)) {
-            if entry.id.term != persisted.base.term || entry.kind != EntryKind::Command {
-                prefix.history.push(entry.clone());
-            }
+        let evictable = if self.options.log_cache_bytes.is_some() { 0 } else { committed };
+        for entry in persisted.entries.drain(..self.compaction_random.random_range(0..=evictable)) {
+            prefix.summary.push(&entry);
             (persisted.base, prefix.evicted_bytes) = (entry.id, prefix.evicted_bytes + entry.size());
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 prefix.configurations.push((entry.id.index, configuration.clone()));

@@ -30,7 +30,7 @@ impl World {
                 self.servers[node].received.remove(&reply);
                 self.record_coverage("requests ignored");
             }
-            Effect::Commit { through } => self.commit(node, through),
+            Effect::Commit { through } => self.queue_committed(node, through),
             Effect::Restore { meta } => self.restore(node, &meta),
             Effect::Resolve { request, outcome } => self.resolve(node, before, request, outcome),
             Effect::Abandon { from } => self.abandon_from(node, from),
@@ -287,24 +287,6 @@ impl World {
             ) => Response::Append { success: true, term, last_log, features, incarnation },
             (_, response) => response,
         }
-    }
-
-    fn commit(&mut self, node: usize, through: LogIndex) {
-        let server = &mut self.servers[node];
-        let queued_through =
-            server.to_apply.back().map_or(server.state_machine.last_applied.index, |entry| entry.id.index);
-        let Some(core) = &server.core else { return };
-        let entries = core.entries(queued_through.next(), through, usize::MAX);
-        let complete = entries.last().is_some_and(|entry| entry.id.index == through);
-        if through > queued_through && !complete {
-            let message = format!(
-                "{} commits through {through} but does not hold what follows {queued_through}",
-                server.peer.id
-            );
-            return self.check("commit", Err(message));
-        }
-        server.to_apply.extend(entries);
-        self.schedule_apply(node);
     }
 
     pub(super) fn schedule_apply(&mut self, node: usize) {

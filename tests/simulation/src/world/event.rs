@@ -1,6 +1,6 @@
 //! The events of a simulation, and their order in the queue.
 
-use raft::core::{Input, Response, Sequence, WriteId};
+use raft::core::{Fetch, Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
 
 use crate::control_plane::ControlEvent;
@@ -81,6 +81,15 @@ pub enum Event {
         generation: u64,
         /// The last completed write.
         through: WriteId,
+    },
+    /// A read of the log finishes.
+    FetchDone {
+        /// The server that reads.
+        node: usize,
+        /// Its process generation.
+        generation: u64,
+        /// What it reads.
+        fetch: Fetch,
     },
     /// The state machine finishes applying its queue.
     ApplyDone {
@@ -266,6 +275,7 @@ pub(super) fn node_of(event: &Event) -> Option<usize> {
         | Event::RequestRefused { node, .. }
         | Event::DiskDone { node, .. }
         | Event::Persisted { node, .. }
+        | Event::FetchDone { node, .. }
         | Event::ApplyDone { node, .. }
         | Event::Restored { node, .. }
         | Event::ClientInput { node, .. }

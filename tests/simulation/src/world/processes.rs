@@ -63,18 +63,16 @@ impl World {
         let restored =
             RaftCore::restore_with(server.peer.clone(), &config, seed, local, persisted, &mut effects);
         match restored {
-            Ok(core) => {
+            Ok(mut core) => {
+                if let Some(bytes) = self.options.log_cache_bytes {
+                    core.set_cache_limit(bytes);
+                }
                 let before =
                     CoreState { commit: LogIndex::ZERO, last: EntryId::default(), ..CoreState::of(&core) };
                 let id = &server.peer.id;
                 if self.options.trace {
-                    println!(
-                        "{} {id} starts: {:?}, log {}..{}",
-                        self.now,
-                        server.disk.hard_state,
-                        server.log.last_compacted,
-                        server.log.last()
-                    );
+                    let (first, last) = (server.log.last_compacted, server.log.last());
+                    println!("{} {id} starts: {:?}, log {first}..{last}", self.now, server.disk.hard_state);
                 }
                 self.fault_coverage.on_start(node, &core);
                 server.core = Some(core);

@@ -108,7 +108,7 @@ impl World {
         let bound = config.election_timeout + config.heartbeat_interval;
         let verdicts = [
             ("stalled_disk", stalled_disk::check_step(&step, local, config)),
-            ("memory", memory::check_step(&step, config)),
+            ("memory", memory::check_step(&step, config, self.options.log_cache_bytes)),
             ("lease_invalidation", {
                 let transferring = self.checks.transfers.is_transferring(node);
                 self.checks.lease_invalidation.check_step(&step, local, transferring, config)
@@ -151,6 +151,7 @@ impl World {
             self.hash = hash_number(self.hash, number);
         }
         self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
+        self.begin_fetch(node);
         self.schedule_wake(node);
         self.follow_leadership(node);
     }
