@@ -26,6 +26,7 @@ mod fuzz_corpus;
 mod group_commit;
 mod handle;
 mod identify;
+mod log_cache;
 mod operations;
 mod sessions;
 mod shared_lease;

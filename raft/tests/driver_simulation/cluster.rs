@@ -177,6 +177,7 @@ impl SimulatedCluster {
         let started = Raft::builder(host.id, SessionStateMachine::new(machine))
             .config(self.config.clone())
             .log_store(log)
+            .log_cache_bytes([0, 500, usize::MAX][(self.seed % 3) as usize])
             .snapshots(snapshots)
             .transport(transport)
             .executor(executor)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::{Entry, Write};
-use raft::storage::{FileLog, LogStore, Recovered, StorageError};
+use raft::storage::{FileLog, LazyLog, LogStore, Recovered, StorageError};
 use raft::testing::{CrashChoice, Kept, Torn};
 use raft::{Digester, Operation, SnapshotWriter, StateMachine};
 use rand::RngExt;
@@ -105,6 +105,11 @@ pub(crate) struct SimulatedLog {
 impl LogStore for SimulatedLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         self.log.recover()
+    }
+
+    fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
+        // A read would notice the deliberate bug before the checker does.
+        if self.early_ack { self.recover().map(LazyLog::from) } else { self.log.recover_lazily(bytes) }
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
