@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::RepairError;
 use raft::storage::{Scrubber, StorageError, StoredFile, StoredKind};
+use raft::{Observation, RepairError};
 use tokio_util::sync::CancellationToken;
 
 use super::events::{Events, Repair};
@@ -73,7 +73,16 @@ pub(crate) async fn run(
             }
         }
     };
-    tokio::join!(check_identity, check_data);
+    let report_log_repairs = async {
+        let mut repairs = replica.raft.observe(|it| matches!(it, Observation::LogRepaired { .. }));
+        while let Some(Observation::LogRepaired { damage }) = repairs.next().await {
+            events.report(
+                Repair::Rewritten,
+                &format!("{damage}; the server wrote its log again from its state"),
+            );
+        }
+    };
+    tokio::join!(check_identity, check_data, report_log_repairs);
 }
 
 /// Returns the damaged snapshots and the first damage to the log. The file is `None` if listing the files failed.
