@@ -8,7 +8,7 @@ use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 use super::fetch::ReadAhead;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
 use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
-use super::progress::{Divergence, Mode, SentRequest};
+use super::progress::{Divergence, Mode, Progress, SentRequest};
 use super::quorum;
 use super::role::{Leader, RoleState};
 use super::state::RaftCore;
@@ -133,7 +133,7 @@ impl RaftCore {
         }
     }
 
-    pub(super) fn progress(&self, id: &ServerId) -> Option<&super::progress::Progress> {
+    pub(super) fn progress(&self, id: &ServerId) -> Option<&Progress> {
         match &self.role {
             RoleState::Leader(leader) => leader.followers.get(id),
             RoleState::Follower | RoleState::Candidate(_) => None,
@@ -181,15 +181,19 @@ impl RaftCore {
         self.out.push(Effect::send(to, sequence, request, expected_peer));
     }
 
-    fn send_heartbeats(&mut self) {
+    fn send_heartbeats(&mut self, is_needed: fn(&Self, &Progress) -> bool) {
         let (now, term) = (self.now, self.hard_state.term);
-        let expected_peers: Vec<ExpectedPeer> =
-            self.follower_ids().iter().map(|id| self.expected_peer(id)).collect();
+        let RoleState::Leader(leader) = &self.role else { return };
+        let expected_peers: Vec<Option<ExpectedPeer>> = leader
+            .followers
+            .iter()
+            .map(|(id, progress)| {
+                (progress.may_send_heartbeat() && is_needed(self, progress)).then(|| self.expected_peer(id))
+            })
+            .collect();
         let RoleState::Leader(leader) = &mut self.role else { return };
         for (progress, expected_peer) in leader.followers.values_mut().zip(expected_peers) {
-            if !progress.may_send_heartbeat() {
-                continue;
-            }
+            let Some(expected_peer) = expected_peer else { continue };
             let sequence = Sequence(self.next_sequence);
             self.next_sequence += 1;
             progress.record_sent(sequence, now, SentRequest::Heartbeat);
@@ -224,16 +228,19 @@ impl RaftCore {
         self.check_quorum();
         self.step_down_if_commit_stalls();
         self.transfer_if_apply_stalls();
-        self.send_heartbeats();
+        self.send_heartbeats(|core, progress| {
+            !core.is_ready()
+                || !progress.is_idle(core.log.last().index, core.now, core.config.election_timeout)
+        });
         self.announce_commit();
         self.replicate_to_all();
         self.continue_catch_up();
     }
 
-    /// Sends an extra round of heartbeats, so that a read need not wait for the next interval.
+    /// Sends an extra round of heartbeats to the voters, so that a read need not wait for the next interval.
     pub(super) fn send_read_round(&mut self) -> Sequence {
         let first = Sequence(self.next_sequence);
-        self.send_heartbeats();
+        self.send_heartbeats(|core, progress| core.configuration().is_voter(&progress.peer.id));
         first
     }
 

@@ -75,7 +75,9 @@ pub(super) struct Progress {
     pub(super) last_contact: Time,
     /// The sequence number of the newest request that the follower has responded to.
     pub(super) acked_sequence: Sequence,
-    /// The response time of heartbeats, which do not touch the disk.
+    /// When the latest heartbeat that it accepted was sent.
+    last_heartbeat: Option<Time>,
+    /// The response time of requests without new entries, which do not touch the disk.
     pub(super) round_trip: Latency,
     /// The response time of requests with new entries: a round trip and a sync.
     pub(super) append_latency: Latency,
@@ -101,6 +103,7 @@ impl Progress {
             features: Features(0),
             last_contact: now,
             acked_sequence: Sequence(0),
+            last_heartbeat: None,
             round_trip: Latency::default(),
             append_latency: Latency::default(),
             read_ahead: ReadAhead::default(),
@@ -120,7 +123,13 @@ impl Progress {
     /// Measures the response time of a request that succeeded. Call it before [`Progress::record_response`].
     pub(super) fn measure(&mut self, sequence: Sequence, now: Time) {
         match self.outstanding.get(&sequence) {
-            Some(&(sent, SentRequest::Heartbeat)) => self.round_trip.record(sent, now),
+            Some(&(sent, SentRequest::Heartbeat)) => {
+                self.round_trip.record(sent, now);
+                self.last_heartbeat = Some(sent);
+            }
+            Some(&(sent, SentRequest::Append { prev, last, .. })) if last == prev && last <= self.matched => {
+                self.round_trip.record(sent, now);
+            }
             Some(&(sent, SentRequest::Append { prev, last, .. })) if last > prev.max(self.matched) => {
                 self.append_latency.record(sent, now);
             }
@@ -170,6 +179,15 @@ impl Progress {
         })
     }
 
+    /// Whether the follower has all entries, and has responded to all requests and to a heartbeat within `interval`. The
+    /// empty append with the commit index then serves as a heartbeat.
+    pub(super) fn is_idle(&self, last: LogIndex, now: Time, interval: Duration) -> bool {
+        self.mode == Mode::Replicate
+            && self.matched == last
+            && self.outstanding.is_empty()
+            && self.last_heartbeat.is_some_and(|sent| now.since(sent) < interval)
+    }
+
     pub(super) fn may_send_heartbeat(&self) -> bool {
         self.outstanding.values().filter(|(_, request)| *request == SentRequest::Heartbeat).count()
             < HEARTBEATS_MAX
@@ -189,6 +207,8 @@ impl Progress {
     /// Restarts probing at `next`. Responses to earlier appends and snapshots are ignored.
     pub(super) fn probe_from(&mut self, next: LogIndex) {
         self.mode = Mode::Probe;
+        // It may have restarted, and only heartbeats tell it the leader's features.
+        self.last_heartbeat = None;
         self.next = next.max(self.matched.next());
         self.outstanding.retain(|_, (_, request)| {
             !matches!(request, SentRequest::Append { .. } | SentRequest::Snapshot { .. })

@@ -145,7 +145,9 @@ impl SimulatedCluster {
         let heartbeat_gap_max = (!self.options.threads).then_some(self.config.election_timeout / 2);
         transport.set_filter(move |to, sequence, request| {
             checker.record_event(format_args!("{id} {} {sequence:?} {request:?}", to.id));
-            if let (Request::Heartbeat { term, .. }, Some(gap_max)) = (request, heartbeat_gap_max) {
+            if let (Request::Heartbeat { term, .. } | Request::Append { term, .. }, Some(gap_max)) =
+                (request, heartbeat_gap_max)
+            {
                 checker.heartbeat(&id, *term, gap_max);
             }
             true

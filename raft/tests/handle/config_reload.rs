@@ -51,7 +51,7 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
     let counter = Arc::clone(&sent);
     let transport = HookedTransport::new(&cluster.network, "a");
     transport.set_filter(move |_, _, request| {
-        counter.fetch_add(u64::from(matches!(request, Request::Heartbeat { .. })), Ordering::Relaxed);
+        counter.fetch_add(u64::from(matches!(request, Request::Append { .. })), Ordering::Relaxed);
         true
     });
     cluster
@@ -63,7 +63,7 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
         tokio::time::sleep(Duration::from_secs(30)).await;
         sent.load(Ordering::Relaxed) - before
     };
-    // One heartbeat to each of two followers: every 50 ms at first, every second after the reload.
+    // One empty append to each of two followers: every 50 ms at first, every second after the reload.
     let fast_count = heartbeats().await;
     assert!((1_000..=1_400).contains(&fast_count), "{fast_count}");
     for TestServer { raft, .. } in &cluster.servers {

@@ -233,3 +233,20 @@ fn allocations_are_independent_of_batch_size() {
     // The three logs may allocate new blocks.
     assert!(batch <= single + 6, "{batch} allocations for 500 commands, {single} for one");
 }
+
+#[test]
+fn idle_follower_gets_about_one_request_per_heartbeat_interval() {
+    let mut cluster = Cluster::new(&["a", "b"], &[]);
+    cluster.advance(1000);
+    let before = cluster.next;
+    cluster.advance(4000);
+    assert_eq!(cluster.next - before, 80 + 10);
+}
+
+#[test]
+fn read_contacts_only_voters() {
+    let mut cluster = with_two_nonvoters();
+    let request = cluster.request("a", |request| Input::Read { request });
+    assert!(matches!(cluster.outcomes[&request], Outcome::Read { .. }));
+    assert_eq!(cluster.next - request.0, 1 + 2);
+}
