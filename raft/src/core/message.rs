@@ -231,6 +231,9 @@ impl Features {
     pub const UNCONFIRMED: Self = Self(128);
     /// Set in a heartbeat that carries a mark.
     const MARK: Self = Self(256);
+    /// Set and removed by the TCP transport: this connection accepts the short form of a repeated request.
+    #[cfg(feature = "tokio")]
+    pub(crate) const REPEAT: Self = Self(512);
     /// All features that this version supports.
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,10 +18,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InvalidMessage};
+use super::super::wire::repeat::PreviousMessage;
 use super::super::wire::{Call, FrameBuffer};
 use super::repoll::repoll_on_wake;
 use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
-use crate::core::{ExpectedPeer, Peer, Request, Sequence};
+use crate::core::{ExpectedPeer, Features, Peer, Request, Response, Sequence};
 use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
 use crate::transport::{Incoming, SendError};
 
@@ -77,6 +79,8 @@ struct Pipeline {
     response_expected: Notify,
     /// The remaining capacity of the pipeline.
     capacity: Semaphore,
+    /// Whether a response on this connection had [`Features::REPEAT`].
+    accepts_repeats: AtomicBool,
 }
 
 impl Pipeline {
@@ -151,6 +155,7 @@ impl Lane {
     ) -> Self {
         let pipeline = Pipeline {
             sent: Mutex::default(),
+            accepts_repeats: AtomicBool::new(false),
             response_expected: Notify::new(),
             capacity: Semaphore::new(TcpOptions::clamp_capacity(context.options.pipeline_max)),
         };
@@ -216,6 +221,7 @@ impl Lane {
     ) -> bool {
         let (read, write) = stream.into_split();
         let Self { context, peer, target_changes, jobs, waiting, pipeline, kind, .. } = self;
+        pipeline.accepts_repeats.store(false, Ordering::Relaxed);
         let mut responded = false;
         let limit = match kind {
             LaneKind::Entries => context.options.append_timeout,
@@ -297,6 +303,7 @@ async fn write_requests(
     mut write: WriteHalf,
 ) -> CloseReason {
     let mut out = BytesMut::new();
+    let mut previous = PreviousMessage::default();
     loop {
         if waiting.is_empty() {
             match jobs.recv().await {
@@ -310,7 +317,9 @@ async fn write_requests(
         loop {
             let Some(job) = waiting.pop_front() else { break };
             let format = context.options.time_format;
-            context.local.encode_request_to(peer, &job.request, job.expected_peer, format, &mut out);
+            previous.put(&mut out, pipeline.accepts_repeats.load(Ordering::Relaxed), |out| {
+                context.local.encode_request_to(peer, &job.request, job.expected_peer, format, out);
+            });
             let pre_vote = match job.request {
                 Request::PreVote { term, .. } => Some(term),
                 _ => None,
@@ -393,7 +402,13 @@ impl ResponseReader<'_> {
                 Err(_) => return CloseReason::TimedOut,
             };
             *self.responded = true;
-            let decoded = convert::read_response(frame, &self.peer.id, oldest.pre_vote);
+            let mut decoded = convert::read_response(frame, &self.peer.id, oldest.pre_vote);
+            if let Ok(Response::Append { features, .. }) = &mut decoded
+                && features.contains(Features::REPEAT)
+            {
+                features.0 &= !Features::REPEAT.0;
+                self.pipeline.accepts_repeats.store(true, Ordering::Relaxed);
+            }
             let is_wrong_server = matches!(decoded, Err(InvalidMessage::WrongServer { .. }));
             if let Err(error) = &decoded {
                 tracing::debug!(peer = ?self.peer.id.as_str(), %error, "the peer refused a request");

@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InboundRequest, InvalidMessage};
+use super::super::wire::repeat::PreviousMessage;
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
-use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
+use crate::core::{ExpectedPeer, Features, Peer, Request, Response, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadHalf, WriteHalf};
 use crate::transport::{Answer, Incoming, Responder, ResumeOffset};
 
@@ -63,7 +64,8 @@ pub(super) async fn accept(context: Arc<Context>) {
             tracing::warn!(%from, limit = context.options.connections_max, "too many connections, refusing one");
             continue;
         };
-        let connection = Connection { context: Arc::clone(&context), from, slot };
+        let connection =
+            Connection { context: Arc::clone(&context), from, slot, has_repeated: AtomicBool::new(false) };
         context.tasks.spawn_on(connection.run(handshake), &context.runtime);
     }
 }
@@ -150,6 +152,8 @@ struct Connection {
     context: Arc<Context>,
     from: SocketAddr,
     slot: Slot,
+    /// Whether the peer has sent the short form of a repeated message, and so can read it.
+    has_repeated: AtomicBool,
 }
 
 impl Connection {
@@ -186,7 +190,7 @@ impl Connection {
         let (pending, responses) =
             mpsc::channel(TcpOptions::clamp_capacity(self.context.options.pipeline_max));
         let reading = RequestReader::new(self, read, authenticated, pending).read();
-        let writing = write_responses(&self.context, write, responses);
+        let writing = write_responses(self, write, responses);
         tokio::pin!(reading, writing);
         tokio::select! {
             () = self.slot.stop.cancelled() => None,
@@ -273,6 +277,7 @@ impl<'a> RequestReader<'a> {
                     self.large = None;
                     self.connection.slot.has_request.store(true, Ordering::Relaxed);
                     let size = before - self.frames.len();
+                    self.connection.has_repeated.fetch_or(size == 1, Ordering::Relaxed);
                     if !self.handle(frame, size).await? {
                         return Ok(());
                     }
@@ -475,12 +480,16 @@ impl<'a> RequestReader<'a> {
 
 /// Writes responses in request order until the channel closes.
 async fn write_responses(
-    context: &Context,
+    Connection { context, has_repeated, .. }: &Connection,
     mut write: WriteHalf,
     mut responses: mpsc::Receiver<Pending>,
 ) -> Result<(), CloseReason> {
     let mut out = BytesMut::new();
     let mut next = None;
+    let mut previous = PreviousMessage::default();
+    let mut put = |frame: ResponseFrame, out: &mut BytesMut| {
+        previous.put(out, has_repeated.load(Ordering::Relaxed), |out| frame.encode(out));
+    };
     loop {
         let pending = match next.take() {
             Some(pending) => pending,
@@ -489,14 +498,14 @@ async fn write_responses(
                 None => return Ok(()),
             },
         };
-        wait(context, pending).await?.encode(&mut out);
+        put(wait(context, pending).await?, &mut out);
         // Batch any further responses that are ready.
         let mut dropped = None;
         while out.len() < WRITE_BYTES
             && let Ok(pending) = responses.try_recv()
         {
             match ready(context, pending) {
-                Ok(Ok(frame)) => frame.encode(&mut out),
+                Ok(Ok(frame)) => put(frame, &mut out),
                 Ok(Err(reason)) => {
                     dropped = Some(reason);
                     break;
@@ -518,7 +527,13 @@ async fn write_responses(
 }
 
 /// Builds the frame for the core's result.
-fn response_frame(context: &Context, result: Answer) -> ResponseFrame {
+fn response_frame(context: &Context, mut result: Answer) -> ResponseFrame {
+    // To a leader, a response without features comes from another implementation.
+    if let Ok(Response::Append { features, .. }) = &mut result
+        && features.0 != 0
+    {
+        features.0 |= Features::REPEAT.0;
+    }
     match result {
         Ok(response) => context.local.response(&response),
         Err(cluster) => ResponseFrame::refused(convert::other_cluster(cluster)),

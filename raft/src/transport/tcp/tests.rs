@@ -1,6 +1,7 @@
 //! Tests of the TCP transport's requests and connections, and the fixtures that the submodules share.
 
 mod bad_clients;
+mod repeats;
 mod snapshots;
 
 use std::collections::BTreeMap;

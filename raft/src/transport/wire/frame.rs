@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::msgpack::{MsgpackError, Reader, Scanner, put_map, put_raw};
+use super::repeat::PreviousMessage;
 use super::{
     AppendEntriesRequest, AppendEntriesResponse, Call, InstallSnapshotRequest, InstallSnapshotResponse,
     Limits, LogView, ReadIndexRequest, ReadIndexResponse, RequestPreVoteRequest, RequestPreVoteResponse,
@@ -288,6 +289,7 @@ pub struct FrameBuffer {
     limits: Limits,
     /// The size of the next reservation. It doubles up to [`GROW_MAX`], so idle connections stay small.
     grow: usize,
+    previous: PreviousMessage,
 }
 
 /// The minimum free space for a read.
@@ -301,7 +303,13 @@ impl FrameBuffer {
     /// An empty buffer.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { bytes: BytesMut::new(), scanner: None, limits, grow: GROW_MIN }
+        Self {
+            bytes: BytesMut::new(),
+            scanner: None,
+            limits,
+            grow: GROW_MIN,
+            previous: PreviousMessage::default(),
+        }
     }
 
     /// Returns the buffer to append received bytes to, with at least 2 KiB of spare capacity.
@@ -336,7 +344,7 @@ impl FrameBuffer {
     /// # Errors
     /// The bytes are not a valid request; reported as early as possible. The buffer is then unusable.
     pub fn take_request(&mut self) -> Result<Option<RequestFrame>, WireError> {
-        if self.scanner.is_none() {
+        if self.scanner.is_none() && !self.previous.is_repeated(&self.bytes) {
             let Some(&first) = self.bytes.first() else { return Ok(None) };
             Call::from_byte(first)?;
         }
@@ -365,9 +373,14 @@ impl FrameBuffer {
 
     /// Takes a frame, if it is complete: `from` leading bytes, followed by `values` encoded values.
     fn take(&mut self, from: usize, values: u64) -> Result<Option<Bytes>, WireError> {
+        if let Some(frame) = self.previous.take_repeated(&mut self.bytes) {
+            self.scanner = None;
+            return Ok(Some(frame));
+        }
         let scanner = self.scanner.get_or_insert_with(|| Scanner::new(from, values));
         let Some(end) = scanner.scan(&self.bytes, self.limits.frame_bytes_max)? else { return Ok(None) };
         self.scanner = None;
+        self.previous.set(&self.bytes[..end]);
         Ok(Some(self.bytes.split_to(end).freeze()))
     }
 }

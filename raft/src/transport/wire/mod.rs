@@ -18,6 +18,7 @@ mod header;
 mod members;
 mod msgpack;
 mod read_index;
+pub(super) mod repeat;
 
 pub use frame::{FrameBuffer, RequestFrame, ResponseBody, ResponseFrame};
 pub use header::Header;
