@@ -58,8 +58,8 @@ pub struct Config {
     /// With more drift, lease reads may be stale without being detected. A hypervisor that freezes a guest
     /// together with its clocks exceeds any bound: leave `lease_reads` off there.
     pub clock_drift_permille: u32,
-    /// Bytes of entries that may wait to be committed; beyond it proposals are refused as overloaded. Default
-    /// 64 MiB.
+    /// Bytes of entries that may wait to be committed, or for the leader's own disk; beyond it proposals are refused as
+    /// overloaded. Default 64 MiB.
     pub uncommitted_bytes_max: usize,
     /// Maximum command size in bytes. Default 8 MiB; at most 48 MiB, because receivers reject messages above
     /// 64 MiB, so a larger entry would stop replication permanently.

@@ -79,11 +79,13 @@ impl RaftCore {
         Ok(())
     }
 
-    /// Returns whether this server leads and refuses proposals until entries are committed or compacted.
+    /// Returns whether this server leads and refuses proposals until entries are committed, synced or compacted.
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
+        // The followers can commit without this server, whose entries stay in memory until its own disk has them.
+        let unsynced_bytes = self.log.bytes_between(self.writes.durable(), self.log.last().index);
+        leader.uncommitted_bytes.max(unsynced_bytes) >= self.config.uncommitted_bytes_max
             || self.backlog_bytes(self.log.last().index) >= self.config.log_bytes_max
     }
 

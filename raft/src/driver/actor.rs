@@ -305,6 +305,7 @@ impl Actor {
             }
             Command::Repair(command) => return self.on_repair(*command),
             Command::Entry { index, reply } => return self.look_up(index, reply),
+            Command::ResizeCache { bytes } => return self.resize_cache(bytes),
             Command::Identify { server, reply } => return self.identify(server, reply),
             Command::Verify { reply } => {
                 metrics::counter!(telemetry::VERIFY_LEADER).increment(1);

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::executor::{Executor, Jobs};
 use super::handle::{Inner, Raft};
+use super::log_reads::cache_limit;
 use super::resume::{Resumed, log_gap_error, resume};
 use super::state::{Actor, Parts};
 use crate::config::Config;
@@ -159,7 +160,7 @@ impl RaftBuilder {
 
         let store = Arc::clone(&snapshots);
         let config = self.config.clone();
-        let cache_bytes = self.log_cache_bytes.min(config.snapshot_threshold_bytes / 2 * 3);
+        let cache_bytes = cache_limit(&config, self.log_cache_bytes);
         let read = move || {
             let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes);
             (log_store, state_machine, resumed)

@@ -8,6 +8,7 @@ use super::executor::{Operation, catch_panic};
 use super::handle::Raft;
 use super::queues::{Command, EntryReply, Report};
 use super::state::Actor;
+use crate::config::Config;
 use crate::core::{Consumer, Entry, Fetch, FetchError, Input, LogDamage};
 use crate::error::EntryError;
 use crate::storage::StorageError;
@@ -15,7 +16,17 @@ use crate::storage::StorageError;
 /// The calls of [`Raft::entry`] that may wait for the disk.
 const LOOKUPS_MAX: usize = 1024;
 
+/// A user who has lowered the threshold expects no more than this in memory.
+pub(super) fn cache_limit(config: &Config, bytes: usize) -> usize {
+    bytes.min((config.snapshot_threshold_bytes / 2).saturating_mul(3))
+}
+
 impl Raft {
+    /// Changes [`RaftBuilder::log_cache_bytes`](crate::RaftBuilder::log_cache_bytes) on the running server.
+    pub async fn set_log_cache_bytes(&self, bytes: usize) {
+        let _ = self.inner.commands.send(Command::ResizeCache { bytes }).await;
+    }
+
     /// Reads a committed entry from this server's log, in any role. Consecutive indexes share their reads of the disk.
     ///
     /// # Errors
@@ -27,6 +38,12 @@ impl Raft {
 }
 
 impl Actor {
+    pub(super) fn resize_cache(&mut self, bytes: usize) {
+        if self.log_reader.is_some() {
+            self.core.set_cache_limit(cache_limit(&self.config, bytes));
+        }
+    }
+
     pub(super) fn look_up(&mut self, index: LogIndex, reply: EntryReply) {
         if let Some(result) = self.look_up_in_memory(index) {
             let _ = reply.send(result);

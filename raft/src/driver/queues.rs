@@ -39,6 +39,9 @@ pub(super) enum Command {
         index: LogIndex,
         reply: EntryReply,
     },
+    ResizeCache {
+        bytes: usize,
+    },
     /// Confirms with a quorum that this server still leads.
     Verify {
         reply: oneshot::Sender<Result<(), ReadError>>,
@@ -128,6 +131,7 @@ impl Command {
             Self::Restore(external) => drop(external.reply.send(Err(RestoreError::Stopped))),
             Self::Read { .. }
             | Self::Entry { .. }
+            | Self::ResizeCache { .. }
             | Self::Verify { .. }
             | Self::Reload { .. }
             | Self::LeaseRead { .. }

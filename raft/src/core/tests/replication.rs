@@ -250,3 +250,14 @@ fn read_contacts_only_voters() {
     assert!(matches!(cluster.outcomes[&request], Outcome::Read { .. }));
     assert_eq!(cluster.next - request.0, 1 + 2);
 }
+
+#[test]
+fn leader_with_a_stalled_disk_limits_its_unsynced_entries() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    cluster.cores.get_mut(&"a".into()).expect("a server").config.uncommitted_bytes_max = 200;
+    cluster.disk_stalled.push("a".into());
+    let last = (0..10).map(|_| cluster.propose("a")).max().expect("a request");
+    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
+    assert_eq!(cluster.outcomes[&last], Outcome::Refused(Refusal::Overloaded));
+}
