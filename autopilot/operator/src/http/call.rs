@@ -21,6 +21,8 @@ use super::params::{self, Params};
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of a refused body is read and discarded, so that the client sees the response and not a broken pipe.
 pub const DRAIN_BYTES_MAX: usize = 16 << 20;
+/// A body of up to this size counts as part of its connection's memory.
+pub const SMALL_BYTES: usize = 16 << 10;
 
 /// One request, with its body.
 #[derive(Clone)]
@@ -83,12 +85,51 @@ impl Call {
         })
     }
 
-    pub(super) async fn read(request: Request, limit: usize) -> Result<Self, ApiError> {
+    pub(super) async fn read<F: Future<Output = Result<Self, ApiError>>>(
+        request: Request,
+        limit: usize,
+        reserve: impl FnOnce(Self, usize) -> F,
+    ) -> Result<Self, ApiError> {
         let (call, body) = Self::split_request(request)?;
-        let body = tokio::time::timeout(BODY_TIMEOUT, read_body(body, limit))
-            .await
-            .map_err(|_| ApiError::Timeout)??;
-        Ok(Self { body, ..call })
+        call.read_body(body, limit, reserve).await
+    }
+
+    /// Reads a body of at most `limit` bytes into this call. Before it holds more than [`SMALL_BYTES`], it passes the call
+    /// to `reserve`, with the declared length or else the limit.
+    ///
+    /// # Errors
+    /// The body is too large, malformed or not complete within 30 s, or `reserve` fails.
+    pub async fn read_body<F: Future<Output = Result<Self, ApiError>>>(
+        mut self,
+        mut body: Body,
+        limit: usize,
+        reserve: impl FnOnce(Self, usize) -> F,
+    ) -> Result<Self, ApiError> {
+        let declared = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
+        let read = async {
+            let length = declared.unwrap_or(limit);
+            if length > limit {
+                return Err(ApiError::TooLarge { limit });
+            }
+            let mut bytes = BytesMut::new();
+            let is_complete =
+                declared.is_none() && read_up_to(&mut body, &mut bytes, SMALL_BYTES.min(limit)).await?;
+            if !is_complete && length > SMALL_BYTES {
+                self = reserve(self, length).await?;
+            }
+            bytes.reserve(declared.unwrap_or(0).min(DRAIN_BYTES_MAX));
+            if is_complete || read_up_to(&mut body, &mut bytes, limit).await? {
+                Ok(Self { body: bytes.freeze(), ..self })
+            } else {
+                Err(ApiError::TooLarge { limit })
+            }
+        };
+        let result = tokio::time::timeout(BODY_TIMEOUT, read).await.map_err(|_| ApiError::Timeout)?;
+        if result.is_err() {
+            let _ =
+                tokio::time::timeout(BODY_TIMEOUT, drain(body, limit.saturating_add(DRAIN_BYTES_MAX))).await;
+        }
+        result
     }
 
     pub(super) fn read_without_body(request: Request) -> Result<Self, ApiError> {
@@ -195,25 +236,26 @@ impl Call {
     }
 }
 
-async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
-    // The declared length is too large to be worth draining.
-    if body.size_hint().lower() > (limit + DRAIN_BYTES_MAX) as u64 {
-        return Err(ApiError::TooLarge { limit });
-    }
-    let mut bytes = BytesMut::new();
-    let mut read = 0;
-    while let Some(frame) = body.frame().await {
+/// Returns whether the body has ended within `limit`.
+async fn read_up_to(body: &mut Body, bytes: &mut BytesMut, limit: usize) -> Result<bool, ApiError> {
+    while bytes.len() <= limit
+        && let Some(frame) = body.frame().await
+    {
         let frame =
             frame.map_err(|error| ApiError::BadRequest(format!("cannot read the request body: {error}")))?;
-        let Some(data) = frame.data_ref() else { continue };
-        read += data.len();
-        if read <= limit {
-            bytes.extend_from_slice(data);
-        } else if read > limit + DRAIN_BYTES_MAX {
-            break;
-        }
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
     }
-    if read > limit { Err(ApiError::TooLarge { limit }) } else { Ok(bytes.freeze()) }
+    Ok(bytes.len() <= limit)
+}
+
+/// Discards a body, unless it is longer than `limit`.
+async fn drain(mut body: Body, limit: usize) {
+    let mut read = 0;
+    while body.size_hint().lower().saturating_add(read) <= limit as u64
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        read += frame.data_ref().map_or(0, Bytes::len) as u64;
+    }
 }
 
 /// Rejects cross-origin writes, based on the origin that browsers send.
@@ -251,7 +293,29 @@ mod tests {
     use super::*;
 
     async fn read(request: Request, limit: usize) -> Result<Call, ApiError> {
-        Call::read(request, limit).await
+        Call::read(request, limit, async |call, _| Ok(call)).await
+    }
+
+    #[tokio::test]
+    async fn only_large_bodies_need_a_reservation() {
+        const LIMIT: usize = 4 * SMALL_BYTES;
+        let large = SMALL_BYTES + 1;
+        for (size, is_declared, reserved) in [
+            (SMALL_BYTES, true, None),
+            (SMALL_BYTES, false, None),
+            (large, true, Some(large)),
+            (large, false, Some(LIMIT)),
+        ] {
+            let body = Body::from(vec![7; size]);
+            let body = if is_declared { body } else { Body::from_stream(body.into_data_stream()) };
+            let request = request("PUT", "/").body(body).expect("valid");
+            let call = Call::read(request, LIMIT, async |mut call: Call, bytes| {
+                call.extensions.insert(bytes);
+                Ok(call)
+            });
+            let call = call.await.expect("within the limit");
+            assert_eq!((call.body.len(), call.extensions.get().copied()), (size, reserved));
+        }
     }
 
     fn request(method: &str, uri: &str) -> axum::http::request::Builder {

@@ -10,7 +10,7 @@ mod reply;
 mod routes;
 mod streaming;
 
-pub use call::{Call, DRAIN_BYTES_MAX};
+pub use call::{Call, DRAIN_BYTES_MAX, SMALL_BYTES};
 pub use error::{ApiError, CommandOutcome, MAY_HAVE_BEEN_MADE};
 pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget};
 pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router, run_on};

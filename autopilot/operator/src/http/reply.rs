@@ -10,11 +10,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Incoming;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::call::Call;
 use super::error::ApiError;
-use super::streaming::{Rest, STREAM_BUFFER_KIB, Source};
+use super::streaming::{Reservation, Rest, STREAM_BUFFER_KIB, Source};
 
 /// The header that says that nothing was changed and a retry is safe.
 pub const NOT_APPLIED: &str = "x-autopilot-not-applied";
@@ -42,7 +42,7 @@ impl ResponseBudget {
 /// A body that holds its share of the budget until it is sent.
 struct BudgetedBody {
     body: Bytes,
-    _permit: OwnedSemaphorePermit,
+    _permit: Box<dyn Reservation>,
 }
 
 impl AsRef<[u8]> for BudgetedBody {
@@ -65,7 +65,7 @@ pub struct Reply {
     headers: Vec<(&'static str, String)>,
     /// The streamed remainder of the body.
     rest: Option<Rest>,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Box<dyn Reservation>>,
 }
 
 impl Reply {
@@ -128,25 +128,38 @@ impl Reply {
         self
     }
 
+    /// Returns how much memory the response holds until the client has read it.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.body.len().max(if self.is_streamed() { STREAM_BUFFER_KIB << 10 } else { 0 })
+    }
+
+    /// Returns whether more follows [`Reply::body`].
+    #[must_use]
+    pub const fn is_streamed(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// Keeps a value until the client has read the response.
+    pub fn holding(self, reservation: impl std::fmt::Debug + Send + Sync + 'static) -> Self {
+        Self { permit: Some(Box::new((self.permit, reservation))), ..self }
+    }
+
     /// Charges a large response to the budget until the client has read it.
     ///
     /// # Errors
     /// The budget is used up.
-    pub fn counted(mut self, budget: &ResponseBudget) -> Result<Self, ApiError> {
-        let kib = match &self.rest {
-            Some(_) => STREAM_BUFFER_KIB,
-            None if self.body.len() >= LARGE_BYTES => {
-                u32::try_from(self.body.len() >> 10).unwrap_or(u32::MAX)
-            }
-            None => return Ok(self),
-        };
+    pub fn counted(self, budget: &ResponseBudget) -> Result<Self, ApiError> {
+        if self.memory_bytes() < LARGE_BYTES {
+            return Ok(self);
+        }
+        let kib = u32::try_from(self.memory_bytes() >> 10).unwrap_or(u32::MAX);
         let permit = Arc::clone(&budget.kib).try_acquire_many_owned(kib.min(budget.kib_max)).map_err(|_| {
             ApiError::Busy(
                 "too many large responses are being sent to slow clients; retry later or use another server".to_owned(),
             )
         })?;
-        self.permit = Some(permit);
-        Ok(self)
+        Ok(self.holding(permit))
     }
 }
 

@@ -115,7 +115,9 @@ impl Endpoint {
 
     async fn respond(&self, request: Request, gateway: &dyn Gateway) -> Result<Reply, ApiError> {
         let call = match self.body_limit {
-            Some(limit) => Call::read(request, limit).await?,
+            Some(limit) => {
+                Call::read(request, limit, |call, bytes| gateway.reserve(call, self, bytes)).await?
+            }
             None => Call::read_without_body(request)?,
         };
         gateway.serve(call, self).await
@@ -200,6 +202,16 @@ impl<S: Send + Sync + 'static> Routes<S> {
 pub trait Gateway: Send + Sync + 'static {
     /// Responds to a call, usually with [`Endpoint::handle`] here or on the leader.
     async fn serve(&self, call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError>;
+
+    /// Waits until there is memory for a body of up to `bytes`, before it is read. It is called only for bodies above
+    /// [`SMALL_BYTES`](super::SMALL_BYTES). Keep the reservation in the call's extensions.
+    ///
+    /// # Errors
+    /// The request is refused.
+    async fn reserve(&self, call: Call, endpoint: &Endpoint, bytes: usize) -> Result<Call, ApiError> {
+        let _ = (endpoint, bytes);
+        Ok(call)
+    }
 }
 
 /// The gateway that permits everything and handles it locally.

@@ -13,13 +13,17 @@ use std::time::Duration;
 use axum::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
 /// The approximate chunk size.
 pub const PIECE_BYTES: usize = 64 * 1024;
 /// The memory one response may hold, in KiB: a chunk and the connection's unsent data.
-pub(super) const STREAM_BUFFER_KIB: u32 = 192;
+pub(super) const STREAM_BUFFER_KIB: usize = 192;
+
+/// A value that frees memory for other responses when it is dropped.
+pub(super) trait Reservation: fmt::Debug + Send + Sync {}
+
+impl<T: fmt::Debug + Send + Sync> Reservation for T {}
 
 /// A body that is produced in chunks.
 pub trait Source: Send + Unpin + 'static {
@@ -49,7 +53,7 @@ impl Rest {
     pub(super) fn into_body(
         self,
         first_chunk: Bytes,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<Box<dyn Reservation>>,
     ) -> axum::body::Body {
         axum::body::Body::new(ChainedBody { first_chunk: Some(first_chunk), rest: self, _permit: permit })
     }
@@ -65,7 +69,7 @@ impl fmt::Debug for Rest {
 struct ChainedBody {
     first_chunk: Option<Bytes>,
     rest: Rest,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<Box<dyn Reservation>>,
 }
 
 type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
