@@ -83,7 +83,9 @@ impl<S: Replicated> Node<S> {
     /// servers of an application with another name.
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
-        Builder::typed(name, move |_, progress| Ok((MemoryStore::new(Arc::clone(&state), progress), state)))
+        Builder::typed(name, move |data_dir, progress| {
+            Ok((MemoryStore::new(Arc::clone(&state), progress, data_dir), state))
+        })
     }
 }
 
@@ -119,7 +121,9 @@ impl<S: TypedState> Builder<S> {
         name: &str,
         open: impl FnOnce(&Path, Arc<Progress>) -> io::Result<(T, Arc<RwLock<S>>)> + Send + 'static,
     ) -> Self {
-        let open = move |context: OpenContext<'_>| {
+        let open = move |mut context: OpenContext<'_>| {
+            let data_dir = context.data_dir.to_owned();
+            context.check_snapshot = Arc::new(move |snapshot| T::check(snapshot, &data_dir));
             let (store, state) = open(context.data_dir, Arc::clone(&context.progress))?;
             let typed = TypedMachine::new(store, Arc::clone(&context.progress), context.application.build_id);
             let initial_state = Some(typed.initial_state()?);
@@ -128,7 +132,6 @@ impl<S: TypedState> Builder<S> {
         let mut builder = Self {
             encoder: Arc::new(CommandEncoder::<S>(Encoder::default())),
             check_command: Arc::new(|command| codec::decode_lossless::<S::Command>(command).map(drop)),
-            check_snapshot: Arc::new(T::check),
             ..Self::new(name, Box::new(open))
         };
         let application = &mut builder.spec.application;

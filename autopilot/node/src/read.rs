@@ -161,7 +161,8 @@ mod tests {
     use crate::tests::Counter;
 
     async fn leader(lease_reads: bool) -> Raft {
-        let store = MemoryStore::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default());
+        let store =
+            MemoryStore::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), "".as_ref());
         let machine = TypedMachine::new(store, std::sync::Arc::default(), 1);
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)

@@ -29,7 +29,7 @@ pub fn read_state<S: Replicated>(backup: &Path) -> io::Result<S> {
         let unpacked = unpack(File::open(backup)?, |_, snapshot| {
             envelope::read_prefix(snapshot)?;
             envelope::copy_sessions(snapshot, &mut io::sink())?;
-            Ok(in_memory::decode_state::<S>(&in_memory::read_all(snapshot)?)?)
+            Ok(in_memory::decode_state::<S>(&crate::codec::Encoded::default().with_content(snapshot)?)?)
         });
         unpacked.map_err(io::Error::other)
     };

@@ -9,14 +9,15 @@ use serde::de::DeserializeOwned;
 
 use super::defaults::Defaults;
 use super::digest::{self, SequenceOrder};
+use super::encoded::Encoded;
 use super::unchecked::{self, encode_error};
 
 /// Encodes the response to a command. No other release of the application stores it, so unlike in `Encoder::verify`,
 /// fields with default values need not be marked.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
-    let UnverifiedEncoding { bytes, digest } = UnverifiedEncoding::new(value)?;
-    let decoded = decode_encoded::<T>(&bytes)?;
-    if digest::digest(&decoded).map_err(encode_error::<T>)? != digest {
+    let bytes = unchecked::encode(value)?;
+    let digest = |value: &T| digest::digest(value).map_err(encode_error::<T>);
+    if digest(&unchecked::decode(&bytes).map_err(|error| cannot_decode(&error))?)? != digest(value)? {
         return Err(round_trip_error(value));
     }
     Ok(bytes)
@@ -24,14 +25,14 @@ pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::
 
 /// An encoded value that has not been decoded yet.
 pub(crate) struct UnverifiedEncoding {
-    bytes: Vec<u8>,
+    bytes: Encoded<'static>,
     digest: u64,
 }
 
 impl UnverifiedEncoding {
-    pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
+    pub(crate) fn new<T: Serialize>(value: &T, empty: Encoded<'static>) -> io::Result<Self> {
         Ok(Self {
-            bytes: unchecked::encode(value)?,
+            bytes: empty.with_value(value)?,
             digest: digest::digest(value).map_err(encode_error::<T>)?,
         })
     }
@@ -52,28 +53,31 @@ impl<T> Default for Encoder<T> {
 
 impl<T: Serialize + DeserializeOwned> Encoder<T> {
     pub(crate) fn encode(&self, value: &T) -> io::Result<Vec<u8>> {
-        self.verify(UnverifiedEncoding::new(value)?, || round_trip_error(value))
+        let encoding = UnverifiedEncoding::new(value, Encoded::default())?;
+        let mut bytes = Vec::with_capacity(encoding.bytes.len() + 16);
+        self.verify(&encoding, &mut bytes, || round_trip_error(value)).map(|()| bytes)
     }
 
-    /// Decodes the value, and marks the fields that have their default value, so that a release without them may skip
+    /// Decodes the value, and writes it with marks on the fields that have their default value, so that a release without them may skip
     /// them. `explain` builds the error if it decodes to another value.
     pub(crate) fn verify(
         &self,
-        value: UnverifiedEncoding,
+        value: &UnverifiedEncoding,
+        out: &mut dyn io::Write,
         explain: impl FnOnce() -> io::Error,
-    ) -> io::Result<Vec<u8>> {
+    ) -> io::Result<()> {
         let (digest, names) =
-            digest::digest_with_names(&decode_encoded::<T>(&value.bytes)?).map_err(encode_error::<T>)?;
+            digest::digest_with_names(&value.bytes.decode::<T>().map_err(|error| cannot_decode(&error))?)
+                .map_err(encode_error::<T>)?;
         if digest != value.digest {
             return Err(explain());
         }
-        Ok(self.defaults.flag_as_default::<T>(value.bytes, &names))
+        self.defaults.flag_as_default::<T>(&value.bytes, &names, out)
     }
 }
 
-fn decode_encoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    unchecked::decode(bytes)
-        .map_err(|error| io::Error::other(format!("the encoded value cannot be decoded: {error}")))
+fn cannot_decode(error: &io::Error) -> io::Error {
+    io::Error::other(format!("the encoded value cannot be decoded: {error}"))
 }
 
 /// Describes how a value changes in a round trip.

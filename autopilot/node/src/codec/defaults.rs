@@ -4,18 +4,22 @@
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io;
+use std::io::{self, Write};
 
 use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::digest::{Names, digest_with_names, mix, mix_bytes};
-use super::msgpack::{self, Field};
-use super::unchecked;
+use super::encoded::Encoded;
+use super::msgpack::{self, Editor, Field, NAME_BYTES_MAX};
 
 /// A larger value is not compared with the default.
 const VALUE_BYTES_MAX: usize = 1024;
+/// A field is visited after those inside it. If it is flagged, it starts at most this far before their ends.
+const FIELD_BYTES_MAX: usize = VALUE_BYTES_MAX + NAME_BYTES_MAX + 5;
+/// How many flags are gathered before they are written.
+const EDITS_MAX: usize = 4096;
 /// Limits the cache for recursive types, which have any number of paths.
 const FIELDS_MAX: usize = 4096;
 
@@ -31,7 +35,7 @@ fn field_id(field: &Field<'_>) -> u64 {
 
 /// Visits the struct fields in an encoded value: the map entries whose key is among `names`, the value's field and
 /// variant names.
-fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
+fn fields<'a>(bytes: &'a Encoded<'a>, names: &Names, visit: impl FnMut(Field<'a>)) {
     msgpack::fields(bytes, |key| str::from_utf8(key).is_ok_and(|key| names.contains(key)), visit);
 }
 
@@ -39,38 +43,48 @@ fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
 pub(crate) fn used_fields(value: &impl Serialize, bytes: &[u8]) -> io::Result<Vec<u64>> {
     let (_, names) = digest_with_names(value).map_err(io::Error::other)?;
     let mut used: Vec<u64> = names.iter().map(|name| mix_bytes(1, name.as_bytes())).collect();
-    fields(bytes, &names, |field| used.extend((!field.is_default).then(|| field_id(&field))));
+    fields(&bytes.into(), &names, |field| used.extend((!field.is_default).then(|| field_id(&field))));
     Ok(used)
 }
 
 impl Defaults {
-    /// Flags each field that has its default value wherever it occurs in this encoded `T`.
+    /// Copies an encoded `T`, and flags each field that has its default value wherever it occurs.
     pub(super) fn flag_as_default<T: Serialize + DeserializeOwned>(
         &self,
-        bytes: Vec<u8>,
+        bytes: &Encoded<'_>,
         names: &Names,
-    ) -> Vec<u8> {
-        if names.is_empty() {
-            return bytes;
-        }
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         let mut values = BTreeMap::new();
-        fields(&bytes, names, |field| {
-            let value = Some(&bytes[field.value.clone()]).filter(|value| value.len() <= VALUE_BYTES_MAX);
-            values.entry(field_id(&field)).or_insert(value).take_if(|first| Some(*first) != value);
-        });
-        values.retain(|id, value| {
-            value.is_some_and(|value| self.is_default(*id, value, || default_of::<T>(*id, &bytes, names)))
-        });
-        if values.is_empty() {
-            return bytes;
+        if !names.is_empty() {
+            fields(bytes, names, |field| {
+                let value =
+                    || bytes.get(Some(field.value.clone()).filter(|range| range.len() <= VALUE_BYTES_MAX)?);
+                values
+                    .entry(field_id(&field))
+                    .or_insert_with(value)
+                    .take_if(|first| Some(&*first) != value().as_ref());
+            });
         }
-        let mut edits = Vec::new();
-        fields(&bytes, names, |field| {
-            if values.contains_key(&field_id(&field)) {
-                edits.extend(field.flag_as_default());
-            }
+        bytes.check_reads()?;
+        values.retain(|id, value| {
+            value
+                .as_ref()
+                .is_some_and(|value| self.is_default(*id, value, || default_of::<T>(*id, bytes, names)))
         });
-        msgpack::edit(&bytes, edits)
+        let mut editor = Editor::new(bytes, out, Vec::new());
+        let mut written = Ok(());
+        if !values.is_empty() {
+            fields(bytes, names, |field| {
+                if written.is_ok() && values.contains_key(&field_id(&field)) {
+                    editor.edits.extend(field.flag_as_default());
+                    if editor.edits.len() >= EDITS_MAX {
+                        written = editor.apply_before(field.value.end.saturating_sub(FIELD_BYTES_MAX));
+                    }
+                }
+            });
+        }
+        written.and_then(|()| editor.finish()).and_then(|()| bytes.check_reads())
     }
 
     fn is_default(&self, id: u64, value: &[u8], find: impl FnOnce() -> Option<Vec<u8>>) -> bool {
@@ -87,19 +101,24 @@ impl Defaults {
     }
 }
 
-fn default_of<T: Serialize + DeserializeOwned>(target: u64, bytes: &[u8], names: &Names) -> Option<Vec<u8>> {
+fn default_of<T: Serialize + DeserializeOwned>(
+    target: u64,
+    bytes: &Encoded<'_>,
+    names: &Names,
+) -> Option<Vec<u8>> {
     let mut edits = Vec::new();
     fields(bytes, names, |field| {
         if field_id(&field) == target {
             edits.extend(field.remove());
         }
     });
-    let value: T = rmp_serde::from_slice(&msgpack::edit(bytes, edits)).ok()?;
-    let (filled, mut default) = (unchecked::encode(&value).ok()?, None);
+    let value: T = msgpack::decode_edited(bytes, edits)?;
+    let (filled, mut default) = (bytes.sibling().with_value(&value).ok()?, None);
     fields(&filled, names, |field| {
         if field_id(&field) == target {
             default = Some(field.value);
         }
     });
-    default.map(|range| filled[range].to_vec())
+    bytes.check_reads().ok()?;
+    filled.with(default?, <[u8]>::to_vec)
 }

@@ -10,7 +10,8 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{msgpack, unchecked};
+use super::encoded::Encoded;
+use super::msgpack;
 
 /// The limit on the number of possibly dropped fields (candidates) to test, since each test decodes the whole value.
 /// It is reached only if the type's decoder rewrites map keys.
@@ -18,24 +19,29 @@ const CANDIDATES_MAX: usize = 64;
 
 /// Decodes the first value in `bytes`. It may have fields that `T` lacks only if the writer flagged them as defaults.
 pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let value = unchecked::decode(bytes)?;
+    decode_encoded(&bytes.into())
+}
+
+/// Like [`decode_lossless`], for a value that may be in a file.
+pub(crate) fn decode_encoded<T: Serialize + DeserializeOwned>(bytes: &Encoded<'_>) -> io::Result<T> {
+    let value = bytes.decode()?;
     let written = hash_field_paths(bytes);
     if written != 0 {
-        let reencoded = unchecked::encode(&value)?;
+        let reencoded = bytes.sibling().with_value(&value)?;
         if hash_field_paths(&reencoded) != written
             && let Some(name) = ignored_field::<T>(bytes, &reencoded)
         {
-            let (name, owner) = (String::from_utf8_lossy(name), type_name::<T>());
+            let (name, owner) = (String::from_utf8_lossy(&name), type_name::<T>());
             return Err(io::Error::other(format!(
                 "{owner} has no field `{name}`, so its value would be lost"
             )));
         }
     }
-    Ok(value)
+    bytes.check_reads().map(|()| value)
 }
 
 /// A hash of the paths of all fields; zero without fields.
-fn hash_field_paths(bytes: &[u8]) -> u64 {
+fn hash_field_paths(bytes: &Encoded<'_>) -> u64 {
     let mut sum = 0_u64;
     msgpack::fields(bytes, |_| true, |field| sum = sum.wrapping_add(field.path));
     sum
@@ -45,7 +51,7 @@ fn hash_field_paths(bytes: &[u8]) -> u64 {
 /// Each candidate is replaced with an invalid value; if decoding still succeeds, the decoder ignores that field.
 ///
 /// A wrapper around the decoder would miss the fields of tagged enums and flattened structs, which serde buffers.
-fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -> Option<&'a [u8]> {
+fn ignored_field<T: DeserializeOwned>(written: &Encoded<'_>, reencoded: &Encoded<'_>) -> Option<Vec<u8>> {
     let mut missing: HashMap<u64, i32> = HashMap::new();
     for (bytes, count) in [(written, 1), (reencoded, -1)] {
         msgpack::fields(bytes, |_| true, |field| *missing.entry(field.path).or_default() += count);
@@ -55,8 +61,8 @@ fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -
         written,
         |_| true,
         |field| {
-            if !field.is_default && missing[&field.path] > 0 {
-                candidates.entry((field.depth, field.name)).or_default().push(field.invalidate());
+            if !field.is_default && missing.get(&field.path) > Some(&0) {
+                candidates.entry((field.depth, field.name.clone())).or_default().push(field.invalidate());
             }
         },
     );
@@ -64,8 +70,8 @@ fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -
     // Prefer names that occur more than once: the others may be keys of a map rather than fields of a struct.
     candidates.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
     candidates.truncate(CANDIDATES_MAX);
-    candidates.sort_by_key(|(key, _)| *key);
-    candidates.into_iter().find_map(|((_, name), edits)| {
-        rmp_serde::from_slice::<T>(&msgpack::edit(written, edits)).is_ok().then_some(name)
-    })
+    candidates.sort_by(|one, other| one.0.cmp(&other.0));
+    candidates
+        .into_iter()
+        .find_map(|((_, name), edits)| msgpack::decode_edited::<T>(written, edits).map(|_| name.into_owned()))
 }

@@ -6,6 +6,7 @@
 mod checked;
 mod defaults;
 mod digest;
+mod encoded;
 mod fields;
 mod lossless;
 mod msgpack;
@@ -16,7 +17,8 @@ mod unchecked;
 pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};
 pub(crate) use defaults::used_fields;
 pub(crate) use digest::{SequenceOrder, difference, replica_digest};
+pub(crate) use encoded::Encoded;
 pub(crate) use fields::Fields;
-pub(crate) use lossless::decode_lossless;
-pub(crate) use msgpack::trailing_bytes;
+pub(crate) use lossless::{decode_encoded, decode_lossless};
+pub(crate) use msgpack::{trailing_bytes, value_len};
 pub(crate) use unchecked::{decode, encode};

@@ -10,12 +10,23 @@ use serde_json::json;
 
 use super::*;
 
-/// Encodes a value as one version does, and decodes it as another.
+/// Encodes a value as one version does, and decodes it as another. A file must give the same results as memory.
 fn send<From: Serialize + DeserializeOwned, To: Serialize + DeserializeOwned>(
     value: &From,
 ) -> Result<To, String> {
     let bytes = Encoder::default().encode(value).map_err(|error| error.to_string())?;
-    decode_lossless(&bytes).map_err(|error| error.to_string())
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = || Encoded::with_limits(directory.path(), 7 + bytes.len() / 20, 0);
+    let mut stored = file();
+    let encoding = UnverifiedEncoding::new(value, file()).expect("encoded");
+    Encoder::<From>::default().verify(&encoding, &mut stored, || unreachable!()).expect("verified");
+    assert_eq!(stored.load().expect("read"), bytes);
+    let decoded = decode_lossless(&bytes).map_err(|error| error.to_string());
+    assert_eq!(
+        decode_encoded::<To>(&stored).err().map(|error| error.to_string()).as_ref(),
+        decoded.as_ref().err()
+    );
+    decoded
 }
 
 #[track_caller]
@@ -196,4 +207,27 @@ fn replica_digest_counts_order_only_in_ordered_types() {
 
     assert!(differs(Vec::from) && differs(std::collections::VecDeque::from) && differs(Box::<[u8]>::from));
     assert!(!differs(Converted) && (0..20).all(|_| !differs(HashSet::from)));
+}
+
+#[test]
+fn nested_defaults_of_a_long_list_are_flagged() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Inner {
+        one: u8,
+        two: u8,
+        three: u8,
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Outer {
+        name: String,
+        inner: Inner,
+    }
+
+    let mut list = vec![Outer::default(); 2500];
+    assert_eq!(send::<_, Vec<Old>>(&list).map(|list| list.len()), Ok(2500));
+    list[2400].inner.two = 2;
+    assert_error(send::<_, Vec<Old>>(&list), "`inner`");
 }

@@ -1,6 +1,7 @@
 //! Keeps a [`Replicated`] state in memory. A snapshot is the value, "APt1" and the [`Header`].
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -10,7 +11,7 @@ use super::on_disk::rows;
 use super::progress::Progress;
 use super::replicated::{Context, Replicated};
 use super::store::{Access, Header, Store, TypedState};
-use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
+use crate::codec::{self, Encoded, Encoder, SequenceOrder, UnverifiedEncoding};
 
 const TRAILER: &[u8] = b"APt1";
 
@@ -34,17 +35,20 @@ pub(crate) struct MemoryStore<S> {
     state: Arc<RwLock<S>>,
     encoder: Arc<Encoder<S>>,
     progress: Arc<Progress>,
+    data_dir: PathBuf,
 }
 
 impl<S: Replicated> MemoryStore<S> {
-    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>) -> Self {
+    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, data_dir: &Path) -> Self {
         state.write().after_load();
         progress.restart_recording(|| codec::encode(&*state.read()));
-        Self { state, encoder: Arc::default(), progress }
+        Self { state, encoder: Arc::default(), progress, data_dir: data_dir.to_owned() }
     }
 
-    fn decode(&self, bytes: &[u8]) -> io::Result<S> {
-        let mut state: S = decode_state(bytes).map_err(|error| self.progress.cannot_decode(&error))?;
+    fn decode(&self, bytes: &Encoded<'_>) -> io::Result<S> {
+        let decoded = decode_state(bytes);
+        bytes.check_reads()?;
+        let mut state: S = decoded.map_err(|error| self.progress.cannot_decode(&error))?;
         state.after_load();
         Ok(state)
     }
@@ -57,7 +61,10 @@ impl<S: Replicated> MemoryStore<S> {
     }
 
     /// Returns the result of `scan` for the current state. With a view, it is computed only when it is asked for.
-    fn capture<T: Send + 'static>(&self, scan: fn(&S) -> T) -> Box<dyn FnOnce() -> T + Send> {
+    fn capture<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Box<dyn FnOnce() -> T + Send> {
         let state = self.state.read();
         if let Some(view) = state.read_view() {
             return Box::new(move || scan(&view));
@@ -67,18 +74,13 @@ impl<S: Replicated> MemoryStore<S> {
     }
 }
 
-pub(crate) fn decode_state<S: Replicated>(bytes: &[u8]) -> io::Result<S> {
-    if bytes.is_empty() || bytes.starts_with(rows::MAGIC) {
+pub(crate) fn decode_state<S: Replicated>(bytes: &Encoded<'_>) -> io::Result<S> {
+    if bytes.len() == 0 || bytes.get(0..rows::MAGIC.len()).is_some_and(|start| *start == *rows::MAGIC) {
         return Err(io::Error::other(
             "the data is that of a `Durable` state, which one in memory cannot read",
         ));
     }
-    codec::decode_lossless(bytes)
-}
-
-pub(crate) fn read_all(snapshot: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    snapshot.read_to_end(&mut bytes).map(|_| bytes)
+    codec::decode_encoded(bytes)
 }
 
 impl<S: Replicated> Store for MemoryStore<S> {
@@ -92,7 +94,9 @@ impl<S: Replicated> Store for MemoryStore<S> {
 
     fn initialize(&mut self, initial: Option<&[u8]>) -> io::Result<()> {
         // Release 0.1.0 stored no initial state.
-        let Some(initial) = initial.map(|bytes| self.decode(bytes)).transpose()? else { return Ok(()) };
+        let Some(initial) = initial.map(|bytes| self.decode(&bytes.into())).transpose()? else {
+            return Ok(());
+        };
         // If the states are equal, keep the current one, so that its non-serialized fields are preserved.
         let difference = codec::difference(&*self.state.read(), &initial, SequenceOrder::Significant);
         if !matches!(difference, Ok(None)) {
@@ -111,24 +115,29 @@ impl<S: Replicated> Store for MemoryStore<S> {
     }
 
     fn export(&self, header: Header) -> SnapshotWriter {
-        let encoded = self.capture(UnverifiedEncoding::new);
+        let empty = Encoded::in_directory(&self.data_dir);
+        let encoded = self.capture(|state| UnverifiedEncoding::new(state, empty));
         let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
         Box::new(move |out| {
+            let mut out = io::BufWriter::with_capacity(1 << 16, out);
             // If the round trip fails, build the error from the current state, which most likely fails the same way.
-            out.write_all(&encoder.verify(encoded()?, || codec::round_trip_error(&*state.read()))?)?;
-            out.write_all(&[TRAILER, &header.encode()].concat())
+            encoder.verify(&encoded()?, &mut out, || codec::round_trip_error(&*state.read()))?;
+            out.write_all(&[TRAILER, &header.encode()].concat())?;
+            out.flush()
         })
     }
 
     fn import(&mut self, snapshot: &mut dyn Read) -> io::Result<Header> {
-        let bytes = read_all(snapshot)?;
+        let bytes = Encoded::in_directory(&self.data_dir).with_content(snapshot)?;
+        let trailer =
+            codec::value_len(&bytes).and_then(|end| bytes.get(end..bytes.len())).unwrap_or_default();
         self.replace(self.decode(&bytes)?);
-        let header = codec::trailing_bytes(&bytes).strip_prefix(TRAILER).and_then(Header::decode);
+        let header = trailer.strip_prefix(TRAILER).and_then(Header::decode);
         Ok(header.unwrap_or(Header::INITIALIZED))
     }
 
-    fn check(snapshot: &mut dyn Read) -> io::Result<()> {
-        decode_state::<S>(&read_all(snapshot)?).map(drop)
+    fn check(snapshot: &mut dyn Read, data_dir: &Path) -> io::Result<()> {
+        decode_state::<S>(&Encoded::in_directory(data_dir).with_content(snapshot)?).map(drop)
     }
 
     fn digest(&self) -> Digester {

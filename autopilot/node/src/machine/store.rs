@@ -78,7 +78,7 @@ pub(crate) trait Store: Send + 'static {
     fn import(&mut self, snapshot: &mut dyn Read) -> io::Result<Header>;
 
     /// Fails for a snapshot that this version cannot import completely.
-    fn check(snapshot: &mut dyn Read) -> io::Result<()>;
+    fn check(snapshot: &mut dyn Read, data_dir: &std::path::Path) -> io::Result<()>;
 
     fn digest(&self) -> Digester;
 }

@@ -337,7 +337,7 @@ impl<D: Durable> Store for DiskStore<D> {
             .map_err(|error| self.fail("import a snapshot", error))
     }
 
-    fn check(snapshot: &mut dyn Read) -> io::Result<()> {
+    fn check(snapshot: &mut dyn Read, _: &std::path::Path) -> io::Result<()> {
         let discard = |rows: &mut dyn Iterator<Item = D::Row>| {
             rows.for_each(drop);
             Ok(())
