@@ -74,6 +74,7 @@ mod integration;
 mod log;
 mod machine;
 mod membership;
+mod memory;
 mod monitor;
 mod node;
 mod notes;

@@ -16,6 +16,7 @@ use crate::control::Control;
 use crate::disk::budget::Budget;
 use crate::machine::on_disk::trial::RestoreTrial;
 use crate::machine::progress::Progress;
+use crate::memory::MemoryBudget;
 use crate::work;
 
 pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
@@ -30,6 +31,7 @@ pub(crate) struct Replica {
     /// Set for a [`Durable`](crate::Durable) state.
     pub(crate) restore_trial: Option<Arc<dyn RestoreTrial>>,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) memory: Arc<MemoryBudget>,
     pub(crate) cluster: Arc<ClusterClient>,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.

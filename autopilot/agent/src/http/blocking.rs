@@ -33,6 +33,8 @@ pub(super) async fn read(
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
         return Ok(with_source(reply, consistency, read_method));
     };
+    // It may be large, or hold a view of the keys.
+    drop(reply);
     let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;

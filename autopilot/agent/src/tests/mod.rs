@@ -11,6 +11,7 @@ mod http_api;
 mod leaving;
 mod many_voters;
 mod membership;
+mod memory;
 mod metrics;
 mod overrides;
 mod policies;

@@ -56,19 +56,23 @@ pub(super) struct TopLevelKeys {
     /// Pause between checks of the files on disk; replicas are compared every ten such intervals [default: 30s]
     #[cfg_attr(feature = "cli", arg(long, value_name = "DURATION"))]
     pub(super) check_interval: Option<Span>,
+    /// Memory for the log cache, requests and responses, in MiB [default: 64]
+    #[cfg_attr(feature = "cli", arg(long, value_name = "MIB"))]
+    pub(super) memory_budget_mib: Option<usize>,
     #[cfg_attr(feature = "cli", command(flatten))]
     #[serde(default)]
     pub(super) backup: BackupSection,
 }
 
 impl TopLevelKeys {
-    const KEYS: [&str; 7] = [
+    const KEYS: [&str; 8] = [
         "log_json",
         "cluster_name",
         "shutdown_wait",
         "repair_at_start",
         "fast_repair",
         "check_interval",
+        "memory_budget_mib",
         "backup",
     ];
 
@@ -80,6 +84,7 @@ impl TopLevelKeys {
             repair_at_start: higher.repair_at_start.or(self.repair_at_start),
             fast_repair: higher.fast_repair.or(self.fast_repair),
             check_interval: higher.check_interval.or(self.check_interval),
+            memory_budget_mib: higher.memory_budget_mib.or(self.memory_budget_mib),
             backup: self.backup.overridden_by(higher.backup),
         }
     }

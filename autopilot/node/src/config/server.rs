@@ -17,6 +17,7 @@ use crate::gossip::Keyring;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1500);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const MEMORY_BUDGET_MIB: usize = 64;
 
 /// A new setting goes here: [`AgentConfig`] is public and exhaustive, so it cannot grow.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,7 @@ pub(crate) struct ServerConfig {
     pub(crate) backup: Option<BackupConfig>,
     pub(super) fast_repair: Option<bool>,
     pub(super) check_interval: Option<Duration>,
+    pub(super) memory_budget_mib: Option<usize>,
 }
 
 impl ServerConfig {
@@ -51,6 +53,12 @@ impl ServerConfig {
                 message: "must be from 1.5s to 24h".to_owned(),
             });
         }
+        if file.keys.memory_budget_mib.is_some_and(|mib| !(16..=2048).contains(&mib)) {
+            return Err(ConfigError::Value {
+                key: "memory_budget_mib",
+                message: "must be from 16 to 2048".to_owned(),
+            });
+        }
         Ok(Self {
             base,
             policy: file.policy.policy,
@@ -62,8 +70,14 @@ impl ServerConfig {
             repair_at_start: file.keys.repair_at_start,
             fast_repair: file.keys.fast_repair,
             check_interval,
+            memory_budget_mib: file.keys.memory_budget_mib,
             backup: file.keys.backup.validate()?,
         })
+    }
+
+    /// In bytes.
+    pub(crate) fn memory_budget(&self) -> usize {
+        self.memory_budget_mib.unwrap_or(MEMORY_BUDGET_MIB) << 20
     }
 
     /// Up to 0.1.1, `reconcile_interval` decided this and [`Self::check_interval`]. It still does where they are not set.

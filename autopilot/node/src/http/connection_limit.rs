@@ -108,7 +108,11 @@ impl Slot {
 /// Returns whether a request comes from a server or an operator.
 pub(super) fn is_privileged(request: &Request<impl Sized>) -> bool {
     let is_server = [HOPS, CLUSTER].iter().any(|name| request.headers().contains_key(*name));
-    is_server || OPERATOR_PATHS.iter().any(|path| request.uri().path().starts_with(path))
+    is_server || is_for_operators(request.uri().path())
+}
+
+pub(super) fn is_for_operators(path: &str) -> bool {
+    OPERATOR_PATHS.iter().any(|prefix| path.starts_with(prefix))
 }
 
 impl Limiter {

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use autopilot_operator::http::params::Consistency;
-use autopilot_operator::http::{
-    self, Access, ApiError, Call, Endpoint, Gateway, Permission, Place, Reply, ResponseBudget,
-};
+use autopilot_operator::http::{self, Access, ApiError, Call, Endpoint, Gateway, Permission, Place, Reply};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::Method;
@@ -15,7 +13,7 @@ use tokio::runtime::Handle;
 use tower_service::Service;
 
 use super::access::{admit, while_permitted};
-use super::unsupported;
+use super::{admission, unsupported};
 use crate::cluster_client::ClusterClient;
 use crate::membership::Membership;
 use crate::peer_client::hops;
@@ -23,36 +21,28 @@ use crate::read::staleness;
 use crate::replica::Replica;
 use crate::security::Security;
 
-/// The memory for large responses that clients have not read yet.
-const RESPONSES_KIB_MAX: u32 = 512 << 10;
-
 pub(crate) struct NodeGateway {
     security: Arc<Security>,
     membership: Arc<Membership>,
-    budget: ResponseBudget,
 }
 
 impl NodeGateway {
-    pub(crate) fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
-        Self { security, membership, budget: ResponseBudget::new(RESPONSES_KIB_MAX) }
+    pub(crate) const fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
+        Self { security, membership }
     }
 
     /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
     /// runtime.
     pub(crate) fn router(self, endpoints: Vec<Endpoint>, app_routes: Option<(Router, Handle)>) -> Router {
         let security = Arc::clone(&self.security);
+        let memory = Arc::clone(&self.membership.replica.memory);
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
         let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
-        router.fallback(async move |request: Request| {
-            match Call::of_head(&request)
-                .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
-            {
-                Ok(()) => {
-                    let handler = async move { app_routes.call(request).await.into_response() };
-                    http::run_on(&runtime, handler).await.into_response()
-                }
-                Err(error) => error.into_response(),
-            }
+        router.fallback(async move |mut request: Request| {
+            let mut call = Call::of_head(&request)?;
+            admit(&security, &mut call, Permission::Resources(path_access))?;
+            let _call = admission::read_for_route(&memory, call, &mut request).await?;
+            http::run_on(&runtime, async move { app_routes.call(request).await.into_response() }).await
         })
     }
 
@@ -107,10 +97,17 @@ impl Gateway for NodeGateway {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         admit(&self.security, &mut call, endpoint.permission)?;
         let call = Arc::new(call);
-        let reply = self.dispatch(&call, endpoint);
-        let reply = match call.is_read() && call.wait().is_ok_and(|wait| !wait.is_zero()) {
-            true => while_permitted(&self.security, &call, endpoint.permission, reply).await,
-            false => reply.await,
+        let respond = |call: Arc<Call>| async move {
+            let reply = self.dispatch(&call, endpoint);
+            match call.is_read() && call.wait().is_ok_and(|wait| !wait.is_zero()) {
+                true => while_permitted(&self.security, &call, endpoint.permission, reply).await,
+                false => reply.await,
+            }
+        };
+        // The response to a write is always sent, whatever the budget.
+        let reply = match call.method {
+            Method::GET => admission::read(&self.membership.replica.memory, Arc::clone(&call), respond).await,
+            _ => respond(Arc::clone(&call)).await,
         };
         match reply {
             // A forwarding server retries on the plain "no leader" message, so only the server that the client called
@@ -119,11 +116,18 @@ impl Gateway for NodeGateway {
             Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
                 Err(ApiError::Unavailable(text))
             }
-            // Charge the response to a read to the memory budget until the client has read it. The response to a write
-            // is always sent, whatever the budget.
-            Ok(reply) if call.method == Method::GET => reply.counted(&self.budget),
             reply => reply,
         }
+    }
+
+    async fn reserve(&self, call: Call, endpoint: &Endpoint, bytes: usize) -> Result<Call, ApiError> {
+        // A caller without a token must not hold the budget. The body may name the resources, so they are checked later.
+        let permission = match endpoint.permission {
+            Permission::Resources(_) => Permission::View,
+            other => other,
+        };
+        admit(&self.security, &mut call.clone(), permission)?;
+        admission::reserve(&self.membership.replica.memory, call, bytes).await
     }
 }
 

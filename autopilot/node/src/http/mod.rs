@@ -2,6 +2,7 @@
 
 mod accept;
 mod access;
+mod admission;
 mod connection_limit;
 mod gateway;
 mod server;

@@ -209,6 +209,7 @@ impl Host for NodeHost {
             "1 if this server's last snapshot failed, else 0",
             raft.snapshot_failure.is_some().into(),
         );
+        self.membership.replica.memory.report_metrics(raft.log_bytes);
         self.conditions.gauges().into_iter().for_each(|(name, help, value)| set(name, help, value));
         let help = "1 if this leader found differing states that no rebuild resolves, else 0";
         set("autopilot_replicas_differ", help, self.verifier.replicas_differ().into());

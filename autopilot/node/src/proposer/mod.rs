@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::sessions::{Session, SessionError, SessionRequest};
 use raft::{Metrics, Role};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
 pub use self::appender::COMMAND_BYTES_MAX;
@@ -38,7 +38,7 @@ pub(crate) struct Proposer {
     replica: Arc<Replica>,
     metrics: watch::Receiver<Arc<Metrics>>,
     appender: Appender,
-    /// One permit per proposal in flight.
+    /// At least one permit per proposal in flight.
     permits: Semaphore,
     /// The pool of sessions that are not in use.
     idle: Mutex<Vec<Session>>,
@@ -126,11 +126,18 @@ impl Proposer {
         })
     }
 
+    /// Waits until the proposals in flight leave a session, and fit in an eighth of the memory budget.
+    async fn admit(&self, command: &[u8]) -> Option<SemaphorePermit<'_>> {
+        let permit_bytes = self.replica.memory.bytes() / 8 / SESSIONS_MAX;
+        let count = command.len().div_ceil(permit_bytes).clamp(1, SESSIONS_MAX);
+        self.permits.acquire_many(u32::try_from(count).ok()?).await.ok()
+    }
+
     /// Appends the command only within the period of `fence`. It needs no session, because it never retries an
     /// attempt that may have been appended.
     async fn fenced(&self, command: Bytes, fence: Fence, attempts: &mut Attempts) -> Outcome {
         let Replica { raft, halted, .. } = &*self.replica;
-        let _permit = self.permits.acquire().await;
+        let _permit = self.admit(&command).await;
         while !halted.is_cancelled() {
             if Fence::of(&raft.current_metrics()) != Some(fence) {
                 let term = fence.term;
@@ -151,7 +158,7 @@ impl Proposer {
     }
 
     async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
-        let _permit = self.permits.acquire().await;
+        let _permit = self.admit(&command).await;
         let mut pooled = PooledSession(&self.idle, self.idle.lock().pop());
         loop {
             let session = match &mut pooled.1 {

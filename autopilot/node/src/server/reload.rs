@@ -51,6 +51,7 @@ impl Reloader {
     fn fixed_settings_changed(&self, new: &ServerConfig) -> impl Iterator<Item = &'static str> {
         let changes = [
             ("cluster_name", new.cluster_name != self.started.cluster_name),
+            ("memory_budget_mib", new.memory_budget() != self.started.memory_budget()),
             ("log_json", new.log_json != self.started.log_json),
             ("fast_repair", new.fast_repair() != self.started.fast_repair()),
             ("check_interval", new.check_interval() != self.started.check_interval()),

@@ -103,6 +103,7 @@ impl Server {
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
+        self.spawn(Arc::clone(&replica.memory).resize_cache(replica.raft.clone()));
         self.spawn(Arc::clone(&self.reporter).run());
         self.spawn(Arc::clone(&self.ledger_arrival).track(replica.control.clone()));
         self.maintenance

@@ -45,6 +45,7 @@ use crate::machine::on_disk::trial::RestoreTrial;
 use crate::machine::progress::Progress;
 use crate::membership::Membership;
 use crate::membership::addresses::GossipAddresses;
+use crate::memory::MemoryBudget;
 use crate::monitor::SecurityMonitor;
 use crate::partition::Partition;
 use crate::peer_client::{PeerClient, cluster_of};
@@ -216,6 +217,7 @@ async fn start_replica<T>(
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
         config: config.clone(),
+        memory_budget: settings.memory_budget(),
         cluster_name: settings.cluster_name.clone(),
         id,
         transport: Arc::clone(&transport),
@@ -253,6 +255,7 @@ async fn start_replica<T>(
         raft,
         control,
         budget,
+        memory: MemoryBudget::new(settings.memory_budget()),
         restore_trial,
         stopping: progress.stopping.clone(),
     });

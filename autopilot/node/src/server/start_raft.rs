@@ -28,6 +28,7 @@ use crate::repair::short_log;
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
     pub(super) cluster_name: Option<String>,
+    pub(super) memory_budget: usize,
     pub(super) id: ServerId,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) partition: Arc<Partition>,
@@ -113,7 +114,7 @@ impl RaftStart {
             builder = builder.superseded(cluster, successor);
         }
         Ok(builder
-            .config(self.config.raft.clone())
+            .config(crate::memory::fit_raft(self.config.raft.clone(), self.memory_budget))
             .meeting_timeout(crate::recovery::meeting::TIMEOUT)
             .log_store(directory.log(volume::log_options(directory.path())).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
