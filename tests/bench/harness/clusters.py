@@ -63,22 +63,22 @@ class Agents:
 
         self.servers.wait_for("a healthy cluster", healthy)
 
-    def put(self, server: int, timeout: float) -> bool:
-        return request(self.addresses[server], "PUT", "/v1/kv/key", "value", timeout) is True
+    def put(self, server: int, timeout: float, key: str = "key", value: str = "value") -> bool:
+        return request(self.addresses[server], "PUT", f"/v1/kv/{key}", value, timeout) is True
 
     def leader(self) -> int:
         return int(self.servers.wait_for("a leader", lambda: self.state().get("Leader") or None))
 
 
 class Etcd:
-    """Three etcd members."""
+    """The members of an etcd cluster."""
 
     kind = "etcd"
 
-    def __init__(self, servers: Servers, program: Path) -> None:
+    def __init__(self, servers: Servers, program: Path, size: int = 3) -> None:
         self.servers, self.program = servers, program
-        self.addresses = [free_address() for _ in range(3)]
-        self.peers = [f"http://{free_address()}" for _ in range(3)]
+        self.addresses = [free_address() for _ in range(size)]
+        self.peers = [f"http://{free_address()}" for _ in range(size)]
 
     def start(self, server: int) -> None:
         members = ",".join(f"n{member}={url}" for member, url in enumerate(self.peers))
@@ -99,8 +99,8 @@ class Etcd:
     def wait_until_healthy(self) -> None:
         self.servers.wait_for("etcd", lambda: all(request(each, "GET", "/health") for each in self.addresses))
 
-    def put(self, server: int, timeout: float) -> bool:
-        body = json.dumps({"key": b64encode(b"key").decode(), "value": b64encode(b"value").decode()})
+    def put(self, server: int, timeout: float, key: str = "key", value: str = "value") -> bool:
+        body = json.dumps({"key": b64encode(key.encode()).decode(), "value": b64encode(value.encode()).decode()})
         return request(self.addresses[server], "POST", "/v3/kv/put", body, timeout) is not None
 
     def leader(self) -> int:
@@ -108,7 +108,7 @@ class Etcd:
             status = request(self.addresses[server], "POST", "/v3/maintenance/status", "{}")
             return bool(status) and status.get("leader") == status["header"]["member_id"]
 
-        return self.servers.wait_for("an etcd leader", lambda: next(filter(is_leader, range(3)), None))
+        return self.servers.wait_for("an etcd leader", lambda: next(filter(is_leader, self.servers.running), None))
 
 
 def bootstrap(cluster: Agents | Etcd) -> None:

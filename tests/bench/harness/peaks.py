@@ -1,6 +1,8 @@
 """The peaks of disk and memory of three agents under full write load, against the bounds of the manual."""
 
 import os
+import shutil
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -10,13 +12,14 @@ from threading import Event
 from .build import Programs
 from .clusters import Agents, request
 from .markdown import number, section
-from .process import Servers, output, process_number
+from .process import BenchError, Servers, output, process_number
 
 PROGRAMS = ["autopilot"]
 MEGABYTES = [30, 300]
 VALUE_BYTES = 256 << 10
 CLIENTS = 4
 PHASE_SECONDS = 15
+HANG_SECONDS = 10
 
 
 def disk_bytes(directory: Path, pid: int) -> int:
@@ -29,6 +32,13 @@ def disk_bytes(directory: Path, pid: int) -> int:
                 status = path.stat()
                 sizes[status.st_ino] = status.st_blocks * 512
     return sum(sizes.values())
+
+
+def thread_name(task: Path) -> str:
+    """Returns an empty name for a thread that has ended."""
+    with suppress(OSError):
+        return (task / "comm").read_text().strip()
+    return ""
 
 
 class Run:
@@ -80,6 +90,18 @@ class Run:
     def restore(self) -> None:
         self.snapshot("restore")
 
+    def hung_disk(self) -> None:
+        """Blocks a sync of the log on a follower, and then on the leader."""
+        for server in (self.follower, self.leader):
+            threads = Path(f"/proc/{self.servers.running[server].pid}/task").iterdir()
+            thread = next(it.name for it in threads if thread_name(it) == "raft-disk")
+            delay = f"--inject=fdatasync:delay_enter={HANG_SECONDS}s:when=1"
+            with suppress(subprocess.TimeoutExpired):
+                command = ["strace", f"--attach={thread}", "--trace=fdatasync", delay]
+                failed = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS + 1)
+                raise BenchError(f"strace cannot delay the sync: {failed.stderr.strip()}")
+            self.wait_for_all(f"hung-{server}")
+
     def snapshot(self, command: str) -> None:
         address = self.agents.addresses[self.leader]
         output([self.agents.program, "snapshot", command, f"--http-addr={address}", self.archive], 600)
@@ -96,7 +118,7 @@ def rows(program: Path, megabytes: int, seconds: float) -> list[list[str]]:
         run = Run(servers, program, megabytes)
         tasks = [pool.submit(run.sample), *(pool.submit(run.write, client) for client in range(CLIENTS))]
         try:
-            for phase in (run.overwrites, run.catch_up, run.repair, run.backup, run.restore):
+            for phase in (run.overwrites, run.catch_up, run.repair, run.backup, run.restore, run.hung_disk):
                 run.disk, run.memory, writes, started = 0, 0, run.writes, time.monotonic()
                 phase()
                 run.wait_for_all(phase.__name__)
@@ -112,6 +134,8 @@ def rows(program: Path, megabytes: int, seconds: float) -> list[list[str]]:
 
 
 def run(programs: Programs, _rounds: int, seconds: float | None) -> str:
+    if shutil.which("strace") is None:
+        raise BenchError("strace is not in PATH: install it")
     table = [row for megabytes in MEGABYTES for row in rows(programs["autopilot"], megabytes, seconds or PHASE_SECONDS)]
     caption = (
         f"{CLIENTS} clients overwrite 256 KiB values on three agents as fast as they can. Each row has the highest use of "
