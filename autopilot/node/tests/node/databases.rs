@@ -103,6 +103,10 @@ impl<R: Serialize + DeserializeOwned + 'static> Durable for List<R> {
     fn import(contents: &mut Contents, rows: impl Iterator<Item = R>) -> DatabaseResult<()> {
         contents.check("import")?;
         contents.rows = rows.map(|row| json!(row)).collect();
+        if contents.rows.contains(&json!("huge")) {
+            // A sparse file of 8 TiB.
+            std::fs::File::create(contents.directory.join("padding"))?.set_len(1 << 43)?;
+        }
         Ok(())
     }
 }
@@ -160,6 +164,21 @@ async fn restore_is_tried_first_and_needs_only_a_quorum() {
     assert_eq!(restore(cluster.node(leader), json!(7)).await, (200, String::new()));
     for node in cluster.running() {
         assert_eq!(node.try_read_stale(|view| json!(view.rows)), Ok(json!([7])));
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_is_refused_if_the_followers_lack_space() {
+    let (cluster, leader, follower) = three().await;
+    // If the reports are late, the leader refuses for its own lack of space.
+    wait_until("a refusal that names the follower", async || {
+        let (status, error) = restore(cluster.node(leader), json!("huge")).await;
+        status == 507 && error.contains(&format!("n{follower} has"))
+    })
+    .await;
+    for node in cluster.running() {
+        wait_until("the old rows", async || rows(node).await == Some(json!(["first"]))).await;
     }
     cluster.shutdown().await;
 }

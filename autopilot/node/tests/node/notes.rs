@@ -9,7 +9,9 @@ pub(crate) mod v1;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot_node::{Builder, CommandOutcome, Context, DatabaseResult, Durable, Node, OnDisk, TypedState};
+use autopilot_node::{
+    Builder, CommandOutcome, Context, DatabaseResult, Durable, FailureKind, Node, OnDisk, TypedState,
+};
 use parking_lot::Mutex;
 use redb::{ReadTransaction, WriteTransaction};
 use serde::{Deserialize, Serialize};
@@ -243,4 +245,34 @@ async fn data_of_byte_level_version_is_refused_and_kept() {
     let (status, body) = http(new.node(0), "PUT /v1/snapshot", &archive).await;
     assert!(status == 400 && crate::text(&body).contains("byte-level"), "{status} {}", crate::text(&body));
     new.shutdown().await;
+}
+
+#[test]
+fn panic_on_a_damaged_page_counts_as_damage() {
+    const PAGE_BYTES: usize = 4096;
+    // These are in the pages that `open`, `checkpoint` and `apply` read, in that order.
+    for marker in ["raft-records", "a record", "a note"] {
+        let directory = tempfile::tempdir().unwrap();
+        let open_and_write = || {
+            let notes = Notes::open(directory.path())?;
+            Notes::checkpoint(&notes.view()?)?;
+            let mut transaction = notes.begin()?;
+            let append = v1::Command::Append { key: "k".to_owned(), text: "a note".to_owned() };
+            Notes::apply(&mut transaction, append, &Context::default())?;
+            notes.commit(transaction, &[(b"k", Some(b"a record"))])?;
+            notes.sync()
+        };
+        open_and_write().unwrap();
+
+        let path = directory.path().join("notes.redb");
+        let mut file = std::fs::read(&path).unwrap();
+        for page in file.chunks_mut(PAGE_BYTES).filter(|page| crate::text(page).contains(marker)) {
+            // The first byte is the type of the page.
+            page[0] = 0xff;
+        }
+        std::fs::write(path, file).unwrap();
+        let error = open_and_write().unwrap_err();
+        assert!(error.to_string().contains("redb panicked"), "{marker}: {error}");
+        assert_eq!(Notes::failure_kind(&*error), FailureKind::Damaged, "{marker}");
+    }
 }

@@ -6,10 +6,11 @@ mod shop;
 
 use std::{fs, io};
 
+use autopilot_node::OnDisk;
 use autopilot_node::testing::TestCluster;
 use autopilot_node::testing::support::{bootstrap, keep_leader, quick_elections, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
-use autopilot_sqlite::{Command, Node, builder, read, write_backup};
+use autopilot_sqlite::{Command, Node, Sqlite, builder, read, write_backup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{application, assert_error, query};
@@ -22,6 +23,21 @@ application!(
     "CREATE UNIQUE INDEX names ON users (name);
      CREATE TABLE migrated AS SELECT count(*) AS users, datetime('subsec') AS time FROM users"
 );
+
+/// Starts a cluster that elects a new leader quickly during an upgrade.
+async fn start_v1(nodes: u32) -> TestCluster<OnDisk<Sqlite<V1>>> {
+    let configure = |config: &mut _| {
+        tolerate_load(config);
+        quick_elections(config);
+    };
+    TestCluster::start_with(nodes, || builder("users"), configure).await
+}
+
+async fn wait_for_note<C: Command>(node: &Node<C>, part: &str) {
+    let has_note =
+        async || node.health().await.is_ok_and(|it| it.notes.iter().any(|it| it.text.contains(part)));
+    wait_until(part, has_note).await;
+}
 
 /// Sends a request such as `GET /readyz`, and returns the status and the body.
 async fn http<C: Command>(node: &Node<C>, request: &str, body: &[u8]) -> String {
@@ -70,15 +86,7 @@ async fn shop_serves_and_rejects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
-    let mut cluster = TestCluster::start_with(
-        3,
-        || builder::<V1>("users"),
-        |config| {
-            tolerate_load(config);
-            quick_elections(config);
-        },
-    )
-    .await;
+    let mut cluster = start_v1(3).await;
     cluster.node(0).propose(&V1("INSERT INTO users VALUES ('a'), ('a')".into())).await.unwrap().unwrap();
     for index in 0..3 {
         cluster.upgrade(index, || builder::<V2>("users")).await;
@@ -112,27 +120,32 @@ async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrected_migration_waits_until_all_servers_have_it() {
     application!(Corrected, USERS, "CREATE INDEX names ON users (name)");
-    let mut cluster = TestCluster::start_with(
-        2,
-        || builder::<V1>("users"),
-        |config| {
-            tolerate_load(config);
-            quick_elections(config);
-        },
-    )
-    .await;
+    let mut cluster = start_v1(2).await;
     cluster.upgrade(0, || builder::<Corrected>("users")).await;
     cluster.ready().await;
     cluster.upgrade(1, || builder::<V2>("users")).await;
     let node: Node<Corrected> = cluster.node_as(0).clone();
-    wait_until("the finding", async || {
-        node.health()
-            .await
-            .is_ok_and(|it| it.notes.iter().any(|note| note.text.contains("another migration")))
-    })
-    .await;
+    wait_for_note(&node, "another migration").await;
     assert_eq!(node.format(), 1);
     cluster.upgrade(1, || builder::<Corrected>("users")).await;
+    wait_until("the migration", async || node.format() == 2).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migration_waits_for_disk_space() {
+    let mut cluster = start_v1(1).await;
+    // The duplicate holds the migration back until the new process has measured its disk.
+    cluster.node(0).propose(&V1("INSERT INTO users VALUES ('a'), ('a')".into())).await.unwrap().unwrap();
+    // A sparse file of 8 TiB, which counts as part of the database.
+    let padding = cluster.data_dir(0).join("padding");
+    fs::File::create(&padding).unwrap().set_len(1 << 43).unwrap();
+    cluster.upgrade(0, || builder::<V2>("users")).await;
+    let node: &Node<V2> = cluster.node_as(0);
+    wait_for_note(node, "MiB of disk space, and needs").await;
+    node.propose(&V2("DELETE FROM users WHERE rowid = 2".into())).await.unwrap().unwrap();
+    assert_eq!(node.format(), 1);
+    fs::remove_file(padding).unwrap();
     wait_until("the migration", async || node.format() == 2).await;
     cluster.shutdown().await;
 }
