@@ -1,11 +1,10 @@
 //! The documented alerts and dashboard use only metrics that servers export.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use autopilot_node::testing::support::wait_until;
 
-use super::fixtures::{Cluster, get, get_json, list};
+use super::fixtures::{Cluster, call_ok, get, get_json, list};
 use crate::{Agent, Setup};
 
 const DOCUMENTS: [&str; 2] =
@@ -19,10 +18,9 @@ fn metric_names(document: &str) -> BTreeSet<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_metrics_are_exported() {
-    // A server on probation gives every round a decision to make.
-    const PROBATION: Duration = Duration::from_secs(600);
-    let mut cluster =
-        Cluster::start_with(3, |config| config.autopilot.server_stabilization_time = PROBATION).await;
+    let mut cluster = Cluster::start(3).await;
+    // Every round then defers the promotion. A round that is followed at once by another may not be counted.
+    call_ok(&cluster[0], "PUT", "/v1/operator/autopilot/pause?why=test").await;
     cluster.add("joined").await;
     let backup = serde_json::json!({ "interval": "1h", "dir": cluster.path("backups") });
     let settings = serde_json::json!({ "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] }, "backup": backup });
