@@ -42,4 +42,5 @@ mod telemetry;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;
+mod transfer_race;
 mod wire_vectors;

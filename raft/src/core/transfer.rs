@@ -119,6 +119,18 @@ impl RaftCore {
         }
     }
 
+    /// Whether another server than the target of a transfer reports the higher term first. If the driver drops that
+    /// response, the transfer ends with a known outcome once the target is heard.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn precedes_takeover(&self, from: &ServerId, response: &Response) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        leader
+            .transfer
+            .as_ref()
+            .is_some_and(|transfer| transfer.timeout_now.is_some() && transfer.target != *from)
+            && response.term() == Some(Term(self.hard_state.term.0 + 1))
+    }
+
     pub(super) fn expire_transfer(&mut self) {
         let now = self.now;
         let due =

@@ -244,6 +244,9 @@ impl Actor {
                     return;
                 }
                 self.observers.contact_succeeded(&from);
+                if self.core.precedes_takeover(&from, &response) {
+                    return self.step(Input::SendFailed { to: from, sequence });
+                }
                 if matches!(response, Response::InstallSnapshot { success: true, .. }) {
                     self.observers.notify(Observation::SnapshotSent { to: from.clone() });
                 }
