@@ -146,14 +146,17 @@ fn unreadable_members_are_rebuilt_one_at_a_time_and_only_from_a_sound_peer() {
 fn only_voter_keeps_serving_although_it_is_unreadable() {
     let configuration = Configuration::new(vec![Server::voter("a", "a"), Server::nonvoter("b", "b")]);
     let (digests, unreadable) = ([("b".into(), Digest::new(0, 1))].into(), [("a".into(), 0)].into());
-    let comparison = Comparison::new(&"a".into(), &configuration, LogIndex(1), &digests, None).unwrap();
-    let comparison = comparison.with_unreadable(
-        &"a".into(),
-        &configuration,
-        LogIndex(1),
-        &digests,
-        &unreadable,
-        &[].into(),
-    );
-    assert!(comparison.verdicts.is_empty());
+    // b leads while its own demotion is not committed.
+    for leader in ["a".into(), "b".into()] {
+        let comparison = Comparison::new(&leader, &configuration, LogIndex(1), &digests, None).unwrap();
+        let comparison = comparison.with_unreadable(
+            &leader,
+            &configuration,
+            LogIndex(1),
+            &digests,
+            &unreadable,
+            &[].into(),
+        );
+        assert!(comparison.verdicts.is_empty(), "{leader} leads");
+    }
 }

@@ -54,7 +54,7 @@ impl Comparison {
             let others = digests.iter().filter(|(_, digest)| digest.state != kept.state);
             let others: Vec<ServerId> = others.map(|(id, _)| id.clone()).collect();
             // With its only voter quarantined, the cluster could not even readmit the member that it must copy.
-            if configuration.voters_count() == 1 && others.contains(leader) {
+            if others.iter().any(|id| is_only_voter(configuration, id)) {
                 return Err("the only voter differs from it; save a stale backup on it, and restore that");
             }
             if !others.is_empty() {
@@ -78,7 +78,8 @@ impl Comparison {
     /// Adds a verdict on one of the members that keep failing to read their state, each given with its program.
     ///
     /// Its state is damaged only if a member with the same program can read its own. A damaged member still serves most
-    /// requests, so it waits while another is quarantined, and a leader waits for a sound voter that can take over.
+    /// requests, so it waits while another is quarantined. A leader or a sole voter also waits for a sound voter that can
+    /// take over.
     #[must_use]
     pub fn with_unreadable(
         mut self,
@@ -97,8 +98,9 @@ impl Comparison {
         let mut sources: Vec<ServerId> = digests.keys().filter(is_sound).cloned().collect();
         sources.sort_by_key(|id| id == leader);
         let damaged = unreadable.iter().filter(|(id, program)| {
+            let needs_successor = *id == leader || is_only_voter(configuration, id);
             quarantined.iter().all(|other| other == *id)
-                && (*id != leader || sources.iter().any(|source| configuration.is_voter(source)))
+                && (!needs_successor || sources.iter().any(|source| configuration.is_voter(source)))
                 && sources.iter().any(|source| digests[source].program == **program)
         });
         // The leader goes first, because backups and new members need its state.
@@ -108,4 +110,9 @@ impl Comparison {
         }
         self
     }
+}
+
+/// The only voter need not be the leader yet: one that demotes itself leads until that change commits.
+fn is_only_voter(configuration: &Configuration, id: &ServerId) -> bool {
+    configuration.voters_count() == 1 && configuration.is_voter(id)
 }
