@@ -209,7 +209,7 @@ impl Task {
         self.publish_findings();
         self.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);
-        // First, so that whoever wakes for the state finds its plan.
+        // Publish the plan first, so that a subscriber to the state sees the matching plan.
         self.published.plan.send_replace(plan.clone());
         let previous_state = self.published.state.send_replace(Arc::new(round.state));
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
