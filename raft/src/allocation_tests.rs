@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use raft_types::EntryId;
 
 use crate::core::{Entry, EntryKind, Write};
-use crate::storage::{FileLog, LogOptions, LogStore, StdFileSystem};
+use crate::storage::{DataDirectory, FileLog, LogOptions, LogStore, StdFileSystem};
 use crate::transport::retell_request;
 use crate::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
 
@@ -27,6 +27,23 @@ fn append_does_not_allocate_after_warm_up() {
     for entries in [1, 64, 7, 64] {
         assert_eq!(allocations(entries), 0, "{entries} entries");
     }
+}
+
+#[test]
+fn large_batch_is_written_and_scrubbed_in_parts() {
+    let path = tempfile::tempdir().unwrap();
+    let mut directory = DataDirectory::open(path.path()).unwrap();
+    let mut log = directory.log(LogOptions::default()).unwrap();
+    log.recover().unwrap();
+    let command =
+        |index| Entry::new(EntryId::new(1, index), EntryKind::Command, Bytes::from(vec![7; 256 << 10]));
+    let writes: Vec<_> =
+        (1..=48).map(|index| Write { entries: vec![command(index)], ..Write::default() }).collect();
+    let written = allocation_counter::measure(|| log.write(&writes).unwrap()).bytes_max;
+    let scrubber = directory.scrubber();
+    let segment = &scrubber.files().unwrap()[0];
+    let scrubbed = allocation_counter::measure(|| scrubber.check(segment, |_| Ok(())).unwrap()).bytes_max;
+    assert!(written.max(scrubbed) < 5 << 20, "{written} bytes to write, and {scrubbed} to scrub");
 }
 
 #[test]

@@ -73,10 +73,12 @@ impl Default for LogOptions {
 
 /// The batch buffer is freed if it grows beyond this size.
 const BUFFER_RETAINED_MAX: usize = 4 << 20;
+/// The most file descriptors that one compaction holds for removed segments.
+const CLOSING_MAX: usize = 128;
 /// A frame above this size accepts no more writes. A read needs a whole frame in memory, for its checksum.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// A file-based write-ahead log, with one write and one `fdatasync` per call to [`LogStore::write`].
+/// A file-based write-ahead log, with one `fdatasync` per call to [`LogStore::write`].
 ///
 /// After a write or sync error, every later call fails without touching the disk; reopen the log to recover
 /// its state. The exception is a write that fails because the disk is full: it is rolled back and may be
@@ -100,7 +102,7 @@ pub struct FileLog {
     /// The segment list before the current write, for rollback. Kept to reuse its allocation.
     segments_before: Segments,
     buffer: Vec<u8>,
-    /// Where each write in the buffer goes.
+    /// Where each write of the last batch went.
     locations: Vec<Location>,
     reader: Arc<SegmentReader>,
 }
@@ -286,11 +288,13 @@ impl FileLog {
             return Err(error);
         }
         self.unsealed = false;
-        let log_state = active.log_state.clone();
+        let (log_state, offset) = (active.log_state.clone(), active.offset);
         self.segments_before.list.clone_from(&active.segments.list);
-        let first_needed_segment = self.encode(&mut active, writes)?;
-        if let Err(error) = active.append(&self.buffer) {
-            if error.is_full() {
+        let first_needed_segment = match self.append_frames(&mut active, writes) {
+            Err(error) if error.is_full() => {
+                if active.offset > offset {
+                    active.truncate(offset)?;
+                }
                 active.log_state = log_state;
                 std::mem::swap(&mut active.segments, &mut self.segments_before);
                 self.active = Some(active);
@@ -298,19 +302,33 @@ impl FileLog {
                 if let Some(next_segment) = self.next_segment.take() {
                     next_segment.remove(self.fs.as_ref(), &self.directory);
                 }
+                return Err(error);
             }
-            return Err(error);
-        }
+            result => result?,
+        };
         active.file.sync_data().map_err(|error| StorageError::io("sync", active.path.display(), error))?;
         active.synced = active.offset;
         self.reader.index().record(writes, &self.locations);
         self.advance_watermark(&active, first_needed_segment);
-        while let Some(sequence) = active.segments.pop_before(first_needed_segment) {
-            remove_segment(self.fs.as_ref(), &segment_path(&self.directory, sequence));
-        }
+        self.remove_segments(std::iter::from_fn(|| active.segments.pop_before(first_needed_segment)));
         active.writes = active.writes.saturating_add(1);
         self.seal_deferring_error(active);
         Ok(())
+    }
+
+    /// Freeing a file's blocks takes milliseconds, and happens when its last handle is closed. That is left to the
+    /// background, so that no write waits for it.
+    fn remove_segments(&self, sequences: impl Iterator<Item = u64>) {
+        let mut handles = Vec::new();
+        for path in sequences.map(|sequence| self.segment_path(sequence)) {
+            if handles.len() < CLOSING_MAX {
+                handles.extend(self.fs.reader(&path));
+            }
+            remove_segment(self.fs.as_ref(), &path);
+        }
+        if !handles.is_empty() {
+            self.fs.spawn_background(Box::new(move || drop(handles)));
+        }
     }
 
     /// Seals a write that is already durable, and makes `active` the open segment. A failure is reported by the next
@@ -369,8 +387,7 @@ impl FileLog {
     fn append_sync_marker(&mut self, active: &mut ActiveSegment) -> Result<(), StorageError> {
         self.buffer.clear();
         frame::begin(&mut self.buffer);
-        active.finish_frame(&mut self.buffer, 0)?;
-        active.append(&self.buffer)
+        active.append_frame(&mut self.buffer)
     }
 
     /// Takes the preallocated file if it is ready.
@@ -390,9 +407,9 @@ impl FileLog {
         }
     }
 
-    /// Encodes the writes into the buffer. Returns the oldest segment still needed according to their
+    /// Appends the writes, one frame at a time. Returns the oldest segment still needed according to their
     /// records. Recovery relies on those records, so only older segments may be deleted.
-    fn encode(&mut self, active: &mut ActiveSegment, writes: &[Write]) -> Result<u64, StorageError> {
+    fn append_frames(&mut self, active: &mut ActiveSegment, writes: &[Write]) -> Result<u64, StorageError> {
         let mut first_needed_segment = 0;
         let buffer = &mut self.buffer;
         if buffer.capacity() > BUFFER_RETAINED_MAX {
@@ -400,22 +417,21 @@ impl FileLog {
         }
         buffer.clear();
         self.locations.clear();
-        let mut start = 0;
         frame::begin(buffer);
         for write in writes {
-            if buffer.len() - start > FRAME_BYTES {
-                active.finish_frame(buffer, start)?;
-                start = buffer.len();
+            if buffer.len() > FRAME_BYTES {
+                active.append_frame(buffer)?;
+                buffer.clear();
                 frame::begin(buffer);
             }
             self.locations.push(Location {
                 segment: active.segments.current(),
-                frame: active.offset + start as u64,
+                frame: active.offset,
                 record: active.offset + buffer.len() as u64,
             });
             first_needed_segment = first_needed_segment.max(active.put(buffer, write)?);
         }
-        active.finish_frame(buffer, start)?;
+        active.append_frame(buffer)?;
         Ok(first_needed_segment)
     }
 }
@@ -459,26 +475,30 @@ impl ActiveSegment {
 
     /// Appends to the segment. If the disk is full, the partial write is rolled back.
     fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        let failed = |error| StorageError::io("write", self.path.display(), error);
         if let Err(error) = self.file.write_at(self.offset, bytes) {
             if is_full(&error) {
-                // Sync the truncation: the segment may be closed without another sync, and its zeros must not
-                // reappear after a crash.
-                let truncated = self.file.set_len(self.offset).and_then(|()| self.file.sync_data());
-                truncated.map_err(|error| failed(io::Error::other(error)))?;
-                self.preallocated = 0;
+                self.truncate(self.offset)?;
             }
-            return Err(failed(error));
+            return Err(StorageError::io("write", self.path.display(), error));
         }
         self.offset += bytes.len() as u64;
         Ok(())
     }
 
-    /// Completes the frame at `start` in the buffer that is appended next.
-    fn finish_frame(&self, buffer: &mut Vec<u8>, start: usize) -> Result<(), StorageError> {
-        let offset = self.offset + start as u64;
-        frame::finish(buffer, start, self.segments.current(), offset, self.synced)
-            .map_err(|detail| invalid_write(self.path.display(), &detail))
+    /// Syncs too: the segment may be closed without another sync, and its zeros must not reappear after a crash.
+    fn truncate(&mut self, offset: u64) -> Result<(), StorageError> {
+        let truncated = self.file.set_len(offset).and_then(|()| self.file.sync_data());
+        truncated.map_err(|error| StorageError::io("write", self.path.display(), io::Error::other(error)))?;
+        self.offset = offset;
+        self.preallocated = 0;
+        Ok(())
+    }
+
+    /// Completes the frame that the buffer holds, and appends it.
+    fn append_frame(&mut self, buffer: &mut Vec<u8>) -> Result<(), StorageError> {
+        frame::finish(buffer, 0, self.segments.current(), self.offset, self.synced)
+            .map_err(|detail| invalid_write(self.path.display(), &detail))?;
+        self.append(buffer)
     }
 }
 

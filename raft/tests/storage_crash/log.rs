@@ -1,5 +1,7 @@
 //! The file log under crashes, failed syncs and a full disk.
 
+use raft::EntryId;
+use raft::core::{Entry, EntryKind, Write};
 use raft::storage::{LogOptions, LogStore, StorageError};
 use raft::testing::{LostPages, MemoryFileSystem, Torn};
 
@@ -190,4 +192,18 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
             }
         }
     }
+}
+
+#[test]
+fn full_disk_rolls_back_all_frames_of_a_batch() {
+    let fs = disk();
+    let mut log = open_log(&fs, 16 << 20);
+    log.recover().unwrap();
+    let command = |index| Entry::new(EntryId::new(1, index), EntryKind::Command, vec![7; 1 << 20].into());
+    let batch = [1, 2, 3].map(|index| Write { entries: vec![command(index)], ..Write::default() });
+    fs.set_capacity(Some(fs.used() + (3 << 20)));
+    assert!(log.write(&batch).unwrap_err().is_full());
+    log.write(&batch[..1]).unwrap();
+    drop(log);
+    assert_eq!(open_log(&fs, 16 << 20).recover().unwrap().entries.len(), 1);
 }

@@ -86,9 +86,8 @@ fn write_segment(
         let entries: Vec<Entry> = rest.iter().take_while(within_frame).cloned().collect();
         rest = &rest[entries.len()..];
         let writes = [Write { entries, ..Write::default() }];
-        log.encode(&mut active, &writes)?;
+        log.append_frames(&mut active, &writes)?;
         index.record(&writes, &log.locations);
-        active.append(&log.buffer)?;
     }
     active.file.sync_data().map_err(failed)?;
     active.synced = active.offset;
