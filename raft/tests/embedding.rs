@@ -80,6 +80,26 @@ async fn borrowed_metrics_do_not_block_with_paused_clock() {
 }
 
 #[tokio::test]
+async fn status_changes_skip_writes() {
+    let raft = start().await;
+    let write = async || {
+        let index = raft.propose("x").await.unwrap().id.index;
+        let mut metrics = raft.metrics();
+        metrics.wait_for(|metrics| metrics.applied_index >= index).await.unwrap();
+        metrics.changed().await.unwrap();
+    };
+    write().await;
+    let mut status = raft.status_changes();
+    status.mark_unchanged();
+    write().await;
+    assert!(!status.has_changed().unwrap());
+    let index = raft.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
+    assert_eq!(status.borrow().configuration_index, index);
+    raft.shutdown().await;
+    assert_eq!(status.borrow().role, Role::Follower);
+}
+
+#[tokio::test]
 async fn completed_transfer_is_visible_in_metrics() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], no_elections()).await;
     for _ in 0..20 {

@@ -143,7 +143,7 @@ impl Actor {
         self.core
             .next_wake()
             .min(apply_due)
-            .min(self.publisher.next_wake())
+            .min(self.publisher.next_wake(self.feed.is_busy()))
             .min(self.foreign_peers.next_wake())
             .min(self.backlog.next_wake())
             .min(latest)

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::{LeadershipWatch, Metrics};
 use super::observe::observers::{Observation, Observer};
 use super::observe::views::Views;
+use super::observe::watchers::Interest;
 use super::queues::{Command, NoReply};
 use super::reads::LeaseRead;
 use super::stats::Stats;
@@ -240,7 +241,14 @@ impl Raft {
     /// its clones get no updates meanwhile.
     #[must_use]
     pub fn metrics(&self) -> watch::Receiver<Arc<Metrics>> {
-        self.inner.views.metrics.watch()
+        self.inner.views.metrics.watch(Interest::Everything)
+    }
+
+    /// Like [`Raft::metrics`], but not woken by heartbeats or writes. It is updated when the role, term, leader, readiness or
+    /// configuration changes, and for a storage failure, quarantine, fence, conflict or restore. The other fields may be old.
+    #[must_use]
+    pub fn status_changes(&self) -> watch::Receiver<Arc<Metrics>> {
+        self.inner.views.metrics.watch(Interest::Status)
     }
 
     /// Returns the latest value of [`Raft::metrics`]. This is much cheaper than subscribing to read it once.

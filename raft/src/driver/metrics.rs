@@ -85,6 +85,19 @@ impl Metrics {
         Self { role: Role::Follower, leader: None, ready: false, peers: BTreeMap::new(), ..self.clone() }
     }
 
+    /// Returns the part that [`Raft::status_changes`](crate::Raft::status_changes) reports.
+    pub(super) fn status(&self) -> impl PartialEq {
+        let leadership = (self.role, self.term, &self.leader, self.ready);
+        let members = (
+            &self.configuration,
+            self.configuration.cluster(),
+            self.configuration_index,
+            self.configuration_committed,
+        );
+        let faults = (self.storage_failed, self.quarantined, &self.fence, self.conflict);
+        (leadership, members, faults, self.restored_index)
+    }
+
     /// Whether the log ends with an entry of the current term.
     #[must_use]
     pub fn has_current_term_entry(&self) -> bool {

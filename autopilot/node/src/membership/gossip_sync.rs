@@ -9,7 +9,7 @@ use super::Membership;
 
 /// Runs until the server stops.
 pub(crate) async fn run(membership: Arc<Membership>) {
-    let mut metrics = membership.cluster.raft.metrics();
+    let mut metrics = membership.cluster.raft.status_changes();
     let mut current = Configuration::default();
     loop {
         let changed = metrics.wait_for(|metrics| {

@@ -286,7 +286,7 @@ impl<S> Node<S> {
     /// Resolves once the storage or the state machine has failed. The server then stays inactive until it is restarted.
     /// Cancel safe.
     pub async fn storage_failed(&self) {
-        if self.raft().metrics().wait_for(|metrics| metrics.storage_failed).await.is_err() {
+        if self.raft().status_changes().wait_for(|metrics| metrics.storage_failed).await.is_err() {
             std::future::pending::<()>().await;
         }
     }

@@ -19,7 +19,7 @@ type Running = AbortOnDropHandle<Result<(), ApiError>>;
 
 /// Starts the task whenever this server becomes the leader, and again after a restore. Either aborts the earlier one.
 pub(crate) async fn supervise<S: Send + Sync + 'static>(node: Node<S>, task: LeaderTask<S>) {
-    let (mut metrics, mut running) = (node.raft().metrics(), None::<Running>);
+    let (mut metrics, mut running) = (node.raft().status_changes(), None::<Running>);
     loop {
         let current = Fence::of(&metrics.borrow());
         let lead = async {

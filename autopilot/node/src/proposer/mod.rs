@@ -67,13 +67,13 @@ impl Proposer {
     /// Returns the proposer, and the endpoints at which other servers forward and check commands.
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
         let replica = Arc::clone(&server.replica);
-        let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.metrics());
+        let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.status_changes());
         let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
             forward(leader.clone(), metrics.clone(), body, length)
         });
         server.spawn(task);
         let proposer = Arc::new(Self {
-            metrics: replica.raft.metrics(),
+            metrics: replica.raft.status_changes(),
             replica,
             appender: Appender::start(server, check),
             permits: Semaphore::new(SESSIONS_MAX),

@@ -124,7 +124,7 @@ pub(crate) async fn deliver(replica: Arc<Replica>, mut events: mpsc::Receiver<Ev
         let [id, by, text] = [replica.cluster.id.as_str(), &by, &text].map(|value| encode(value, ""));
         let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
         // A quarantined leader cannot store the event, so its successor must get it.
-        let mut metrics = replica.raft.metrics();
+        let mut metrics = replica.raft.status_changes();
         let handed_over = metrics.wait_for(|it| !it.quarantined || it.role != Role::Leader);
         drop(tokio::time::timeout(TRANSFER_TIMEOUT, handed_over).await);
         // Retry only transient errors. Any other error means that the leader runs an earlier version.

@@ -31,7 +31,7 @@ pub(crate) async fn run(
     pause: Duration,
 ) {
     let check_identity = async {
-        let mut metrics = replica.raft.metrics();
+        let mut metrics = replica.raft.status_changes();
         loop {
             identity.cluster = cluster_of(&replica.raft);
             let (copy, data_dir) = (identity.clone(), replica.config.data_dir.clone());

@@ -225,6 +225,6 @@ impl Server {
 /// Cancels `halted` once storage has failed or Raft has stopped.
 async fn halt_on_failure(replica: Arc<Replica>) {
     // An error means that Raft has stopped.
-    let _ = replica.raft.metrics().wait_for(|metrics| metrics.storage_failed).await;
+    let _ = replica.raft.status_changes().wait_for(|metrics| metrics.storage_failed).await;
     replica.halted.cancel();
 }

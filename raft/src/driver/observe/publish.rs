@@ -34,6 +34,7 @@ impl Actor {
 
     pub(in crate::driver) fn publish(&mut self) {
         self.log_integrity();
+        self.publisher.mark_behind();
         let now = self.now();
         if self.publisher.is_due(now) {
             self.publisher.publish(now, &self.core, self.current_metrics());

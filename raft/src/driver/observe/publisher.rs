@@ -12,6 +12,8 @@ use crate::telemetry;
 
 /// The interval at which subscribers get new metrics if nothing notable has changed.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
+/// The same while nothing happens at all.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
 const POLLED_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -24,12 +26,22 @@ pub(in crate::driver) struct Publisher {
     /// When the metrics that callers poll are next refreshed.
     polled_due: Time,
     changed: bool,
+    /// Whether the actor has run since the last update for subscribers.
+    is_behind: bool,
 }
 
 impl Publisher {
     pub(in crate::driver) fn new(metrics: MetricsPublisher, leadership: LeadershipPublisher) -> Self {
         let log_age = LogAge::default();
-        Self { metrics, leadership, log_age, due: Time::ZERO, polled_due: Time::ZERO, changed: false }
+        Self {
+            metrics,
+            leadership,
+            log_age,
+            due: Time::ZERO,
+            polled_due: Time::ZERO,
+            changed: false,
+            is_behind: true,
+        }
     }
 
     /// Makes an update due at once. Subscribers see it before any call on the handle returns.
@@ -37,8 +49,13 @@ impl Publisher {
         self.changed = true;
     }
 
-    pub(in crate::driver) const fn next_wake(&self) -> Time {
-        self.due
+    pub(in crate::driver) const fn mark_behind(&mut self) {
+        self.is_behind = true;
+    }
+
+    /// The state machine does not wake the actor when it is done, so its progress is polled while it `is_applying`.
+    pub(in crate::driver) fn next_wake(&self, is_applying: bool) -> Time {
+        if self.is_behind || is_applying { self.due } else { self.due + IDLE_INTERVAL }
     }
 
     pub(in crate::driver) fn is_due(&self, now: Time) -> bool {
@@ -60,6 +77,7 @@ impl Publisher {
         self.record_telemetry(now, core);
         self.metrics.publish(metrics, changed);
         self.due = now + METRICS_INTERVAL;
+        self.is_behind = false;
     }
 
     pub(in crate::driver) fn publish_stopped(&self, last: &Metrics) {

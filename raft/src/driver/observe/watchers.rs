@@ -44,7 +44,9 @@ struct State {
     version: u64,
     /// The latest version that subscribers must see before a call on the `Raft` handle returns.
     required_version: u64,
-    /// Channels that have the latest version.
+    /// Whether the status has changed since the last update.
+    has_new_status: bool,
+    /// Channels that need no update.
     current: Vec<Channel>,
     /// Channels that need an update.
     stale: VecDeque<Channel>,
@@ -57,7 +59,16 @@ struct State {
     stopped: bool,
 }
 
+/// The updates that a subscriber gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::driver) enum Interest {
+    Everything,
+    /// Only those that change [`Metrics::status`].
+    Status,
+}
+
 struct Channel {
+    interest: Interest,
     sender: watch::Sender<Arc<Metrics>>,
     visible_version: u64,
 }
@@ -88,6 +99,11 @@ enum Work {
 }
 
 impl State {
+    fn replace(&mut self, metrics: Metrics) {
+        self.has_new_status |= metrics.status() != self.newest.status();
+        self.newest = Arc::new(metrics);
+    }
+
     /// Whether a required update is outstanding on a channel that is not blocked.
     fn has_required_update(&self) -> bool {
         let all_blocked =
@@ -209,7 +225,7 @@ impl MetricsSubscribers {
     }
 
     /// Creates a channel that no other subscriber can block.
-    pub(in crate::driver) fn watch(&self) -> watch::Receiver<Arc<Metrics>> {
+    pub(in crate::driver) fn watch(&self, interest: Interest) -> watch::Receiver<Arc<Metrics>> {
         let mut state = self.0.lock();
         let (sender, mut receiver) = watch::channel(Arc::clone(&state.newest));
         // The current value counts as a change.
@@ -219,7 +235,7 @@ impl MetricsSubscribers {
                 state.current.retain(Channel::is_watched);
             }
             let visible_version = state.version;
-            state.current.push(Channel { sender, visible_version });
+            state.current.push(Channel { interest, sender, visible_version });
         }
         receiver
     }
@@ -245,6 +261,7 @@ impl MetricsPublisher {
             newest: Arc::new(metrics),
             version: 0,
             required_version: 0,
+            has_new_status: false,
             current: Vec::new(),
             stale: VecDeque::new(),
             writing: Vec::new(),
@@ -263,12 +280,12 @@ impl MetricsPublisher {
 
     /// Never waits for an application. If `is_required`, the update is visible before any call returns.
     pub(in crate::driver) fn publish(&self, metrics: Metrics, is_required: bool) {
-        self.update(is_required, |state| state.newest = Arc::new(metrics));
+        self.update(is_required, |state| state.replace(metrics));
     }
 
     /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns.
     pub(in crate::driver) fn replace_without_notifying(&self, metrics: Metrics) {
-        self.subscribers.0.lock().newest = Arc::new(metrics);
+        self.subscribers.0.lock().replace(metrics);
     }
 
     fn update(&self, is_required: bool, change: impl FnOnce(&mut State)) {
@@ -279,9 +296,11 @@ impl MetricsPublisher {
         if is_required || self.synchronous {
             state.required_version = state.version;
         }
-        let mut current = std::mem::take(&mut state.current);
-        state.stale.extend(current.drain(..).filter(Channel::is_watched));
-        state.current = current;
+        let State { current, stale, has_new_status, stopped, .. } = &mut *state;
+        let is_for_all = std::mem::take(has_new_status) || *stopped;
+        let outdated =
+            current.extract_if(.., |channel| is_for_all || channel.interest == Interest::Everything);
+        stale.extend(outdated.filter(Channel::is_watched));
         if !state.stale.is_empty() {
             shared.wake_thread(&mut state);
         }
