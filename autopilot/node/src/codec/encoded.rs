@@ -17,7 +17,7 @@ use super::unchecked::{self, encode_error};
 
 const WINDOW_BYTES: usize = 64 << 10;
 /// A file must leave this many times its size free, for the snapshot that it becomes and for the log.
-const FREE_FACTOR: u64 = 3;
+const FREE_FACTOR: u64 = 2;
 
 /// What the copies of one value share.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl<'a> From<&'a [u8]> for Encoded<'a> {
 impl Encoded<'_> {
     /// Creates an empty value that may use a file in `directory`.
     pub(crate) fn in_directory(directory: &Path) -> Self {
-        Self::with_limits(directory, 2 << 20, 512 << 20)
+        Self::with_limits(directory, 2 << 20, 256 << 20)
     }
 
     pub(super) fn with_limits(directory: &Path, memory_bytes: usize, free_bytes_min: u64) -> Self {
