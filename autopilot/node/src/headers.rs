@@ -12,3 +12,5 @@ pub(crate) const INTERNAL: &str = "x-autopilot-own";
 pub(crate) const HOPS: &str = "x-autopilot-hops";
 /// The percent-encoded id of the server that received a request from its client.
 pub(crate) const VIA: &str = "x-autopilot-via";
+/// The IP address of that client.
+pub(crate) const CLIENT: &str = "x-autopilot-client";

@@ -1,12 +1,13 @@
 //! Clients that hold their whole share of the memory budget.
 
+use std::time::Duration;
+
 use autopilot_node::testing::support::wait_until;
-use autopilot_operator::http::NOT_APPLIED;
 use axum::http::StatusCode;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::fixtures::{Cluster, HEALTH, call, get, request, send, write};
+use super::fixtures::{Cluster, get, request, send, write};
 use crate::Agent;
 use crate::kv::limits::VALUE_BYTES_MAX;
 
@@ -19,38 +20,43 @@ async fn reserved_for_requests(agent: &Agent) -> usize {
     value.expect("the metric").parse().expect("a number")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_uploads_delay_only_large_requests() {
-    const UPLOADS: usize = 13;
-    let cluster = Cluster::start(1).await;
-    let (agent, value) = (&cluster[0], vec![b'v'; VALUE_BYTES_MAX]);
-    call(agent, "PUT", "/v1/kv/large", value.clone()).await.assert_status(StatusCode::OK);
+/// Sends all but the last byte of as many values as one address has room for.
+async fn stall_uploads(agent: &Agent) -> Vec<TcpStream> {
+    const UPLOADS: usize = 43;
+    let head = format!("PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nContent-Length: {VALUE_BYTES_MAX}\r\n\r\n");
+    let start = head + &"v".repeat(VALUE_BYTES_MAX - 1);
     let mut stalled = Vec::new();
     for _ in 0..UPLOADS {
         let mut stream = TcpStream::connect(agent.addresses().http).await.expect("the server listens");
-        let head =
-            format!("PUT /v1/kv/stalled HTTP/1.1\r\nHost: a\r\nContent-Length: {VALUE_BYTES_MAX}\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.expect("the connection is open");
+        stream.write_all(start.as_bytes()).await.expect("the connection is open");
         stalled.push(stream);
     }
-    wait_until("the reservations", async || {
-        reserved_for_requests(agent).await == UPLOADS * 3 * VALUE_BYTES_MAX
-    })
-    .await;
+    wait_until("the reservations", async || reserved_for_requests(agent).await == UPLOADS * VALUE_BYTES_MAX)
+        .await;
+    stalled
+}
 
-    let read_large = || send(request(agent, "GET", "/v1/kv/large"), "");
-    let (written, read, (), health) = tokio::join!(
-        send(request(agent, "PUT", "/v1/kv/refused"), value),
-        read_large(),
-        write(agent, "small"),
-        get(agent, HEALTH),
-    );
-    assert!(written.headers.contains_key(NOT_APPLIED), "{}", written.text());
-    assert_eq!(read.status, StatusCode::TOO_MANY_REQUESTS);
-    assert!(health.json()["Servers"].is_array());
-    get(agent, "/v1/kv/refused").await.assert_status(StatusCode::NOT_FOUND);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_uploads_continue_if_nothing_waits() {
+    let cluster = Cluster::start(1).await;
+    let stalled = stall_uploads(&cluster[0]).await;
+    write(&cluster[0], "small").await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for mut stream in stalled.into_iter().take(2) {
+        let mut status = [0; 12];
+        stream.write_all(b"v").await.expect("the connection is open");
+        stream.read_exact(&mut status).await.expect("a response");
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
+    wait_until("the end of the reservations", async || reserved_for_requests(&cluster[0]).await == 0).await;
+}
 
-    drop(stalled);
-    wait_until("the end of the reservations", async || reserved_for_requests(agent).await == 0).await;
-    read_large().await.assert_status(StatusCode::OK);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_uploads_yield_to_waiting_requests() {
+    let cluster = Cluster::start(1).await;
+    let agent = &cluster[0];
+    let _stalled = stall_uploads(agent).await;
+    let written = send(request(agent, "PUT", "/v1/kv/large"), vec![b'v'; VALUE_BYTES_MAX]).await;
+    written.assert_status(StatusCode::OK);
+    get(agent, "/v1/kv/slow").await.assert_status(StatusCode::NOT_FOUND);
 }

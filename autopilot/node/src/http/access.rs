@@ -9,7 +9,7 @@ use std::time::Instant;
 use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply};
 use axum::http::{HeaderMap, StatusCode};
 
-use crate::headers::{CLUSTER, HOPS, SERVER_TOKEN};
+use crate::headers::{CLIENT, CLUSTER, HOPS, SERVER_TOKEN};
 use crate::security::Security;
 use crate::security::caller::{Caller, Remote, is_server_token};
 use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
@@ -22,6 +22,11 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     // Verify the claim to be internal now: once forwarded, a client's claim would look like this server's.
     let mut caller = Caller::read(call);
     caller.is_internal &= caller.is_server(security);
+    if let Some(client) = call.header(CLIENT).and_then(|text| text.parse().ok())
+        && (caller.is_server(security) || !security.tokens().is_enabled())
+    {
+        caller.address = Some(client);
+    }
     call.extensions.insert(caller.clone());
     let tokens = security.tokens();
     (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());

@@ -38,11 +38,13 @@ impl NodeGateway {
         let memory = Arc::clone(&self.membership.replica.memory);
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
         let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
-        router.fallback(async move |mut request: Request| {
+        router.fallback(async move |request: Request| {
             let mut call = Call::of_head(&request)?;
             admit(&security, &mut call, Permission::Resources(path_access))?;
-            let _call = admission::read_for_route(&memory, call, &mut request).await?;
-            http::run_on(&runtime, async move { app_routes.call(request).await.into_response() }).await
+            let serve = |request: Request| {
+                http::run_on(&runtime, async move { app_routes.call(request).await.into_response() })
+            };
+            admission::route(memory, call, request, serve).await
         })
     }
 
@@ -104,10 +106,10 @@ impl Gateway for NodeGateway {
                 false => reply.await,
             }
         };
-        // The response to a write is always sent, whatever the budget.
+        let memory = &self.membership.replica.memory;
         let reply = match call.method {
-            Method::GET => admission::read(&self.membership.replica.memory, Arc::clone(&call), respond).await,
-            _ => respond(Arc::clone(&call)).await,
+            Method::GET => admission::read(memory, Arc::clone(&call), respond).await,
+            _ => admission::write(memory, Arc::clone(&call), respond).await,
         };
         match reply {
             // A forwarding server retries on the plain "no leader" message, so only the server that the client called
@@ -120,14 +122,18 @@ impl Gateway for NodeGateway {
         }
     }
 
-    async fn reserve(&self, call: Call, endpoint: &Endpoint, bytes: usize) -> Result<Call, ApiError> {
+    async fn reserve(&self, mut call: Call, endpoint: &Endpoint, bytes: usize) -> Result<Call, ApiError> {
         // A caller without a token must not hold the budget. The body may name the resources, so they are checked later.
         let permission = match endpoint.permission {
             Permission::Resources(_) => Permission::View,
             other => other,
         };
-        admit(&self.security, &mut call.clone(), permission)?;
+        admit(&self.security, &mut call, permission)?;
         admission::reserve(&self.membership.replica.memory, call, bytes).await
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.membership.replica.memory.is_contended()
     }
 }
 

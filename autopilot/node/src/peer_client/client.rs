@@ -25,6 +25,8 @@ use crate::work;
 /// The idle timeout of a pooled connection. It is shorter than the peer's, because the peer could otherwise close a
 /// connection just as the next request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A relayed response that its client does not read holds several buffers of this size.
+const BUFFER_BYTES: usize = 32 << 10;
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
 /// The timeout and interval of the liveness probes that run during a slow request.
@@ -43,6 +45,7 @@ impl PeerClient {
     /// Creates a client on the current runtime.
     pub(crate) fn new(security: Arc<Security>, partition: Arc<Partition>) -> Self {
         let client = Client::builder(TokioExecutor::new())
+            .http1_max_buf_size(BUFFER_BYTES)
             .pool_max_idle_per_host(16)
             .pool_idle_timeout(IDLE_TIMEOUT)
             .build(Connector::new(security.certificates.clone()));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, params};
 use axum::body::Body;
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header, request};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -19,7 +19,7 @@ use raft::{ClusterId, Raft, Role};
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
 use crate::gossip::{ClusterMismatch, Liveness, MemberView, Members};
-use crate::headers::{CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
+use crate::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
 use crate::security::caller::Caller;
 use crate::work;
@@ -44,7 +44,8 @@ const LONG_PATHS: [&str; 2] = ["/v1/snapshot", "/v1/operator/raft/verify"];
 const BUFFERED_BYTES: usize = 64 << 10;
 
 /// The response headers that are forwarded, spelled as in the handlers.
-const FORWARDED_HEADERS: [&str; 8] = [
+const FORWARDED_HEADERS: [&str; 9] = [
+    "retry-after",
     "x-consul-index",
     "x-consul-knownleader",
     "x-consul-lastcontact",
@@ -238,7 +239,7 @@ impl LeaderClient {
         if !call.is_read() || !call.wait().is_ok_and(|wait| !wait.is_zero()) {
             return response.await;
         }
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.raft.status_changes();
         let deposed = async { drop(metrics.wait_for(|current| current.role != Role::Leader).await) };
         tokio::select! {
             biased;
@@ -252,7 +253,7 @@ impl LeaderClient {
         let follows = |current: &Arc<raft::Metrics>| {
             current.leader.as_ref().map(|it| it.id.as_str()) == peer.id.as_deref()
         };
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.raft.status_changes();
         while metrics.wait_for(|current| !follows(current)).await.is_ok()
             && tokio::time::timeout(ABANDON_AFTER, metrics.wait_for(follows)).await.is_ok()
         {}
@@ -260,7 +261,7 @@ impl LeaderClient {
 
     /// Resolves a moment after another server has taken over as leader from `peer`, which may be frozen or partitioned.
     async fn superseded(&self, peer: &Peer) {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.raft.status_changes();
         let term = metrics.borrow().term;
         let is_other = |leader: &raft::core::Peer| Some(leader.id.as_str()) != peer.id.as_deref();
         if metrics
@@ -319,11 +320,7 @@ impl LeaderClient {
         let request = request.header(HOPS, hops(call) + 1).header(VIA, via);
         let caller = call.extensions.get::<Caller>();
         let is_internal = caller.is_some_and(|caller| caller.is_internal);
-        let request = if is_internal { request.header(INTERNAL, 1) } else { request };
-        let request = match caller.and_then(|caller| caller.token.as_ref()) {
-            Some(token) => request.header(TOKEN, token.reveal()),
-            None => request,
-        };
+        let request = with_caller(request, caller.unwrap_or(&Caller::default()));
         // A server without a cluster must not pass on a request from one cluster to another.
         let cluster = cluster_of(&self.raft).or_else(|| call.header(CLUSTER).and_then(ClusterId::parse));
         let request = with_cluster_header(request, cluster).body(body).map_err(|error| {
@@ -372,6 +369,19 @@ impl LeaderClient {
             None => reply,
         })
     }
+}
+
+fn with_caller(mut request: request::Builder, caller: &Caller) -> request::Builder {
+    if caller.is_internal {
+        request = request.header(INTERNAL, 1);
+    }
+    if let Some(token) = &caller.token {
+        request = request.header(TOKEN, token.reveal());
+    }
+    if let Some(address) = caller.address {
+        request = request.header(CLIENT, address.to_string());
+    }
+    request
 }
 
 /// Explains the response of a leader that lacks a route which this server has. All releases word it alike.

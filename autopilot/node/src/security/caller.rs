@@ -23,6 +23,8 @@ pub(crate) struct Caller {
     /// Whether the sender claims to be a server acting on its own behalf, rather than forwarding a client's request.
     /// The claim is verified during authorization.
     pub(crate) is_internal: bool,
+    /// The client's address, also if a server has forwarded its request.
+    pub(crate) address: Option<IpAddr>,
     has_server_certificate: bool,
     server_token: Option<Secret>,
 }
@@ -47,6 +49,7 @@ impl Caller {
         Self {
             token: token.filter(is_present).map(Secret::new),
             is_internal: text(INTERNAL).is_some(),
+            address: remote.map(|remote| remote.from),
             has_server_certificate: remote.is_some_and(|remote| remote.server),
             server_token: text(SERVER_TOKEN).map(Secret::new),
         }

@@ -13,12 +13,15 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::ApiError;
 use super::params::{self, Params};
 
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long each [`SMALL_BYTES`] of it may take while others wait for its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much of a refused body is read and discarded, so that the client sees the response and not a broken pipe.
 pub const DRAIN_BYTES_MAX: usize = 16 << 20;
 /// A body of up to this size counts as part of its connection's memory.
@@ -85,47 +88,47 @@ impl Call {
         })
     }
 
-    pub(super) async fn read<F: Future<Output = Result<Self, ApiError>>>(
-        request: Request,
-        limit: usize,
-        reserve: impl FnOnce(Self, usize) -> F,
-    ) -> Result<Self, ApiError> {
-        let (call, body) = Self::split_request(request)?;
-        call.read_body(body, limit, reserve).await
-    }
-
-    /// Reads a body of at most `limit` bytes into this call. Before it holds more than [`SMALL_BYTES`], it passes the call
+    /// Reads a body of at most `limit` bytes into this call. Once it holds more than [`SMALL_BYTES`], it passes the call
     /// to `reserve`, with the declared length or else the limit.
     ///
     /// # Errors
-    /// The body is too large, malformed or not complete within 30 s, or `reserve` fails.
+    /// The body is too large, malformed or not complete within 30 s, it stalls for 2 s while `is_short_of_memory`, or
+    /// `reserve` fails.
     pub async fn read_body<F: Future<Output = Result<Self, ApiError>>>(
         mut self,
         mut body: Body,
         limit: usize,
         reserve: impl FnOnce(Self, usize) -> F,
+        is_short_of_memory: impl Fn() -> bool,
     ) -> Result<Self, ApiError> {
+        if body.is_end_stream() {
+            return Ok(self);
+        }
         let declared = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
         let read = async {
             let length = declared.unwrap_or(limit);
             if length > limit {
                 return Err(ApiError::TooLarge { limit });
             }
+            let mut deadline = Instant::now() + BODY_TIMEOUT;
             let mut bytes = BytesMut::new();
-            let is_complete =
-                declared.is_none() && read_up_to(&mut body, &mut bytes, SMALL_BYTES.min(limit)).await?;
-            if !is_complete && length > SMALL_BYTES {
+            let mut progress = read_more(&mut body, &mut bytes, deadline, limit).await?;
+            if progress == Progress::Partial {
+                let started = Instant::now();
                 self = reserve(self, length).await?;
+                deadline += started.elapsed();
+                bytes.reserve(declared.unwrap_or(0).min(DRAIN_BYTES_MAX).saturating_sub(bytes.len()));
             }
-            bytes.reserve(declared.unwrap_or(0).min(DRAIN_BYTES_MAX));
-            if is_complete || read_up_to(&mut body, &mut bytes, limit).await? {
-                Ok(Self { body: bytes.freeze(), ..self })
-            } else {
-                Err(ApiError::TooLarge { limit })
+            while progress != Progress::Complete {
+                if Instant::now() >= deadline || (progress == Progress::Stalled && is_short_of_memory()) {
+                    return Err(ApiError::Timeout);
+                }
+                progress = read_more(&mut body, &mut bytes, Instant::now() + STALL_TIMEOUT, limit).await?;
             }
+            Ok(Self { body: bytes.freeze(), ..self })
         };
-        let result = tokio::time::timeout(BODY_TIMEOUT, read).await.map_err(|_| ApiError::Timeout)?;
-        if result.is_err() {
+        let result = read.await;
+        if result.as_ref().is_err_and(|error| *error != ApiError::Timeout) {
             let _ =
                 tokio::time::timeout(BODY_TIMEOUT, drain(body, limit.saturating_add(DRAIN_BYTES_MAX))).await;
         }
@@ -137,7 +140,7 @@ impl Call {
         Ok(Self { upload: Some(Arc::new(Mutex::new(Some(body)))), ..call })
     }
 
-    fn split_request(request: Request) -> Result<(Self, Body), ApiError> {
+    pub(super) fn split_request(request: Request) -> Result<(Self, Body), ApiError> {
         let (parts, body) = request.into_parts();
         reject_cross_origin_write(&parts.method, &parts.headers)?;
         let call = Self::new(parts.method, parts.uri.path(), parts.uri.query().unwrap_or_default())?;
@@ -236,16 +239,32 @@ impl Call {
     }
 }
 
-/// Returns whether the body has ended within `limit`.
-async fn read_up_to(body: &mut Body, bytes: &mut BytesMut, limit: usize) -> Result<bool, ApiError> {
-    while bytes.len() <= limit
-        && let Some(frame) = body.frame().await
-    {
+#[derive(PartialEq)]
+enum Progress {
+    Complete,
+    Partial,
+    Stalled,
+}
+
+/// Reads just over [`SMALL_BYTES`], or the rest of the body.
+async fn read_more(
+    body: &mut Body,
+    bytes: &mut BytesMut,
+    deadline: Instant,
+    limit: usize,
+) -> Result<Progress, ApiError> {
+    let target = bytes.len() + SMALL_BYTES;
+    while bytes.len() <= target {
+        let Ok(frame) = timeout_at(deadline, body.frame()).await else { return Ok(Progress::Stalled) };
+        let Some(frame) = frame else { return Ok(Progress::Complete) };
         let frame =
             frame.map_err(|error| ApiError::BadRequest(format!("cannot read the request body: {error}")))?;
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if bytes.len() > limit {
+            return Err(ApiError::TooLarge { limit });
+        }
     }
-    Ok(bytes.len() <= limit)
+    Ok(Progress::Partial)
 }
 
 /// Discards a body, unless it is longer than `limit`.
@@ -293,7 +312,8 @@ mod tests {
     use super::*;
 
     async fn read(request: Request, limit: usize) -> Result<Call, ApiError> {
-        Call::read(request, limit, async |call, _| Ok(call)).await
+        let (call, body) = Call::split_request(request)?;
+        call.read_body(body, limit, async |call, _| Ok(call), || false).await
     }
 
     #[tokio::test]
@@ -308,11 +328,12 @@ mod tests {
         ] {
             let body = Body::from(vec![7; size]);
             let body = if is_declared { body } else { Body::from_stream(body.into_data_stream()) };
-            let request = request("PUT", "/").body(body).expect("valid");
-            let call = Call::read(request, LIMIT, async |mut call: Call, bytes| {
+            let reserve = async |mut call: Call, bytes| {
                 call.extensions.insert(bytes);
                 Ok(call)
-            });
+            };
+            let call =
+                Call::new(Method::PUT, "/", "").expect("valid").read_body(body, LIMIT, reserve, || false);
             let call = call.await.expect("within the limit");
             assert_eq!((call.body.len(), call.extensions.get().copied()), (size, reserved));
         }

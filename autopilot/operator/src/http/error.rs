@@ -122,7 +122,7 @@ impl fmt::Display for ApiError {
                 write!(f, "Request body too large, max size: {limit} bytes; send less")
             }
             Self::NotImplemented(text) => f.write_str(text),
-            Self::Timeout => f.write_str("the request body did not arrive in time"),
+            Self::Timeout => f.write_str("the request body did not arrive in time; nothing was changed"),
             Self::NoLeader => f.write_str("No cluster leader"),
         }
     }

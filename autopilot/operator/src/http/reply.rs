@@ -131,7 +131,7 @@ impl Reply {
     /// Returns how much memory the response holds until the client has read it.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.body.len().max(if self.is_streamed() { STREAM_BUFFER_KIB << 10 } else { 0 })
+        self.body.len() + if self.is_streamed() { STREAM_BUFFER_KIB << 10 } else { 0 }
     }
 
     /// Returns whether more follows [`Reply::body`].
@@ -192,7 +192,8 @@ impl IntoResponse for ApiError {
         let reply = Reply::text(self.status(), self.to_string());
         match self {
             Self::OutcomeUnknown(_) => reply.with_header(OUTCOME, "unknown"),
-            _ if self.may_be_retried() => reply.with_header(NOT_APPLIED, 1),
+            _ if self.may_be_retried() => reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1),
+            Self::Busy(_) => reply.with_header("retry-after", 1),
             _ => reply,
         }
         .into_response()

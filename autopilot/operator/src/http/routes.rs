@@ -116,7 +116,9 @@ impl Endpoint {
     async fn respond(&self, request: Request, gateway: &dyn Gateway) -> Result<Reply, ApiError> {
         let call = match self.body_limit {
             Some(limit) => {
-                Call::read(request, limit, |call, bytes| gateway.reserve(call, self, bytes)).await?
+                let (call, body) = Call::split_request(request)?;
+                let reserve = |call, bytes| gateway.reserve(call, self, bytes);
+                call.read_body(body, limit, reserve, || gateway.is_short_of_memory()).await?
             }
             None => Call::read_without_body(request)?,
         };
@@ -211,6 +213,11 @@ pub trait Gateway: Send + Sync + 'static {
     async fn reserve(&self, call: Call, endpoint: &Endpoint, bytes: usize) -> Result<Call, ApiError> {
         let _ = (endpoint, bytes);
         Ok(call)
+    }
+
+    /// Returns whether requests wait in [`Gateway::reserve`]. A body that stalls then loses its reservation early.
+    fn is_short_of_memory(&self) -> bool {
+        false
     }
 }
 

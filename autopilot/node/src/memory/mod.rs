@@ -1,0 +1,222 @@
+//! Divides the memory that a server holds beside its state.
+//!
+//! | sixteenths | for |
+//! |---|---|
+//! | 8 | the large requests and responses of clients |
+//! | 2 | the commands that are made from those requests |
+//! | 1 | the large requests and responses of operators |
+//! | 1 | the log cache, which also takes up to 3 that clients do not use |
+//! | 4 | entries from the leader, and their copy for the disk |
+
+mod pool;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use raft::Raft;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use pool::{Permit, Pool};
+
+/// How long a request waits for memory.
+const WAIT: Duration = Duration::from_secs(5);
+/// How often the cache follows the clients' use, while that keeps it small.
+const RESIZE_INTERVAL: Duration = Duration::from_millis(50);
+const CACHE_PARTS: usize = 4;
+
+/// Who asks for memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Account {
+    Client(IpAddr),
+    Operator,
+}
+
+/// What the memory is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Holder {
+    Request,
+    /// The copy that a handler makes of a body that has arrived. No slow client holds one.
+    Proposal,
+    Response,
+}
+
+/// Memory that is freed when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    _permit: Permit,
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct MemoryBudget {
+    /// A sixteenth of the budget.
+    part: usize,
+    clients: Arc<Pool>,
+    proposals: Arc<Pool>,
+    operators: Arc<Pool>,
+    /// The bytes of each [`Holder`].
+    totals: [Arc<AtomicUsize>; 3],
+    cache_must_shrink: Notify,
+}
+
+impl MemoryBudget {
+    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+        let part = bytes / 16;
+        Arc::new(Self {
+            part,
+            clients: Pool::new(8 * part),
+            proposals: Pool::new(2 * part),
+            operators: Pool::new(part),
+            totals: Default::default(),
+            cache_must_shrink: Notify::new(),
+        })
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        16 * self.part
+    }
+
+    /// Waits briefly for room.
+    pub(crate) async fn reserve(
+        &self,
+        account: Account,
+        holder: Holder,
+        bytes: usize,
+    ) -> Option<Reservation> {
+        let (pool, client) = self.pool(account, holder);
+        Some(self.record(timeout(WAIT, pool.acquire(client, bytes)).await.ok()?, holder, bytes))
+    }
+
+    /// Counts a response that must be sent whatever the budget, such as that to a write.
+    pub(crate) fn charge(&self, account: Account, bytes: usize) -> Reservation {
+        let (pool, client) = self.pool(account, Holder::Response);
+        self.record(pool.take(client, bytes), Holder::Response, bytes)
+    }
+
+    /// Waits briefly until the account has read enough of what it was [charged](Self::charge) for.
+    pub(crate) async fn may_be_charged(&self, account: Account) -> bool {
+        let (pool, client) = self.pool(account, Holder::Response);
+        let has_room = || !pool.is_overdrawn_by(client);
+        has_room() || timeout(WAIT, pool.wait_until(has_room)).await.is_ok()
+    }
+
+    /// Whether anything waits for the memory that bodies hold.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.clients.has_waiters() || self.operators.has_waiters()
+    }
+
+    const fn pool(&self, account: Account, holder: Holder) -> (&Arc<Pool>, Option<IpAddr>) {
+        match (account, holder) {
+            (_, Holder::Proposal) => (&self.proposals, None),
+            (Account::Client(address), _) => (&self.clients, Some(address)),
+            (Account::Operator, _) => (&self.operators, None),
+        }
+    }
+
+    fn record(&self, permit: Permit, holder: Holder, bytes: usize) -> Reservation {
+        let total = Arc::clone(&self.totals[holder as usize]);
+        total.fetch_add(bytes, Relaxed);
+        if self.cache_limit() < CACHE_PARTS * self.part {
+            self.cache_must_shrink.notify_one();
+        }
+        Reservation { _permit: permit, bytes, total }
+    }
+
+    fn cache_limit(&self) -> usize {
+        (self.part + self.clients.free()).min(CACHE_PARTS * self.part)
+    }
+
+    /// Runs until the server stops.
+    pub(crate) async fn resize_cache(self: Arc<Self>, raft: Raft) {
+        loop {
+            let limit = self.cache_limit();
+            raft.set_log_cache_bytes(limit).await;
+            if limit < CACHE_PARTS * self.part {
+                tokio::time::sleep(RESIZE_INTERVAL).await;
+            } else {
+                self.cache_must_shrink.notified().await;
+            }
+        }
+    }
+
+    #[allow(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
+    pub(crate) fn report_metrics(&self, log_bytes: usize) {
+        const BUDGET: &str = "autopilot_memory_budget_bytes";
+        const HELD: &str = "autopilot_memory_bytes";
+        metrics::describe_gauge!(BUDGET, "the limit on this server's memory beside its state");
+        metrics::gauge!(BUDGET).set(self.bytes() as f64);
+        metrics::describe_gauge!(HELD, "the part of the memory budget that is in use, by holder");
+        let [requests, proposals, responses] = self.totals.each_ref().map(|total| total.load(Relaxed));
+        let holders =
+            [("log", log_bytes), ("requests", requests), ("proposals", proposals), ("responses", responses)];
+        for (holder, bytes) in holders {
+            metrics::gauge!(HELD, "holder" => holder).set(bytes as f64);
+        }
+    }
+}
+
+/// Fits the limits that still have their defaults to a budget of `bytes`.
+pub(crate) fn fit_raft(mut config: raft::Config, bytes: usize) -> raft::Config {
+    let defaults = raft::Config::default();
+    if config.inflight_bytes_max == defaults.inflight_bytes_max {
+        config.inflight_bytes_max = bytes / 8;
+    }
+    // More than clients can have in progress. It bounds the commands of those that have given up.
+    if config.uncommitted_bytes_max == defaults.uncommitted_bytes_max {
+        config.uncommitted_bytes_max = bytes / 4;
+    }
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn client(number: u8) -> Account {
+        Account::Client([10, 0, 0, number].into())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cache_yields_first_and_no_account_starves_the_others() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let first = budget.reserve(client(1), Holder::Response, 5 * MIB).await.expect("its share");
+        assert_eq!(budget.cache_limit(), 4 * MIB);
+
+        let _second = budget.reserve(client(2), Holder::Response, 3 * MIB).await.expect("the rest");
+        assert_eq!(budget.cache_limit(), MIB);
+        assert!(budget.reserve(client(3), Holder::Request, 1).await.is_none());
+        assert!(budget.reserve(client(1), Holder::Proposal, MIB).await.is_some());
+        assert!(budget.reserve(Account::Operator, Holder::Request, MIB).await.is_some());
+
+        let (third, ()) =
+            tokio::join!(biased; budget.reserve(client(3), Holder::Request, MIB), async { drop(first) });
+        assert!(third.is_some());
+        assert_eq!(budget.totals.each_ref().map(|total| total.load(Relaxed)), [MIB, 0, 3 * MIB]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_above_the_budget_runs_alone() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let _body = budget.reserve(client(1), Holder::Request, 48 * MIB).await.expect("an unused budget");
+        let _command = budget.reserve(client(1), Holder::Proposal, 48 * MIB).await.expect("no other command");
+        assert!(budget.reserve(client(2), Holder::Proposal, 1).await.is_none());
+    }
+
+    #[test]
+    fn limits_that_were_set_still_hold() {
+        let config = fit_raft(raft::Config { inflight_bytes_max: 100, ..raft::Config::default() }, 16 * MIB);
+        assert_eq!((config.inflight_bytes_max, config.uncommitted_bytes_max), (100, 4 * MIB));
+    }
+}
