@@ -24,11 +24,12 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         ratio = median(rates[state]) / median(rates[BASELINE])
         longest = f"{number(max(it['max_ms'] for it in results[:rounds]))} ms"
         scans = [f"{number(it['max_ms'])} ms in {it['seconds']:.0f} s" for it in results[rounds:]]
-        rows.append([name, spread(rates[state]), f"{ratio:.2f}", longest, *(scans or [MISSING] * len(SCANS))])
+        peak = f"{number(results[0]['peak_mb'])} MB"
+        rows.append([name, spread(rates[state]), f"{ratio:.2f}", longest, *(scans or [MISSING] * len(SCANS)), peak])
     caption = (
         f"64 clients append to random 3 kB values on three nodes that hold {MEGABYTES:,} MB: {method(rounds, seconds)}. "
         "They then continue through one digest on all servers and one backup from the leader. The ratio is that of "
         "the medians, to the first row."
     )
-    header = ["database", "writes per second", "ratio", "longest write", "during a digest", "during a backup"]
+    header = ["database", "writes per second", "ratio", "longest write", "during a digest", "during a backup", "peak memory"]
     return section("1 GB in a database", caption, header, rows)

@@ -16,7 +16,8 @@ def row(programs: Programs, state: str, rounds: int, seconds: float) -> list[str
     results = service.phases(programs, state, MEGABYTES, ["idle", "snapshot+digest"] * rounds, seconds)
     quiet, scanned = results[::2], results[1::2]
     longest = [f"{number(median(it['max_ms'] for it in series))} ms" for series in (quiet, scanned)]
-    return [f"{MEGABYTES} MB {STATES[state]}", spread([it["rate"] for it in quiet]), *longest]
+    peak = f"{number(results[0]['peak_mb'])} MB"
+    return [f"{MEGABYTES} MB {STATES[state]}", spread([it["rate"] for it in quiet]), *longest, peak]
 
 
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:
@@ -25,5 +26,5 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         f"64 clients append to random 3 kB values on three nodes: medians of {rounds} rounds. Each round has {seconds:g} s of "
         "writes alone, and then continues through a snapshot on the leader and a digest on all servers."
     )
-    header = ["state", "writes per second", "longest write", "with snapshot and digest"]
+    header = ["state", "writes per second", "longest write", "with snapshot and digest", "peak memory"]
     return section("Pauses with a large state", caption, header, [row(programs, it, rounds, seconds) for it in STATES])

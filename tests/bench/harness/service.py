@@ -4,13 +4,13 @@ import json
 from typing import Any
 
 from .build import Programs
-from .process import Command, Servers, free_address
+from .process import Command, Servers, free_address, process_number
 
 Measurement = dict[str, Any]
 
 
 def measure(command: Command, count: int, timeout: float) -> list[Measurement]:
-    """Starts a new cluster, and waits until it has printed this many measurements."""
+    """Starts a new cluster, and waits until it has printed this many measurements. Adds the peak memory to each."""
     hosts = [free_address().split(":")[0] for _ in range(3)]
     with Servers() as servers:
         for server, host in enumerate(hosts):
@@ -22,7 +22,9 @@ def measure(command: Command, count: int, timeout: float) -> list[Measurement]:
             results = [json.loads(line) for line in lines if line.startswith("{") and line.endswith("}")]
             return results if len(results) == count else None
 
-        return servers.wait_for("the results", finished, timeout=timeout, interval=0.5)
+        results = servers.wait_for("the results", finished, timeout=timeout, interval=0.5)
+        peak = max(process_number(process.pid, "status", "VmHWM") for process in servers.running.values()) * 1024
+        return [result | {"peak_mb": peak / 1e6} for result in results]
 
 
 def phases(programs: Programs, state: str, megabytes: int, names: list[str], seconds: float) -> list[Measurement]:

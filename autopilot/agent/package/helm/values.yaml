@@ -83,6 +83,7 @@ group: null
 resources:
   requests:
     cpu: 100m
+    # 96 MB plus twice the keys and values: enough for 19 MB of them.
     memory: 128Mi
 
 podLabels: {}

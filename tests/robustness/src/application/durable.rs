@@ -9,7 +9,7 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Command, Meta, State};
+use crate::state::{Command, Meta, State, copy_value};
 
 const ENTRIES: TableDefinition<'_, &str, (&str, u64)> = TableDefinition::new("entries");
 const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
@@ -62,7 +62,7 @@ fn load(
     }
     for row in entries.range(prefix..&*format!("{prefix}{}", char::MAX))? {
         let (key, entry) = row?;
-        state.entries.insert(key.value().to_owned(), (entry.value().0.to_owned(), entry.value().1));
+        state.entries.insert(key.value().to_owned(), (copy_value(prefix, entry.value().0), entry.value().1));
     }
     Ok(state)
 }

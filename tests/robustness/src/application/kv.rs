@@ -49,7 +49,7 @@ impl Read {
     pub(crate) fn respond(&self, state: &State) -> Response {
         match &*self.key {
             prefix if self.lists_keys => Json(state.keys(prefix)).into_response(),
-            "" => Json(state).into_response(),
+            "" => Json(state.listing()).into_response(),
             "sentinel" => Json(&state.meta.sentinel).into_response(),
             key => match state.entries.get(key) {
                 Some((value, revision)) => ([("x-consul-index", *revision)], value.clone()).into_response(),

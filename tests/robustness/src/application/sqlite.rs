@@ -4,7 +4,7 @@ use autopilot_node::Context;
 use autopilot_sqlite::rusqlite::types::Type;
 use autopilot_sqlite::rusqlite::{Connection, Error, OptionalExtension, Result};
 
-use crate::state::{Command, State};
+use crate::state::{Command, State, copy_value};
 
 pub(crate) fn load(db: &Connection, prefix: &str) -> Result<State> {
     let mut state = State::default();
@@ -17,7 +17,8 @@ pub(crate) fn load(db: &Connection, prefix: &str) -> Result<State> {
         db.prepare_cached("SELECT key, value, revision FROM entries WHERE key >= ?1 AND key < ?2")?;
     let mut rows = entries.query((prefix, format!("{prefix}{}", char::MAX)))?;
     while let Some(row) = rows.next()? {
-        state.entries.insert(row.get(0)?, (row.get(1)?, row.get::<_, i64>(2)?.cast_unsigned()));
+        let value = copy_value(prefix, &row.get::<_, String>(1)?);
+        state.entries.insert(row.get(0)?, (value, row.get::<_, i64>(2)?.cast_unsigned()));
     }
     Ok(state)
 }

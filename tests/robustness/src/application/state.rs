@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -50,7 +51,24 @@ impl Default for Meta {
     }
 }
 
+/// Copies a value that a read of `prefix` has found. A read of all keys gets only the hash of a long value, so that
+/// comparing replicas does not count against their memory bound.
+pub(crate) fn copy_value(prefix: &str, value: &str) -> String {
+    if prefix.is_empty() && value.len() > 4096 {
+        return BuildHasherDefault::<DefaultHasher>::new().hash_one(value).to_string();
+    }
+    value.to_owned()
+}
+
 impl State {
+    pub(crate) fn listing(&self) -> Self {
+        let entries = self
+            .entries
+            .iter()
+            .map(|(key, (value, revision))| (key.clone(), (copy_value("", value), *revision)));
+        Self { entries: entries.collect(), meta: self.meta.clone() }
+    }
+
     /// Returns the keys that the command changed, or `None` if its condition failed.
     pub(crate) fn execute(&mut self, command: Command) -> Option<Vec<String>> {
         self.inject_faults();

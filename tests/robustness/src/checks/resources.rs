@@ -7,10 +7,11 @@ use live_tests::usage::Usage;
 use super::growth::steady_growth;
 use crate::cluster::Cluster;
 use crate::journal::Seconds;
-use crate::plan::{Program, Release};
+use crate::plan::Release;
 
 /// Writes resume about 10 s after space is freed, and a refusal may have waited for 15 s.
 const RECLAIM: Seconds = 30.0;
+const DATABASE_CACHE_MB: u64 = 67;
 
 #[derive(Default)]
 pub(super) struct Resources {
@@ -18,15 +19,13 @@ pub(super) struct Resources {
     samples: BTreeMap<u32, (Release, Vec<Usage>)>,
 }
 
-/// Returns the bound of docs/operations/sizing.md: an idle server, plus twice the state, the log and its trailing
-/// entries, as during a snapshot or a restore. The application also encodes its whole state for each snapshot and
-/// listing.
+/// Returns the bound of docs/operations/sizing.md. Clients may overwrite the whole state during a snapshot.
 fn memory_limit_mb(cluster: &Cluster) -> u64 {
-    let copies = if cluster.shape.program == Program::Agent { 2 } else { 8 };
     // The manual is about release builds. The code of an unoptimized one occupies this much more.
     let code = if cfg!(debug_assertions) { 30 } else { 0 };
-    let cache = if cluster.shape.has_database() { 67 } else { 0 };
-    code + cache + 60 + 2 * (67 + 34) + copies * (cluster.shape.state_mb + 2)
+    let data =
+        if cluster.shape.has_database() { DATABASE_CACHE_MB } else { 2 * (cluster.shape.state_mb + 2) };
+    code + data + 96
 }
 
 impl Resources {
