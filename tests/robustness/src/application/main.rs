@@ -20,6 +20,10 @@ use axum::{Router, routing::any};
 use kv::{Read, Request};
 use state::{Command, State};
 
+/// The manual's memory formula assumes it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 impl Command {
     /// Returns a prefix of all keys that it reads or writes.
     fn key(&self) -> &str {
