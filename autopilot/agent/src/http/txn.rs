@@ -27,6 +27,8 @@ use crate::kv::{Command, Operation, TransactionOutcome};
 
 /// Maximum body size: the largest value in base64, plus space for other operations.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
+/// A result is in memory as the response to the command, in base64, and as JSON.
+const RESULT_COPIES: usize = 3;
 
 /// The requested operations. Parsing stops at the limit.
 #[derive(Debug)]
@@ -151,6 +153,8 @@ pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
     if !failures.is_empty() {
         return reply(&call, Ok(OutcomeWithLocks(TransactionOutcome::RolledBack(failures), Vec::new())));
     }
+    let _memory =
+        service.node.reserve_memory(&call, RESULT_COPIES * service.store.result_bytes(&ops)).await?;
     // Until the first session exists, a member may run a version that knows only `Command::Transaction`.
     let (response, decode): (_, fn(&Bytes) -> _) = if sessions.index == 0 {
         let operations = ops

@@ -23,9 +23,10 @@ use super::entries::Entries;
 pub use super::entries::Entry;
 use super::format::{self, SHORT_KEY_BYTES_MAX};
 use super::session::{Lock, Sessions};
-use super::session_command::SessionCommand;
+use super::session_command::{SessionCommand, TxnOp};
 use super::snapshot;
 use super::state::State;
+use super::transaction::{Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD};
 use super::view::View;
 
 /// Maximum total bytes of the responses to one batch of commands. All are built before the first is delivered.
@@ -87,6 +88,23 @@ impl KvStore {
         apply_one(&mut state, &entry, &mut budget)
             .ok()
             .filter(|_| (state.kv_index, state.sessions.index) == before)
+    }
+
+    /// Estimates the size of a transaction's results from the current keys.
+    pub(crate) fn result_bytes(&self, ops: &[TxnOp]) -> usize {
+        let entries = self.published.read().entries.clone();
+        let found = ops.iter().flat_map(|op| {
+            let (prefix, count) = match op {
+                TxnOp::Kv(Operation::Get { key, .. }) => {
+                    (key.as_str(), usize::from(entries.get(key).is_some()))
+                }
+                TxnOp::Kv(Operation::GetTree { prefix }) => (prefix.as_str(), usize::MAX),
+                _ => ("", 0),
+            };
+            entries.with_prefix(prefix).take(count)
+        });
+        let sizes = found.map(|(key, entry)| key.len() + entry.value.len() + RESULT_OVERHEAD);
+        sizes.take(RESULT_BYTES_MAX / RESULT_OVERHEAD).sum::<usize>().min(RESULT_BYTES_MAX)
     }
 
     /// Returns one key. The index is its modify index or, if it is absent, an index no lower than that of its deletion.

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use autopilot_node::testing::support::wait_until;
-use axum::http::StatusCode;
+use autopilot_operator::http::{Call, NOT_APPLIED};
+use axum::http::{Method, StatusCode};
+use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::fixtures::{Cluster, get, request, send, write};
+use super::fixtures::{Cluster, call, get, request, send, write};
 use crate::Agent;
 use crate::kv::limits::VALUE_BYTES_MAX;
 
@@ -59,4 +61,22 @@ async fn stalled_uploads_yield_to_waiting_requests() {
     let written = send(request(agent, "PUT", "/v1/kv/large"), vec![b'v'; VALUE_BYTES_MAX]).await;
     written.assert_status(StatusCode::OK);
     get(agent, "/v1/kv/slow").await.assert_status(StatusCode::NOT_FOUND);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_with_large_results_is_refused_before_it_is_applied() {
+    let cluster = Cluster::start(1).await;
+    let agent = &cluster[0];
+    call(agent, "PUT", "/v1/kv/large", vec![b'v'; 100_000]).await.assert_status(StatusCode::OK);
+    let take = |key| {
+        let ops = json!([{"KV": {"Verb": "get-tree", "Key": key}}, {"KV": {"Verb": "delete", "Key": key}}]);
+        send(request(agent, "PUT", "/v1/txn"), ops.to_string())
+    };
+    let other = Call::new(Method::PUT, "/v1/txn", "").expect("valid");
+    let all = agent.node().reserve_memory(&other, 64 << 20).await.expect("an unused budget");
+    take("small").await.assert_status(StatusCode::OK);
+    let refused = take("large").await;
+    assert!(refused.headers.contains_key(NOT_APPLIED) && refused.headers.contains_key("retry-after"));
+    drop(all);
+    assert_eq!(take("large").await.json()["Results"][0]["KV"]["Key"], "large");
 }

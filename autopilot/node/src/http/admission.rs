@@ -56,6 +56,20 @@ async fn admit_write(memory: &MemoryBudget, call: &Call) -> Result<Option<Reserv
     memory.reserve(account, Holder::Proposal, call.body.len()).await.ok_or_else(exhausted).map(Some)
 }
 
+pub(crate) async fn reserve_result(
+    memory: &MemoryBudget,
+    call: &Call,
+    bytes: usize,
+) -> Result<Option<Reservation>, ApiError> {
+    if bytes <= SMALL_BYTES {
+        return Ok(None);
+    }
+    let account = account_of(call);
+    let reservation = memory.reserve(account, Holder::Result, bytes).await;
+    // Responses may have piled up meanwhile.
+    reservation.filter(|_| !memory.is_overdrawn_by(account)).map(Some).ok_or_else(exhausted)
+}
+
 /// Serves a request that may change something.
 pub(super) async fn write<F: Future<Output = Result<Reply, ApiError>>>(
     memory: &MemoryBudget,

@@ -9,6 +9,7 @@ mod server;
 mod standalone;
 mod unsupported;
 
+pub(crate) use admission::reserve_result;
 pub(crate) use gateway::NodeGateway;
 pub(crate) use server::serve;
 pub use standalone::ApiServer;

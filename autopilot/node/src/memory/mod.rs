@@ -4,9 +4,10 @@
 //! |---|---|
 //! | 8 | the large requests and responses of clients |
 //! | 2 | the commands that are made from those requests |
+//! | 2 | large results, while they become responses |
 //! | 1 | the large requests and responses of operators |
 //! | 1 | the log cache, which also takes up to 3 that clients do not use |
-//! | 4 | entries from the leader, and their copy for the disk |
+//! | 2 | entries from the leader |
 
 mod pool;
 
@@ -34,12 +35,14 @@ pub(crate) enum Account {
     Operator,
 }
 
-/// What the memory is for.
+/// What the memory is for. A request reserves in this order, so that none waits in a cycle.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Holder {
     Request,
     /// The copy that a handler makes of a body that has arrived. No slow client holds one.
     Proposal,
+    /// What a handler needs to build a response.
+    Result,
     Response,
 }
 
@@ -63,9 +66,10 @@ pub(crate) struct MemoryBudget {
     part: usize,
     clients: Arc<Pool>,
     proposals: Arc<Pool>,
+    results: Arc<Pool>,
     operators: Arc<Pool>,
     /// The bytes of each [`Holder`].
-    totals: [Arc<AtomicUsize>; 3],
+    totals: [Arc<AtomicUsize>; 4],
     cache_must_shrink: Notify,
 }
 
@@ -76,6 +80,7 @@ impl MemoryBudget {
             part,
             clients: Pool::new(8 * part),
             proposals: Pool::new(2 * part),
+            results: Pool::new(2 * part),
             operators: Pool::new(part),
             totals: Default::default(),
             cache_must_shrink: Notify::new(),
@@ -105,9 +110,13 @@ impl MemoryBudget {
 
     /// Waits briefly until the account has read enough of what it was [charged](Self::charge) for.
     pub(crate) async fn may_be_charged(&self, account: Account) -> bool {
+        let has_room = || !self.is_overdrawn_by(account);
+        has_room() || timeout(WAIT, self.pool(account, Holder::Response).0.wait_until(has_room)).await.is_ok()
+    }
+
+    pub(crate) fn is_overdrawn_by(&self, account: Account) -> bool {
         let (pool, client) = self.pool(account, Holder::Response);
-        let has_room = || !pool.is_overdrawn_by(client);
-        has_room() || timeout(WAIT, pool.wait_until(has_room)).await.is_ok()
+        pool.is_overdrawn_by(client)
     }
 
     /// Whether anything waits for the memory that bodies hold.
@@ -118,6 +127,7 @@ impl MemoryBudget {
     const fn pool(&self, account: Account, holder: Holder) -> (&Arc<Pool>, Option<IpAddr>) {
         match (account, holder) {
             (_, Holder::Proposal) => (&self.proposals, None),
+            (_, Holder::Result) => (&self.results, None),
             (Account::Client(address), _) => (&self.clients, Some(address)),
             (Account::Operator, _) => (&self.operators, None),
         }
@@ -156,9 +166,14 @@ impl MemoryBudget {
         metrics::describe_gauge!(BUDGET, "the limit on this server's memory beside its state");
         metrics::gauge!(BUDGET).set(self.bytes() as f64);
         metrics::describe_gauge!(HELD, "the part of the memory budget that is in use, by holder");
-        let [requests, proposals, responses] = self.totals.each_ref().map(|total| total.load(Relaxed));
-        let holders =
-            [("log", log_bytes), ("requests", requests), ("proposals", proposals), ("responses", responses)];
+        let [requests, proposals, results, responses] =
+            self.totals.each_ref().map(|total| total.load(Relaxed));
+        let holders = [
+            ("log", log_bytes),
+            ("requests", requests),
+            ("proposals", proposals),
+            ("responses", results + responses),
+        ];
         for (holder, bytes) in holders {
             metrics::gauge!(HELD, "holder" => holder).set(bytes as f64);
         }
@@ -203,7 +218,7 @@ mod tests {
         let (third, ()) =
             tokio::join!(biased; budget.reserve(client(3), Holder::Request, MIB), async { drop(first) });
         assert!(third.is_some());
-        assert_eq!(budget.totals.each_ref().map(|total| total.load(Relaxed)), [MIB, 0, 3 * MIB]);
+        assert_eq!(budget.totals.each_ref().map(|total| total.load(Relaxed)), [MIB, 0, 0, 3 * MIB]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -173,6 +173,15 @@ impl<S> Node<S> {
     pub fn check_disk_space(&self) -> Result<(), ApiError> {
         self.server.disk.check()
     }
+
+    /// Waits until the memory budget has room for a handler to build a large response. Call it once, before proposing
+    /// anything, and keep the result until the handler returns.
+    ///
+    /// # Errors
+    /// [`ApiError::Unavailable`] after 5 s without room; a retry is safe.
+    pub async fn reserve_memory(&self, call: &Call, bytes: usize) -> Result<impl Send + use<S>, ApiError> {
+        crate::http::reserve_result(&self.server.replica.memory, call, bytes).await
+    }
 }
 
 /// The parts of this server.
