@@ -25,7 +25,8 @@ fn memory_limit_mb(cluster: &Cluster) -> u64 {
     let code = if cfg!(debug_assertions) { 30 } else { 0 };
     let data =
         if cluster.shape.has_database() { DATABASE_CACHE_MB } else { 2 * (cluster.shape.state_mb + 2) };
-    code + data + 96
+    let followers = 10 * cluster.shape.servers().saturating_sub(3) as u64;
+    code + data + 96 + followers
 }
 
 impl Resources {
