@@ -62,9 +62,10 @@ impl World {
         }
         let spec_verdict =
             self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
+        let has_ignored = effects.iter().any(|effect| matches!(effect, Effect::Ignore { .. }));
         self.perform_effects(node, before, effects);
         self.store_fence(node);
-        self.snapshot_on_demand(node);
+        self.snapshot_on_demand(node, has_ignored);
         // With a stale clock reading, a server cannot know how long it has been without contact.
         if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
             self.check_time_bounds(node, before, local);
