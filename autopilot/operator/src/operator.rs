@@ -31,7 +31,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Operator(Arc<Context>);
 
 impl Operator {
-    /// How many blocking queries may wait on one server.
+    /// How many blocking queries of the operator API may wait on one server.
     pub const WAITING_MAX: usize = 1024;
 
     /// Creates an operator with its own metrics and no journal.
@@ -169,7 +169,7 @@ impl Operator {
             .finish()
     }
 
-    /// Returns the permits for blocking queries, which the host's own endpoints share.
+    /// Returns the permits for blocking queries, which the host's own endpoints may share.
     #[must_use]
     pub fn blocking_queries(&self) -> &Semaphore {
         &self.0.blocking_queries

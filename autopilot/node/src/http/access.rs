@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use crate::headers::{CLIENT, CLUSTER, HOPS, SERVER_TOKEN};
 use crate::security::Security;
 use crate::security::caller::{Caller, Remote, is_server_token};
+use crate::security::capacity::Limit;
 use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
 
 /// Authorizes a request and records the principal.
@@ -125,7 +126,11 @@ pub(super) fn rate_limit(
         Ok(()) => 1,
         Err(wait) => wait.as_secs() + 1,
     };
-    let what = if over_connection_limit { "has too many connections" } else { "exceeded the rate limit" };
+    let (limit, what) = match over_connection_limit {
+        true => (Limit::ClientConnections, "has too many connections"),
+        false => (Limit::ClientRate, "exceeded the rate limit"),
+    };
+    security.capacity.record_refusal(limit, remote.from);
     let text = format!("your address {} {what}; retry later, or see [limits]", remote.from);
     let reply = Reply::new(StatusCode::TOO_MANY_REQUESTS, "text/plain; charset=utf-8", text);
     let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);

@@ -1,6 +1,5 @@
 //! Charges large requests and responses to the memory budget. Session renewals never wait.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use http_body_util::BodyExt as _;
 
 use super::connection_limit::is_for_operators;
 use crate::memory::{Account, Holder, MemoryBudget, Reservation};
-use crate::security::caller::Caller;
+use crate::security::caller::client_address;
 
 /// What axum's extractors accept by default. A route that takes more may stream it.
 const ROUTE_BODY_BYTES_MAX: usize = 2 << 20;
@@ -25,8 +24,7 @@ fn account_of(call: &Call) -> Account {
     if is_for_operators(&call.path) && call.path != "/v1/agent/propose" {
         return Account::Operator;
     }
-    let address = call.extensions.get::<Caller>().and_then(|caller| caller.address);
-    Account::Client(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()))
+    Account::Client(client_address(call))
 }
 
 fn exhausted() -> ApiError {

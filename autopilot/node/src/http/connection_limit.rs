@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::headers::{CLUSTER, HOPS};
+use crate::security::capacity::ACTIVE_CONNECTIONS_MAX;
 
-/// One in this many slots is reserved for servers and operators.
+/// Of the first [`ACTIVE_CONNECTIONS_MAX`] slots, one in this many is reserved for servers and operators.
 const RESERVED_DIVISOR: usize = 8;
 /// At the limit, one in this many connections is closed, longest idle first.
 const EVICTED_DIVISOR: usize = 32;
@@ -89,7 +90,7 @@ enum Permit {
 impl Slot {
     /// Returns whether connections should close when they can.
     pub(super) fn is_near_limit(&self) -> bool {
-        self.pools.general.available_permits() < self.pools.size / 4
+        self.pools.general.available_permits() < self.pools.size.min(ACTIVE_CONNECTIONS_MAX) / 4
     }
 
     /// Returns whether to serve a request: always if `is_privileged`, and otherwise only if it has or gets a general
@@ -117,7 +118,7 @@ pub(super) fn is_for_operators(path: &str) -> bool {
 
 impl Limiter {
     pub(super) fn new(size: usize) -> Self {
-        let reserved = (size / RESERVED_DIVISOR).max(1);
+        let reserved = (size.min(ACTIVE_CONNECTIONS_MAX) / RESERVED_DIVISOR).max(1);
         let general = (size - reserved).max(1);
         let pools = Pools {
             size,

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tower_service::Service;
 
 use super::access::{admit, while_permitted};
+use super::watch_guard::WatchGuard;
 use super::{admission, unsupported};
 use crate::cluster_client::ClusterClient;
 use crate::membership::Membership;
@@ -24,11 +25,12 @@ use crate::security::Security;
 pub(crate) struct NodeGateway {
     security: Arc<Security>,
     membership: Arc<Membership>,
+    pub(crate) watches: WatchGuard,
 }
 
 impl NodeGateway {
-    pub(crate) const fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
-        Self { security, membership }
+    pub(crate) fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
+        Self { security, membership, watches: WatchGuard::default() }
     }
 
     /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
@@ -67,7 +69,7 @@ impl NodeGateway {
         }
         let serves_locally = match endpoint.place {
             Place::Local => true,
-            Place::LeaderUnlessStale | Place::Anywhere => {
+            Place::LeaderUnlessStale | Place::Anywhere | Place::Watch => {
                 let is_backup_of_fenced = call.path == "/v1/snapshot" && crate::read::is_only_fenced(raft);
                 call.params.consistency()? == Consistency::Stale
                     && (crate::read::check_sound(raft).is_ok() || is_backup_of_fenced)
@@ -75,9 +77,7 @@ impl NodeGateway {
             }
             _ => false,
         };
-        // `Anywhere` also allows a consistent read on a follower. A blocking query still goes to the leader: after a
-        // long wait here it might have to wait again there.
-        if endpoint.place == Place::Anywhere
+        if matches!(endpoint.place, Place::Anywhere | Place::Watch)
             && call.params.flag("consistent")
             && call.params.blocking()?.is_none()
         {
@@ -88,6 +88,11 @@ impl NodeGateway {
         }
         if serves_locally {
             endpoint.handle(Arc::clone(call)).await
+        } else if endpoint.place == Place::Watch
+            && call.params.blocking()?.is_some()
+            && call.params.consistency()? != Consistency::Stale
+        {
+            Box::pin(self.watches.serve(&self.membership.cluster, call, endpoint)).await
         } else {
             leader.at_leader(call, endpoint).await
         }
@@ -100,7 +105,7 @@ impl Gateway for NodeGateway {
         admit(&self.security, &mut call, endpoint.permission)?;
         let call = Arc::new(call);
         let respond = |call: Arc<Call>| async move {
-            let reply = self.dispatch(&call, endpoint);
+            let reply = std::pin::pin!(self.dispatch(&call, endpoint));
             match call.is_read() && call.wait().is_ok_and(|wait| !wait.is_zero()) {
                 true => while_permitted(&self.security, &call, endpoint.permission, reply).await,
                 false => reply.await,

@@ -8,6 +8,7 @@ mod gateway;
 mod server;
 mod standalone;
 mod unsupported;
+mod watch_guard;
 
 pub(crate) use admission::reserve_result;
 pub(crate) use gateway::NodeGateway;

@@ -21,7 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Sleep;
@@ -32,8 +32,12 @@ use super::accept::{self, Accepted};
 use super::access;
 use super::connection_limit::{self, Connection, Limiter, Slot};
 use crate::security::Security;
+use crate::security::capacity::Limit;
 
-const CONNECTIONS_MAX: usize = 2048;
+/// Thousands of watchers connect at once after a restart.
+const BACKLOG: i32 = 4096;
+/// A machine that loses power closes no connections.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(600));
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The pause after a failed accept, as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -48,7 +52,8 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let connections = TaskTracker::new();
-    let mut limiter = Limiter::new(connections_max());
+    let mut limiter = Limiter::new(security.capacity.sizes.connections);
+    let _ = SockRef::from(&listener).listen(BACKLOG);
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener, &mut limiter) => accepted,
@@ -77,18 +82,10 @@ pub(crate) async fn serve(
     let _ = tokio::time::timeout(Duration::from_secs(2), connections.wait()).await;
 }
 
-/// Allows at most half of the file descriptor limit; the rest is for data files.
-fn connections_max() -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    // The soft limit exists for programs that cannot handle more than 1,024 files.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-    files.map_or(CONNECTIONS_MAX, |files| CONNECTIONS_MAX.min(files / 2))
-}
-
 async fn accept(listener: &TcpListener, limiter: &mut Limiter) -> io::Result<(TcpStream, IpAddr, Slot)> {
     let (stream, from) = listener.accept().await?;
     stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let slot = limiter.acquire().await;
     slot.connection.mark_idle();
     Ok((stream, from.ip(), slot))
@@ -104,12 +101,14 @@ async fn handle_connection(
 ) {
     let connected = security.limits.connected(from, Instant::now());
     let accepted = tokio::select! {
-        accepted = accept::open(stream, from, security.certificates.as_deref()) => accepted,
+        // Boxed, or every connection would keep the room for a TLS handshake.
+        accepted = Box::pin(accept::open(stream, from, security.certificates.as_deref())) => accepted,
         () = stop.cancelled() => Err(io::ErrorKind::Interrupted.into()),
         () = async { slot.connection.evicted.cancelled().await; slot.connection.stalled().await } => {
             Err(io::ErrorKind::TimedOut.into())
         }
     };
+    let on_full = || security.capacity.record_refusal(Limit::Connections, from);
     match accepted {
         Ok(Accepted::Ready(stream, remote)) => {
             let refuse = |request: &mut Request<Incoming>| {
@@ -120,10 +119,10 @@ async fn handle_connection(
                 }
                 access::rate_limit(&security, remote, request.headers(), connected.is_over_limit)
             };
-            serve_connection(stream, router, refuse, slot, stop).await;
+            serve_connection(stream, router, refuse, on_full, slot, stop).await;
         }
         Ok(Accepted::TlsRequired(stream)) => {
-            serve_connection(stream, router, |_| Some(https_required_response()), slot, stop).await;
+            serve_connection(stream, router, |_| Some(https_required_response()), on_full, slot, stop).await;
         }
         Err(error) => tracing::debug!(%from, %error, "HTTP connection"),
     }
@@ -134,6 +133,7 @@ async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     router: Router,
     refuse: impl Fn(&mut Request<Incoming>) -> Option<Reply>,
+    on_full: impl Fn(),
     slot: Slot,
     stop: CancellationToken,
 ) {
@@ -147,7 +147,7 @@ async fn serve_connection(
     let stream =
         TokioIo::new(WriteTimeout { stream, deadline: None, connection: Arc::clone(&slot.connection) });
     let router = TowerToHyperService::new(router);
-    let (slot, router) = (&slot, &router);
+    let (slot, router, on_full) = (&slot, &router, &on_full);
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.connection.mark_busy();
         let is_privileged = connection_limit::is_privileged(&request);
@@ -157,7 +157,10 @@ async fn serve_connection(
             let mut response = match refusal {
                 Some(refusal) => Ok(refusal.into_response()),
                 None if served => router.call(request).await,
-                None => Ok(connection_limit_response()),
+                None => {
+                    on_full();
+                    Ok(connection_limit_response())
+                }
             };
             if let Ok(response) = &mut response
                 && (!served || slot.is_near_limit())
@@ -330,7 +333,14 @@ mod tests {
             loop {
                 let (stream, _, slot) = accept(&listener, &mut limiter).await.expect("a connection");
                 let (router, never) = (router.clone(), CancellationToken::new());
-                tokio::spawn(serve_connection(stream, router, |_: &mut Request<Incoming>| None, slot, never));
+                tokio::spawn(serve_connection(
+                    stream,
+                    router,
+                    |_: &mut Request<Incoming>| None,
+                    || {},
+                    slot,
+                    never,
+                ));
             }
         });
         address

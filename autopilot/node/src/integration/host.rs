@@ -210,6 +210,7 @@ impl Host for NodeHost {
             raft.snapshot_failure.is_some().into(),
         );
         self.membership.replica.memory.report_metrics(raft.log_bytes);
+        self.monitor.security.capacity.report_metrics();
         self.conditions.gauges().into_iter().for_each(|(name, help, value)| set(name, help, value));
         let help = "1 if this leader found differing states that no rebuild resolves, else 0";
         set("autopilot_replicas_differ", help, self.verifier.replicas_differ().into());

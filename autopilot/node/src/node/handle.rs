@@ -10,7 +10,7 @@ use autopilot::Autopilot;
 use autopilot_operator::api::autopilot::{Health, Pruned};
 use autopilot_operator::api::repair::Verification;
 use autopilot_operator::http::params::{decode, encode};
-use autopilot_operator::http::{ApiError, Call};
+use autopilot_operator::http::{ApiError, Call, Reply};
 use autopilot_operator::{Metrics, Operator};
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use crate::machine::{Controlled, Raw};
 use crate::membership::departure::Stage;
 use crate::membership::duplicate_id;
 use crate::proposer::{Fence, Proposer};
+use crate::security::caller::client_address;
 use crate::server::Server;
 use crate::server::reload::log_refusal;
 
@@ -181,6 +182,22 @@ impl<S> Node<S> {
     /// [`ApiError::Unavailable`] after 5 s without room; a retry is safe.
     pub async fn reserve_memory(&self, call: &Call, bytes: usize) -> Result<impl Send + use<S>, ApiError> {
         crate::http::reserve_result(&self.server.replica.memory, call, bytes).await
+    }
+
+    /// Counts a blocking query against this server's limit, until the result is dropped.
+    ///
+    /// # Errors
+    /// [`ApiError::Busy`] if the client has used its share; a retry is safe.
+    pub fn admit_watch(&self, call: &Call) -> Result<impl Send + use<'_, S>, ApiError> {
+        self.server.monitor.security.capacity.admit_watch(client_address(call))
+    }
+
+    /// Returns the leader's current response to a blocking query, without waiting for a change.
+    ///
+    /// # Errors
+    /// This server leads, or no leader responded. A retry is safe.
+    pub async fn read_at_leader(&self, call: &Call) -> Result<Reply, ApiError> {
+        Box::pin(self.server.cluster.leader.read_now(call)).await
     }
 }
 

@@ -35,7 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub(crate) struct PeerClient {
     client: Client<Connector, Body>,
-    security: Arc<Security>,
+    pub(super) security: Arc<Security>,
     /// Drives the pooled connections, whichever runtime opens them.
     runtime: Handle,
     partition: Arc<Partition>,

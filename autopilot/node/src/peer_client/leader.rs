@@ -21,7 +21,7 @@ use super::connector::Peer;
 use crate::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
-use crate::security::caller::Caller;
+use crate::security::caller::{Caller, client_address};
 use crate::work;
 
 /// How long a request waits for a leader to be elected.
@@ -76,6 +76,15 @@ enum Leader {
 /// Returns how many servers have forwarded a request.
 pub(crate) fn hops(call: &Call) -> u32 {
     call.header(HOPS).and_then(|value| value.parse().ok()).unwrap_or(0)
+}
+
+/// Turns a blocking query into a plain read.
+pub(crate) fn without_wait(call: &Call) -> Result<Call, ApiError> {
+    let mut call = call.clone();
+    // Of a repeated parameter, the first counts.
+    call.query = format!("index=&wait=&{}", call.query);
+    call.params = params::Params::parse(&call.query)?;
+    Ok(call)
 }
 
 /// Reaches the leader, which may be this server. Cheap to clone.
@@ -206,14 +215,8 @@ impl LeaderClient {
                     result => return result,
                 },
                 Leader::Remote(peer) if hops(&call) < HOPS_MAX => {
-                    let wait = call.wait()?;
-                    let timeout = wait + wait / 16 + RESPONSE_TIMEOUT;
-                    let response = tokio::select! {
-                        response = self.forward(&peer, &call, Body::from(call.body.clone()), timeout) => response,
-                        () = self.superseded(&peer) => Err(interrupted(&call, peer.http, "another server leads now")),
-                        () = self.abandoned(&peer), if call.method == Method::GET => Err(ApiError::NoLeader),
-                    };
-                    match response {
+                    // Boxed, or every watch would keep the room for it.
+                    match Box::pin(self.forward_to_leader(&peer, &call)).await {
                         Err(error) if error.may_be_retried() => error,
                         result => return result,
                     }
@@ -231,6 +234,29 @@ impl LeaderClient {
                 call = Arc::new(call.waiting(budget.wait.saturating_sub(started.elapsed()))?);
             }
         }
+    }
+
+    async fn forward_to_leader(&self, peer: &Peer, call: &Call) -> Result<Reply, ApiError> {
+        let wait = call.wait()?;
+        let permit = match call.extensions.get::<Caller>() {
+            Some(caller) if caller.is_internal => None,
+            _ => {
+                Some(self.peers.security.capacity.admit_forward(client_address(call), !wait.is_zero()).await?)
+            }
+        };
+        let timeout = wait + wait / 16 + RESPONSE_TIMEOUT;
+        let reply = tokio::select! {
+            response = self.forward(peer, call, Body::from(call.body.clone()), timeout) => response,
+            () = self.superseded(peer) => Err(interrupted(call, peer.http, "another server leads now")),
+            () = self.abandoned(peer), if call.method == Method::GET => Err(ApiError::NoLeader),
+        }?;
+        Ok(if reply.is_streamed() { reply.holding(permit) } else { reply })
+    }
+
+    /// Sends a blocking query to another server that leads, once, as a plain read.
+    pub(crate) async fn read_now(&self, call: &Call) -> Result<Reply, ApiError> {
+        let Leader::Remote(peer) = self.leader() else { return Err(ApiError::NoLeader) };
+        self.forward_to_leader(&peer, &without_wait(call)?).await
     }
 
     /// Ends a blocking query when this server stops leading, since it may then miss changes.

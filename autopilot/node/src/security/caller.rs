@@ -1,6 +1,6 @@
 //! Extracts the caller's credentials from the connection and the HTTP request.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use autopilot_operator::http::Call;
 use axum::http::header;
@@ -59,6 +59,11 @@ impl Caller {
         self.has_server_certificate
             || self.server_token.as_ref().is_some_and(|token| is_server_token(security, token))
     }
+}
+
+/// Returns the address whose share a request uses.
+pub(crate) fn client_address(call: &Call) -> IpAddr {
+    call.extensions.get::<Caller>().and_then(|caller| caller.address).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// Returns whether this is the servers' shared token.

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::capacity::Sizes;
+
 /// Limit on tracked addresses; an evicted address starts with a full bucket.
-const ADDRESSES_MAX: usize = 16 * 1024;
+const ADDRESSES_MAX: usize = 32 * 1024;
 
 /// The limits per address; 0 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,8 @@ impl Default for LimitsConfig {
     /// already refuse an overload. One address may use three quarters of the server's connections, so that it cannot
     /// lock out the others.
     fn default() -> Self {
-        Self { requests_per_second: 0, connections: 1536 }
+        let connections = Sizes::of_this_process().connections * 3 / 4;
+        Self { requests_per_second: 0, connections: u32::try_from(connections).unwrap_or(u32::MAX) }
     }
 }
 

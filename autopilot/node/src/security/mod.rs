@@ -3,6 +3,7 @@
 pub mod ca;
 
 pub(crate) mod caller;
+pub(crate) mod capacity;
 pub(crate) mod certificates;
 pub(crate) mod chain;
 pub(crate) mod limits;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch::{Receiver, Sender};
 
+use capacity::Capacity;
 use certificates::Certificates;
 use limits::{Limits, LimitsConfig};
 use tokens::Tokens;
@@ -27,6 +29,7 @@ pub(crate) struct Security {
     pub(crate) raft_certificates: Option<Arc<Certificates>>,
     tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,
+    pub(crate) capacity: Capacity,
     /// Held during a reload, so that two never interleave.
     pub(crate) reloading: tokio::sync::Mutex<()>,
 }

@@ -55,7 +55,7 @@ pub(crate) struct Server {
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) reloader: Arc<Reloader>,
     pub(super) maintenance: Maintenance,
-    pub(super) monitor: Arc<SecurityMonitor>,
+    pub(crate) monitor: Arc<SecurityMonitor>,
     pub(super) reporter: Arc<Reporter>,
     pub(super) ledger_arrival: Arc<LedgerArrival>,
     pub(super) started: Instant,
@@ -89,8 +89,9 @@ impl Server {
         self.warn_if_exposed();
         cluster.leader.set_local(endpoints.clone());
         let routes = routes.map(|routes| (routes, runtimes.application.clone()));
-        let router =
-            NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership)).router(endpoints, routes);
+        let gateway = NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership));
+        self.spawn(gateway.watches.clone().run(replica.raft.clone()));
+        let router = gateway.router(endpoints, routes);
         tasks.spawn(http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()));
         tasks.spawn(Arc::clone(&self.operator).run());
         tasks.spawn(bootstrap::run(Arc::clone(membership)));

@@ -128,6 +128,12 @@ impl Reply {
         self
     }
 
+    /// Returns a header that [`Reply::with_header`] has added.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+    }
+
     /// Returns how much memory the response holds until the client has read it.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {

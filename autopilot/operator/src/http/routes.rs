@@ -33,6 +33,9 @@ pub enum Place {
     LeaderUnlessStale,
     /// Like [`Place::LeaderUnlessStale`], but the local server also serves `consistent` requests, with a follower read.
     Anywhere,
+    /// Like [`Place::Anywhere`], but blocking queries also wait on the local server, for as long as it can confirm that
+    /// it is current. They are not retried, so the handler repeats a read that fails during an election.
+    Watch,
 }
 
 /// The permission that a caller needs if tokens are required.
