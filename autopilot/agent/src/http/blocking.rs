@@ -1,64 +1,145 @@
 //! Consul's blocking queries: reads in the requested consistency mode that can wait until their result changes.
+//!
+//! One that waits is a *watch*. It waits on this server, and the node ends it if this server falls behind.
 
-use autopilot_node::read::{self, with_source};
+use std::time::Duration;
+
+use autopilot_node::read::{self, ReadBy, with_freshness, with_source};
+use autopilot_operator::http::params::{Blocking, Consistency};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use rand::RngExt;
-use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::service::Service;
+use crate::kv::Topic;
 
-/// Serves a read. `query` returns the response and its index. `index_of` returns only that index, and runs whenever
-/// `changed` fires.
+const INDEX: &str = "x-consul-index";
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Keeps a client that never lowers its index from spinning.
+const WAIT_AFTER_RESTORE: Duration = Duration::from_secs(1);
+
+/// Returns the response from the local state, and its index.
+type Query<'a> = &'a (dyn Fn() -> Result<(Reply, u64), ApiError> + Sync);
+
+struct Read<'a> {
+    service: &'a Service,
+    call: &'a Call,
+    consistency: Consistency,
+    topic: &'a Topic,
+    query: Query<'a>,
+}
+
 pub(super) async fn read(
     service: &Service,
     call: &Call,
-    mut changed: watch::Receiver<u64>,
-    query: impl Fn() -> Result<(Reply, u64), ApiError>,
-    index_of: impl Fn() -> Result<u64, ApiError>,
+    topic: &Topic,
+    query: Query<'_>,
 ) -> Result<Reply, ApiError> {
     let blocking = call.params.blocking()?;
-    let consistency = call.params.consistency()?;
-    let query = || {
-        let result = query();
-        service.store.check_keys().map_err(|text| ApiError::Unavailable(text.to_owned())).and(result)
+    let read = Read { service, call, consistency: call.params.consistency()?, topic, query };
+    let Some(blocking) = blocking else {
+        let ((reply, _), read_by) = read.once(read.consistency).await?;
+        return Ok(with_source(reply, read.consistency, read_by));
     };
-    let read = || async {
-        service.store.wait_for_restore().await;
-        read::read(service.node.raft(), consistency, &query).await
-    };
-    changed.borrow_and_update();
-    // A snapshot restore can lower the indexes, so it always ends the wait.
-    let restore_count = service.store.restore_count();
-    let ((reply, index), read_method) = read().await?;
-    let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
-        return Ok(with_source(reply, consistency, read_method));
-    };
-    // It may be large, or hold a view of the keys.
-    drop(reply);
-    let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
-        ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
-    })?;
-    // Jitter of up to 1/16 of the wait, as in Consul, spreads out clients that started together.
-    let jitter = blocking.wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0));
-    let deadline = tokio::time::Instant::now() + blocking.wait + jitter;
-    loop {
-        tokio::select! {
-            change = changed.changed() => {
-                service.store.wait_for_restore().await;
-                // Anything applied after a fresh read has a higher index than that read.
-                let restored = service.store.restore_count() != restore_count;
-                if change.is_err() || restored || index_of()? > blocking.index {
-                    let (reply, _) = query()?;
-                    return Ok(with_source(reply, consistency, read_method));
+    tokio::select! {
+        biased;
+        reply = Box::pin(read.watch(blocking)) => reply,
+        () = service.node.stopping() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
+    }
+}
+
+/// A response with the requested consistency.
+struct Current {
+    reply: Reply,
+    index: u64,
+    local_index: u64,
+    read_by: ReadBy,
+}
+
+impl Read<'_> {
+    async fn watch(&self, blocking: Blocking) -> Result<Reply, ApiError> {
+        let Service { node, store, .. } = self.service;
+        let started = Instant::now();
+        let mut subscription = store.subscribe(self.topic);
+        let Current { reply, index, local_index, read_by } = Box::pin(self.current(blocking.index)).await?;
+        if index > blocking.index {
+            return Ok(reply);
+        }
+        // It may be large, or hold a view of the keys.
+        drop(reply);
+        let _permit = node.admit_watch(self.call)?;
+        let deadline = started + self.wait_time(blocking, index);
+        while Instant::now() < deadline && timeout_at(deadline, subscription.changed()).await.is_ok() {
+            store.wait_for_restore().await;
+            if subscription.saw_restore() {
+                break;
+            }
+            if store.index_of(self.topic) > blocking.index.max(local_index) {
+                // Commands that follow a current read need no confirmation. A snapshot may not be committed yet.
+                match Box::pin(self.once(Consistency::Stale)).await {
+                    Ok(((reply, _), _)) if !subscription.saw_restore() => {
+                        return Ok(with_source(reply, self.consistency, read_by));
+                    }
+                    _ => break,
                 }
             }
-            () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), read_method) = read().await?;
-                return Ok(with_source(reply, consistency, read_method));
-            }
-            () = service.node.stopping() => {
-                return Err(ApiError::Unavailable("this server is shutting down".to_owned()));
-            }
         }
+        Ok(Box::pin(self.current(blocking.index)).await?.reply)
+    }
+
+    fn wait_time(&self, blocking: Blocking, index: u64) -> Duration {
+        // A restore between two requests lowers the index unnoticed. It may also have preceded this server's start.
+        let metrics = self.service.node.raft().current_metrics();
+        let may_precede_restore = index < blocking.index
+            && blocking.index <= metrics.restored_index.max(metrics.start_index).0
+            && self.consistency != Consistency::Stale;
+        let wait = if may_precede_restore { blocking.wait.min(WAIT_AFTER_RESTORE) } else { blocking.wait };
+        // Jitter of up to 1/16 of the wait, as in Consul, spreads out clients that started together.
+        wait + wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0))
+    }
+
+    /// Snapshots do not record deletions, so servers disagree about the index of a prefix or a missing key. Unless the
+    /// client has `known` the local index, it gets the leader's, like every other read that is not stale.
+    async fn current(&self, known: u64) -> Result<Current, ApiError> {
+        let node = &self.service.node;
+        let mut local = self.across_elections().await?;
+        if local.index == known || self.consistency == Consistency::Stale || node.is_leader() {
+            return Ok(local);
+        }
+        // Thousands of these may wait for the leader at once.
+        local.reply = Reply::empty();
+        if let Ok(Ok(reply)) = timeout(LEADER_TIMEOUT, node.read_at_leader(self.call)).await
+            && let Some(index) = reply.header(INDEX).and_then(|text| text.parse().ok())
+        {
+            return Ok(Current { reply, index, ..local });
+        }
+        self.across_elections().await
+    }
+
+    async fn across_elections(&self) -> Result<Current, ApiError> {
+        loop {
+            match self.once(self.consistency).await {
+                Ok(((reply, index), read_by)) => {
+                    let reply = with_source(reply, self.consistency, read_by);
+                    return Ok(Current { reply, index, local_index: index, read_by });
+                }
+                Err(error) if error.may_be_retried() && self.consistency != Consistency::Stale => {}
+                Err(error) => return Err(error),
+            }
+            sleep(RETRY_PAUSE).await;
+            let _ = self.service.node.raft().status_changes().wait_for(|it| it.leader.is_some()).await;
+        }
+    }
+
+    async fn once(&self, consistency: Consistency) -> Result<((Reply, u64), ReadBy), ApiError> {
+        let Service { node, store, .. } = self.service;
+        let query = || {
+            let result = (self.query)();
+            store.check_keys().map_err(|text| ApiError::Unavailable(text.to_owned()))?;
+            result.map(|(reply, index)| (with_freshness(node.raft(), reply.with_header(INDEX, index)), index))
+        };
+        store.wait_for_restore().await;
+        read::read(node.raft(), consistency, query).await
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use autopilot_node::read::with_freshness;
 use autopilot_operator::http::{Access, ApiError, Call, Reply};
 use axum::http::StatusCode;
 
@@ -13,7 +12,7 @@ use super::{blocking, session};
 use crate::kv::command::KEY_BYTES_MAX;
 use crate::kv::session_command::LockRequest;
 use crate::kv::store::Reading;
-use crate::kv::{Command, Outcome};
+use crate::kv::{Command, Outcome, Topic};
 
 /// The path prefix that precedes the key.
 const PREFIX: &str = "/v1/kv/";
@@ -41,49 +40,33 @@ pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
 
 /// Reads one key, a prefix, or only key names. With `index`, blocks until there is a change.
 pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    blocking::read(
-        &service,
-        &call,
-        service.store.watch(),
-        || query(&service, &call),
-        || index_of(&service, &call),
-    )
-    .await
-}
-
-fn index_of(service: &Service, call: &Call) -> Result<u64, ApiError> {
-    let key = key_of(call)?;
     let is_prefix = call.params.flag("keys") || call.params.flag("recurse");
-    Ok(if is_prefix { service.store.index_below(&key) } else { service.store.get(&key).index })
+    let key = if is_prefix { key_of(&call)? } else { required_key(&call)? };
+    let topic = if is_prefix { Topic::Prefix(key.clone()) } else { Topic::Key(key.clone()) };
+    let query =
+        || if is_prefix { query_prefix(&service, &call, &key) } else { Ok(query_key(&service, &call, &key)) };
+    blocking::read(&service, &call, &topic, &query).await
 }
 
-/// Returns the current result and its index for a blocking query.
-fn query(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
-    let params = &call.params;
-    let (reply, index) = if params.flag("keys") || params.flag("recurse") {
-        query_prefix(service, call)?
-    } else {
-        let key = required_key(call)?;
-        let (entry, lock) = service.store.get_with_lock(&key);
-        let reply = match entry.value {
-            None => not_found(),
-            Some(found) if params.flag("raw") => {
-                // Values are untrusted data, so a browser must not execute them.
-                Reply::new(StatusCode::OK, "text/plain; charset=utf-8", found.value)
-                    .with_header("x-content-type-options", "nosniff")
-                    .with_header("content-security-policy", "sandbox")
-            }
-            Some(found) => Reply::json(call, &[KvEntry::new(key, &found, lock)]),
-        };
-        (reply, entry.index)
+fn query_key(service: &Service, call: &Call, key: &str) -> (Reply, u64) {
+    let (entry, lock) = service.store.get_with_lock(key);
+    let reply = match entry.value {
+        None => not_found(),
+        Some(found) if call.params.flag("raw") => {
+            // Values are untrusted data, so a browser must not execute them.
+            Reply::new(StatusCode::OK, "text/plain; charset=utf-8", found.value)
+                .with_header("x-content-type-options", "nosniff")
+                .with_header("content-security-policy", "sandbox")
+        }
+        Some(found) => Reply::json(call, &[KvEntry::new(key.to_owned(), &found, lock)]),
     };
-    Ok((with_freshness(service.node.raft(), reply.with_header("x-consul-index", index)), index))
+    (reply, entry.index)
 }
 
-fn query_prefix(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
+fn query_prefix(service: &Service, call: &Call, prefix: &str) -> Result<(Reply, u64), ApiError> {
     let params = &call.params;
-    let (prefix, names) = (key_of(call)?, params.flag("keys"));
-    let Reading { value: view, index } = service.store.view(&prefix);
+    let names = params.flag("keys");
+    let Reading { value: view, index } = service.store.view(prefix);
     // Listing key names at the root returns an empty list; any other empty result is a 404.
     if view.is_empty() && !(names && prefix.is_empty()) {
         return Ok((not_found(), index));

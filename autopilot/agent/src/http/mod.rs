@@ -38,13 +38,13 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
         .body_limit(Some(txn::BODY_BYTES_MAX));
     for path in ["/v1/kv", "/v1/kv/", "/v1/kv/{*key}"] {
         routes = routes
-            .route(Method::GET, path, Place::Anywhere, keys, kv::read)
+            .route(Method::GET, path, Place::Watch, keys, kv::read)
             .route(Method::PUT, path, Place::Leader, keys, kv::put)
             .body_limit(Some(VALUE_BYTES_MAX))
             .route(Method::DELETE, path, Place::Leader, keys, kv::delete);
     }
     for path in ["/v1/session/info/{id}", "/v1/session/list", "/v1/session/node/{name}"] {
-        routes = routes.route(Method::GET, path, Place::Anywhere, Permission::View, session::list);
+        routes = routes.route(Method::GET, path, Place::Watch, Permission::View, session::list);
     }
     routes.finish()
 }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_node::read::{self, with_freshness};
+use autopilot_node::read;
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
 
 use super::service::Service;
 use super::session_body::{self, SessionEntry};
 use super::{blocking, expiry};
-use crate::kv::Outcome;
 use crate::kv::format;
 use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
 use crate::kv::session_command::{INVALID_SESSION, LockRequest, SessionCommand};
+use crate::kv::{Outcome, Topic};
 
 /// Returns a random UUID.
 fn new_id() -> String {
@@ -132,19 +132,9 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
                 matching.map(|(id, session, index)| SessionEntry::new(id, session, index)).collect()
             }
         };
-        let index = sessions.index.max(1);
-        Ok((
-            with_freshness(
-                service.node.raft(),
-                Reply::json(&call, &entries).with_header("x-consul-index", index),
-            ),
-            index,
-        ))
+        Ok((Reply::json(&call, &entries), sessions.index.max(1)))
     };
-    blocking::read(&service, &call, service.store.watch_sessions(), query, || {
-        Ok(service.store.sessions().index)
-    })
-    .await
+    blocking::read(&service, &call, &Topic::Sessions, &query).await
 }
 
 /// Serves `?acquire=` and `?release=`.

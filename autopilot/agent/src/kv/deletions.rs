@@ -16,14 +16,14 @@ const TERMINATOR: char = '\0';
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Deletions {
     /// The modify index of each entry is that of its last deletion.
-    tombstones: Entries,
+    pub(super) tombstones: Entries,
     /// The lengths of the tombstones that have no terminator.
     lengths: Arc<BTreeSet<usize>>,
 }
 
 impl Deletions {
     pub(super) fn add_key(&mut self, key: &str, index: u64) {
-        self.add_prefix(&format!("{key}{TERMINATOR}"), index);
+        self.add_prefix(&terminated(key), index);
     }
 
     pub(super) fn add_prefix(&mut self, prefix: &str, index: u64) {
@@ -35,7 +35,7 @@ impl Deletions {
 
     /// Returns the index of the last deletion that may have removed this key, or 0.
     pub(super) fn key_index(&self, key: &str) -> u64 {
-        self.prefix_index(&format!("{key}{TERMINATOR}"))
+        self.prefix_index(&terminated(key))
     }
 
     /// Returns the index of the last deletion that may have removed a key with this prefix, or 0.
@@ -68,7 +68,12 @@ impl Deletions {
     }
 }
 
-fn common_prefix<'a>(left: &'a str, right: &str) -> &'a str {
+/// Returns the prefix that stands for one key.
+pub(super) fn terminated(key: &str) -> String {
+    format!("{key}{TERMINATOR}")
+}
+
+pub(super) fn common_prefix<'a>(left: &'a str, right: &str) -> &'a str {
     &left[..left.chars().zip(right.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum()]
 }
 

@@ -152,6 +152,18 @@ impl Entries {
         0
     }
 
+    /// Visits the keys with a higher modify index than `index`, and skips the subtrees that have none.
+    pub(super) fn modified_after(&self, index: u64, mut visit: impl FnMut(&str)) {
+        let mut stack = vec![&self.root];
+        while let Some(link) = stack.pop() {
+            let Some(node) = link.as_ref().filter(|node| node.max_index > index) else { continue };
+            if node.entry.modify_index > index {
+                visit(&node.key);
+            }
+            stack.extend([&node.left, &node.right]);
+        }
+    }
+
     /// Iterates from the first key for which `skip` is false. `skip` must be true up to some key and false after it.
     pub(super) fn after(&self, skip: impl Fn(&str) -> bool) -> Iter<'_> {
         let mut stack = Vec::new();

@@ -16,9 +16,11 @@ pub mod store;
 mod testing;
 pub mod transaction;
 mod view;
+mod watches;
 
 pub use crate::deprecated::kv::*;
 pub use command::{AutopilotSettings, Command, LedgerVersion, Outcome};
 pub use store::{Entry, KeptLedger, KvMachine, KvStore, Versioned};
 pub use transaction::{Operation, TransactionOutcome};
 pub(crate) use view::View;
+pub(crate) use watches::Topic;

@@ -2,7 +2,7 @@
 //!
 //! Raft drives [`KvMachine`], the only writer; [`KvStore`] is the cloneable reader. The machine updates a private state
 //! and then publishes a cheap clone of it. The lock is therefore held for at most one lookup, and never across an
-//! await. Blocking queries watch the index of the last change to any key.
+//! await.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use super::snapshot;
 use super::state::State;
 use super::transaction::{Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD};
 use super::view::View;
+use super::watches::{Subscription, Topic, Watches};
 
 /// Maximum total bytes of the responses to one batch of commands. All are built before the first is delivered.
 pub(super) const RESPONSES_BYTES_MAX: usize = 64 << 20;
@@ -53,6 +54,7 @@ pub struct KvStore {
     /// Locked while a restore has dropped the old keys, and false if that restore has failed.
     has_keys: Arc<RwLock<bool>>,
     restore_count: Arc<AtomicU64>,
+    watches: Arc<Watches>,
     changed: watch::Receiver<u64>,
     sessions_changed: watch::Receiver<u64>,
 }
@@ -128,6 +130,18 @@ impl KvStore {
     /// Watches the index of the last change to any session.
     pub(crate) fn watch_sessions(&self) -> watch::Receiver<u64> {
         self.sessions_changed.clone()
+    }
+
+    pub(crate) fn subscribe(&self, topic: &Topic) -> Subscription<'_> {
+        self.watches.subscribe(topic)
+    }
+
+    pub(crate) fn index_of(&self, topic: &Topic) -> u64 {
+        match topic {
+            Topic::Key(key) => self.get(key).index,
+            Topic::Prefix(prefix) => self.index_below(prefix),
+            Topic::Sessions => self.published.read().sessions.index.max(1),
+        }
     }
 
     /// Returns the blocking-query index of a prefix: the index of the last change to any key under it.
@@ -241,6 +255,7 @@ pub struct KvMachine {
     published: Arc<RwLock<State>>,
     has_keys: Arc<RwLock<bool>>,
     restore_count: Arc<AtomicU64>,
+    watches: Arc<Watches>,
     changed: watch::Sender<u64>,
     sessions_changed: watch::Sender<u64>,
 }
@@ -257,6 +272,7 @@ impl KvMachine {
             published: Arc::clone(&published),
             has_keys: Arc::clone(&has_keys),
             restore_count: Arc::clone(&restore_count),
+            watches: Arc::default(),
             changed,
             sessions_changed,
         };
@@ -266,6 +282,7 @@ impl KvMachine {
                 published,
                 has_keys,
                 restore_count,
+                watches: Arc::clone(&store.watches),
                 changed: sender,
                 sessions_changed: sessions_sender,
             },
@@ -273,16 +290,16 @@ impl KvMachine {
         )
     }
 
-    /// Publishes the current state to readers.
-    fn publish(&self) {
+    /// Publishes the current state to readers, and returns the previous one. That is dropped outside the lock, because it
+    /// may be the last reference to a lot of deleted data.
+    fn publish(&self) -> State {
         let before = std::mem::replace(&mut *self.published.write(), self.state.clone());
-        // Drop outside the lock: this may be the last reference to a lot of deleted data.
-        drop(before);
         for (sender, index) in
             [(&self.changed, self.state.kv_index), (&self.sessions_changed, self.state.sessions.index)]
         {
             sender.send_if_modified(|current| std::mem::replace(current, index) != index);
         }
+        before
     }
 }
 
@@ -316,7 +333,8 @@ impl StateMachine for KvMachine {
                 ),
             })
             .collect();
-        self.publish();
+        let before = self.publish();
+        self.watches.wake_changed(&before, &self.state);
         responses
     }
 
@@ -330,6 +348,7 @@ impl StateMachine for KvMachine {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        self.watches.begin_restore();
         let is_exclusive = self.state.entries.bytes() > KEPT_DURING_RESTORE_BYTES || !*self.has_keys.read();
         let mut has_keys = is_exclusive.then(|| self.has_keys.write());
         if let Some(has_keys) = &mut has_keys {
@@ -342,7 +361,8 @@ impl StateMachine for KvMachine {
             *has_keys = true;
         }
         self.restore_count.fetch_add(1, Ordering::Release);
-        // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
+        self.watches.end_restore();
+        // The indexes may be the same as before.
         self.changed.send_modify(|_| {});
         self.sessions_changed.send_modify(|_| {});
         Ok(())

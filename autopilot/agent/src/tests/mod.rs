@@ -19,6 +19,7 @@ mod reads;
 mod rejoin;
 mod reload;
 mod restart;
+mod watches;
 
 /// A struct expression for a non-exhaustive type of another crate.
 macro_rules! with_fields {

@@ -1,18 +1,11 @@
-//! Read consistency, staleness and blocking queries.
+//! Read consistency and staleness.
 
-use autopilot_node::testing::support::wait_until;
-use autopilot_operator::Operator;
 use axum::http::StatusCode;
 
 use super::fixtures::{
-    Cluster, MEMBERS, Response, STATUS_FAILED, call, get, name, quick_elections, request, send, wait_for,
+    Cluster, MEMBERS, Response, STATUS_FAILED, get, name, quick_elections, request, send, wait_for,
     wait_for_status, write,
 };
-use crate::Agent;
-
-fn has_blocking_query(agent: &Agent) -> bool {
-    agent.node().operator().blocking_queries().available_permits() < Operator::WAITING_MAX
-}
 
 /// Returns the staleness that a response reports, in milliseconds.
 fn last_contact_ms(response: &Response) -> u64 {
@@ -25,45 +18,6 @@ async fn default_read_uses_read_index_without_leases() {
     let response = get(&cluster[0], "/v1/kv/a").await;
     assert_eq!(response.headers["x-consul-effective-consistency"], "leader");
     assert_eq!(response.headers["x-autopilot-read-by"], "read-index");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocking_query_returns_on_change_or_timeout() {
-    let cluster = Cluster::start(1).await;
-    let agent = &cluster[0];
-    write(agent, "1").await;
-    let index = get(agent, "/v1/kv/k").await.index();
-    let waited = get(agent, &format!("/v1/kv/k?index={index}&wait=50ms")).await;
-    assert_eq!(waited.index(), index, "nothing changed");
-    let path = format!("/v1/kv/k?raw&index={index}&wait=5m");
-    let (woken, ()) = tokio::join!(get(agent, &path), async {
-        wait_until("the query blocks", async || has_blocking_query(agent)).await;
-        write(agent, "2").await;
-    });
-    assert_eq!(woken.text(), "2");
-    assert!(woken.index() > index);
-    let path = format!("/v1/kv/?recurse&index={}&wait=5m", woken.index());
-    let (deleted, _) = tokio::join!(get(agent, &path), call(agent, "DELETE", "/v1/kv/k", ""));
-    assert_eq!(deleted.status, StatusCode::NOT_FOUND);
-
-    call(agent, "PUT", "/v1/kv/a/k", "1").await;
-    let index = get(agent, "/v1/kv/a/?recurse").await.index();
-    let path = format!("/v1/kv/a/?recurse&index={index}&wait=300ms");
-    let (waited, _) = tokio::join!(get(agent, &path), call(agent, "PUT", "/v1/kv/b/k", "1"));
-    assert_eq!(waited.index(), index, "a write to another prefix does not wake the query");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocking_query_survives_leader_failover() {
-    let cluster = Cluster::start(3).await;
-    write(&cluster[0], "1").await;
-    let path = format!("/v1/kv/k?raw&index={}&wait=5m", get(&cluster[1], "/v1/kv/k").await.index());
-    let (woken, ()) = tokio::join!(send(request(&cluster[1], "GET", &path), ""), async {
-        wait_until("the query blocks", async || has_blocking_query(&cluster[0])).await;
-        cluster[0].node().stop().await;
-        write(&cluster[2], "2").await;
-    });
-    assert_eq!(woken.text(), "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
