@@ -12,7 +12,7 @@ use crate::report::Report;
 const EXPECTED: [(&str, &str); 3] = [
     (
         "checked",
-        "acknowledged-writes applied-once backup-restores copy deposed-leader divergence drain healing hold keep linearizable maintenance original porcupine-keys porcupine-locks quiet quorum readmission recovery refresh rejoin removal replacement replicas restart set-aside two-clusters",
+        "acknowledged-writes applied-once backup-restores copy deposed-leader divergence drain healing hold keep linearizable maintenance original porcupine-keys porcupine-locks quiet quorum readmission recovery refresh rejoin removal replacement replicas restart set-aside two-clusters watch",
     ),
     ("reads", "application lease log read-index"),
     (

@@ -2,20 +2,21 @@
 
 pub(crate) mod bulk;
 mod locks;
+mod probes;
 mod registers;
 mod shared;
-mod watcher;
+mod watches;
 
 use std::sync::Arc;
 use std::thread::spawn;
 
+pub(crate) use probes::SET_PREFIX;
 pub(crate) use registers::PERIOD;
 pub(crate) use shared::{View, Workload, Write};
-pub(crate) use watcher::SET_PREFIX;
 
 /// Starts the clients of one server.
 pub(crate) fn start_on(workload: &Arc<Workload>, server: usize) {
-    for client in [watcher::watch, watcher::add_to_set, registers::read, registers::write] {
+    for client in [probes::watch, probes::add_to_set, registers::read, registers::write, watches::run] {
         let workload = Arc::clone(workload);
         spawn(move || client(&workload, server));
     }
