@@ -15,7 +15,7 @@ SIZES = [3, 15]
 DEFAULT_SECONDS = 20.0
 SETTLE_SECONDS = 25
 KEYS = 64
-VALUE = "v" * (16 << 10)
+VALUE_BYTES = 16 << 10
 WRITES = 16_000
 CLIENTS = 4
 
@@ -32,7 +32,7 @@ def cpu_seconds(servers: Servers) -> float:
 def peak_bytes(cluster: Agents | Etcd) -> int:
     leader = cluster.leader()
     with ThreadPoolExecutor(CLIENTS) as pool:
-        done = sum(pool.map(lambda write: cluster.put(leader, 10, f"k{write % KEYS}", VALUE), range(WRITES)))
+        done = sum(pool.map(lambda write: cluster.put(leader, 10, f"k{write % KEYS}", f"{write:0{VALUE_BYTES}}"), range(WRITES)))
     if done < WRITES:
         raise BenchError(f"{cluster.kind} acknowledged only {done} of {WRITES} writes")
     return max(process_number(process.pid, "status", "VmHWM") for process in cluster.servers.running.values()) * 1024

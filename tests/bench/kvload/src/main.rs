@@ -4,12 +4,15 @@
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation put|get|consistent|stale --seconds S
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation seed
 //! kvload --store agent|etcd --address IP:PORT --clients N --operation fill --megabytes M
+//! kvload --store agent|etcd --address IP:PORT --clients N --operation watch
+//! kvload --store agent|etcd --address IP:PORT,... --clients N --operation fan-out
 //! ```
 //!
 //! `seed` writes the keys that the reads ask for. `fill` writes other keys, with 16 KiB values.
 
 mod http;
 mod store;
+mod watch;
 
 use load::{Error, Options, PAYLOAD};
 use store::{Read, Store};
@@ -36,7 +39,12 @@ impl load::Client for Client {
         let key = format!("load/{:03}/{}", self.id, self.requests % KEYS_PER_CLIENT);
         self.requests += 1;
         match self.operation {
-            Operation::Put => self.store.put(&key, &PAYLOAD).await,
+            Operation::Put => {
+                // The agent would not store an unchanged value.
+                let mut value = PAYLOAD;
+                value[..size_of::<usize>()].copy_from_slice(&self.requests.to_le_bytes());
+                self.store.put(&key, &value).await
+            }
             Operation::Get(read) => self.store.get(&key, read).await,
         }
     }
@@ -66,6 +74,11 @@ async fn main() -> Result<(), Error> {
         "get" => Operation::Get(Read::Default),
         "consistent" => Operation::Get(Read::Consistent),
         "stale" => Operation::Get(Read::Stale),
+        "watch" => return watch::hold(&kind, &address, options.require("clients")).await,
+        "fan-out" => {
+            return watch::fan_out(&kind, &Vec::from_iter(address.split(',')), options.require("clients"))
+                .await;
+        }
         _ => return Err(format!("unknown operation {name}").into()),
     };
     let mut clients = Vec::new();
