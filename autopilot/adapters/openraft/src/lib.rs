@@ -1,5 +1,5 @@
-//! Autopilot for servers that embed openraft: 0.9 with the feature `v0-9`, and 0.10 with `v0-10`. Without
-//! either, this crate is empty.
+//! Autopilot for servers that embed openraft: 0.9 with the feature `v0-9`, and 0.10.0-alpha.37 with `v0-10`.
+//! Without either, this crate is empty. For a stable 0.10, depend on `autopilot-openraft-stable` instead.
 //!
 //! Pass `OpenRaftCluster::new(raft)` to `Autopilot::builder`, and its `leadership()` to `supervise`. The `heal`
 //! example is a complete program, and `docs/guides/engines.md` lists what each version supports.
@@ -27,6 +27,8 @@ mod cluster;
 mod notes;
 mod progress;
 mod raft_api;
+#[cfg(feature = "v0-10")]
+mod type_config;
 #[cfg(feature = "v0-10")]
 mod v0_10;
 #[cfg(feature = "v0-9")]

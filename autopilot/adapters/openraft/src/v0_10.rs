@@ -10,12 +10,13 @@ use openraft10::async_runtime::WatchReceiver;
 use openraft10::storage::RaftStateMachine;
 use openraft10::type_config::alias::LogIdOf;
 use openraft10::vote::{RaftLeaderId, RaftTerm, RaftVote};
-use openraft10::{ChangeMembers, Instant, Precondition, Raft, RaftTypeConfig, ReadPolicy};
+use openraft10::{ChangeMembers, Instant, Precondition, Raft, ReadPolicy};
 
 use crate::raft_api::{Change, RaftApi, RaftStatus, crashed, outcome_unknown, unavailable};
+use crate::type_config::TypeConfig;
 
 #[async_trait]
-impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftApi for Raft<C, M> {
+impl<C: TypeConfig, M: RaftStateMachine<C>> RaftApi for Raft<C, M> {
     type Id = C::NodeId;
     type Node = C::Node;
     type Request = C::D;

@@ -23,6 +23,7 @@ pub(crate) trait VersionedCluster: FaultyCluster {
 macro_rules! on_both_versions {
     ($($test:ident),* $(,)?) => {$(
         mod $test {
+            #[cfg(feature = "v0-9")]
             #[tokio::test(start_paused = true)]
             async fn v0_9() {
                 super::$test::<crate::v0_9::Servers>().await;

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "an application starts its own tasks")]
 
 mod network;
+mod store;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -14,6 +15,7 @@ use autopilot::{Autopilot, Config, KnownServer, NodeStatus, State, Supervisor, s
 use autopilot_openraft::OpenRaftCluster;
 use autopilot_operator::Operator;
 use network::{Network, Raft, Registry};
+use store::Store;
 use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]
@@ -98,9 +100,10 @@ async fn start(servers: &Registry, id: u64) -> Raft {
         election_timeout_max: 4000,
         ..Default::default()
     };
-    let (log, machine) = memstore10::new_mem_store();
-    let raft =
-        Raft::new(id, Arc::new(config), Network::new(servers), log, machine).await.expect("empty stores");
+    let store = Store::default();
+    let raft = Raft::new(id, Arc::new(config), Network::new(servers), store.clone(), store)
+        .await
+        .expect("empty stores");
     servers.lock().insert(id, raft.clone());
     raft
 }

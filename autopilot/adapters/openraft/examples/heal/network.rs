@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memstore10::{MemStateMachine, TypeConfig as Types};
-use openraft10::alias::{SnapshotOf, VoteOf};
 use openraft10::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft10::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft10::raft as rpc;
-use openraft10::storage::RaftStateMachine;
+use openraft10::type_config::alias::{SnapshotOf, VoteOf};
 use parking_lot::Mutex;
 
-pub(crate) type Raft = openraft10::Raft<Types, Arc<MemStateMachine>>;
+use super::store::{Store, Types};
+
+pub(crate) type Raft = openraft10::Raft<Types, Store>;
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
 pub(crate) type Registry = Arc<Mutex<BTreeMap<u64, Raft>>>;
@@ -52,7 +52,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl RaftNetworkV2<Types> for Network {
-    type SnapshotData = <Arc<MemStateMachine> as RaftStateMachine<Types>>::SnapshotData;
+    type SnapshotData = ();
 
     async fn append_entries(
         &mut self,

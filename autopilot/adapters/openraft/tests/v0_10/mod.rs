@@ -2,6 +2,7 @@
 
 #[path = "../../examples/heal/network.rs"]
 mod network;
+#[path = "../../examples/heal/store.rs"]
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,6 @@ use autopilot::membership::ConfigurationChange;
 use autopilot::testing::{FakeApplication, FaultyCluster, TestCluster, cluster_conformance, runtime_clock};
 use autopilot::{Autopilot, Cluster, Server, ServerAddress, ServerId, Supervisor, supervise};
 use autopilot_openraft::OpenRaftCluster;
-use memstore10::{ClientRequest, IntoMemClientRequest};
 use openraft10::async_runtime::WatchReceiver;
 use openraft10::{Config, EntryPayload, Membership};
 
@@ -43,11 +43,10 @@ impl Servers {
             ..Config::default()
         };
         let store = self.stores.entry(id).or_default();
-        let machine = Arc::clone(&store.machine);
         let (mut network, links) = (Network::new(&self.registry), self.links.clone());
         network.is_reachable = Arc::new(move |to| links.is_connected(id, to));
         network.snapshot_delay = SNAPSHOT_TRANSFER_TIME;
-        let raft = Raft::new(id, Arc::new(config), network, store.clone(), machine).await.unwrap();
+        let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await.unwrap();
         self.registry.lock().insert(id, raft.clone());
         let adapter = OpenRaftCluster::new(raft.clone())
             .with_nodes(|id, ()| format!("at {id}").into(), |id, _| Some((id.as_str().parse().ok()?, ())));
@@ -79,7 +78,7 @@ impl TestCluster for Servers {
 #[async_trait]
 impl FaultyCluster for Servers {
     async fn write(&self, server: &Server) -> bool {
-        self.raft(node_id(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
+        self.raft(node_id(server)).client_write("test".to_owned()).await.is_ok()
     }
 
     async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
@@ -89,7 +88,7 @@ impl FaultyCluster for Servers {
     }
 
     async fn hang_disk(&mut self, server: &Server) {
-        self.stores[&node_id(server)].hang();
+        *self.stores[&node_id(server)].unsynced.lock() = Some(Vec::new());
     }
 
     async fn cut_off(&mut self, server: &Server) {
