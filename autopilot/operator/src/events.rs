@@ -160,9 +160,7 @@ async fn copy_events(log: &EventLog, autopilot: &Autopilot) {
     let mut publish = |event: &Event| {
         if event.sequence > last_sequence {
             last_sequence = event.sequence;
-            tracing::info!(what = %event.what, server = %event.server, by = %event.actor, reason = %event.reason, "autopilot");
             metrics::count_event(event);
-
             log.push(event, autopilot.now());
         }
     };

@@ -13,7 +13,7 @@ use super::state::Task;
 use crate::core::{
     Evidence, Gathered, Inputs, Mode, Round, RoundBuffers, RoundEvent, Run, UnresponsivePromoter,
 };
-use crate::model::{ClusterError, EventKind, Plan, State};
+use crate::model::{ClusterError, Plan, State};
 use crate::promoter::{Promoter, StablePromoter};
 
 impl Task {
@@ -190,9 +190,6 @@ impl Task {
         self.published.set_capacity(self.loop_state.track(&inputs, &evidence, &round, &self.requirements));
         self.loop_state.decided(&mut round);
         for RoundEvent { what, server, reason } in round.events {
-            if what == EventKind::Refused {
-                tracing::info!(%server, %reason, "refused a membership change");
-            }
             self.emit(self.new_event(what, server, reason));
         }
         self.config = inputs.config.clone().unwrap_or_default();

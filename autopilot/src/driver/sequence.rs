@@ -54,10 +54,11 @@ impl Task {
                     outcome = self.run_probe(purpose).await.map_or(outcome, Outcome::Probed);
                 }
                 Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
-                    tracing::warn!(%step, %reason, "step deferred");
                     self.defer_step(&reason);
                     if refused {
                         self.emit(self.new_event(EventKind::Refused, step.id().clone(), reason));
+                    } else {
+                        tracing::info!(%step, %reason, "step deferred");
                     }
                 }
                 Operation::Perform(planned) => {

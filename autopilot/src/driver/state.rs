@@ -204,10 +204,16 @@ impl Task {
         }
     }
 
-    /// Assigns the next sequence number and publishes the event.
+    /// Assigns the next sequence number, and logs and publishes the event. Callers do not log it again.
     pub(super) fn emit(&mut self, event: Event) {
         self.event_log.sequence += 1;
         let event = Event { sequence: self.event_log.sequence, ..event };
+        let Event { what, server, actor, reason, .. } = &event;
+        if *what == EventKind::Failed {
+            tracing::warn!(%what, %server, by = %actor, %reason, "autopilot");
+        } else {
+            tracing::info!(%what, %server, by = %actor, %reason, "autopilot");
+        }
         self.event_log.push(&event);
         // Having no subscribers is not an error.
         let _ = self.shared.events.send(event);

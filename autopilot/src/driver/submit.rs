@@ -42,7 +42,7 @@ impl Task {
 
     async fn execute_in_flight_change(&mut self) -> Result<Option<LogIndex>, ClusterError> {
         let Some(InFlight { request, .. }) = &self.in_flight else { return Ok(None) };
-        tracing::info!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
+        tracing::debug!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
         let started_at = self.now();
         let outcome = self.external.perform(request.change.clone(), request.precondition.index).await;
         // So that the wait is not mistaken for a pause of the process.
@@ -130,7 +130,7 @@ impl Task {
     /// Emits the event for a failed change, and tracks the change if it may still take effect.
     fn on_failed(&mut self, request: ChangeRequest, error: &ClusterError) {
         let ChangeRequest { change, by, precondition, .. } = &request;
-        tracing::warn!(?change, %error, "the change failed");
+        tracing::debug!(?change, %error, "the change failed");
         let event = self.new_event(
             EventKind::Failed,
             change.server().clone(),

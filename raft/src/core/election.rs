@@ -246,15 +246,23 @@ impl RaftCore {
         }
     }
 
+    /// The reasons for stepping down that follow a request, not a fault.
+    pub(crate) const TRANSFERRED: &str = "it transferred leadership";
+    pub(crate) const NO_LONGER_VOTER: &str = "it is no longer a voter";
+
     /// Records why a leader becomes a follower in `term`.
     fn record_step_down(&mut self, term: Term) {
         let RoleState::Leader(leader) = &self.role else { return };
+        // The target's new term may reach this server through a third one first.
+        let is_transferred = leader.transfer.as_ref().is_some_and(|transfer| {
+            transfer.taken_over || (transfer.timeout_now.is_some() && term > self.hard_state.term)
+        });
         self.step_down_reason = Some(if self.storage_failed {
             "its storage or state machine failed"
         } else if self.superseded_by().is_some() {
             "its cluster is fenced"
-        } else if leader.transfer.as_ref().is_some_and(|transfer| transfer.taken_over) {
-            "it transferred leadership"
+        } else if is_transferred {
+            Self::TRANSFERRED
         } else if term > self.hard_state.term {
             "another server has a higher term"
         } else if self.disk_stalled() {
@@ -262,7 +270,7 @@ impl RaftCore {
         } else if self.commit_stalled() {
             "the other voters receive its heartbeats but not its entries; check the MTU of its link"
         } else if !self.configuration().is_voter(&self.me.id) {
-            "it is no longer a voter"
+            Self::NO_LONGER_VOTER
         } else {
             "a quorum of voters has not responded within the leader lease timeout"
         });

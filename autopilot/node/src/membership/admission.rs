@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use autopilot::error::AddServerError;
-use autopilot::membership::{AddServerOutcome, Tombstone};
+use autopilot::membership::Tombstone;
 use autopilot::{Autopilot, Reason};
 use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
@@ -192,15 +192,13 @@ async fn admit(
             if let Some(other) = membership.cluster.raft.configuration().configuration.server_at(&address) {
                 return Err(format!("its address is in use by server {}", other.id));
             }
-            tracing::info!(%id, removed = %tombstone.why, "a removed server is reachable again");
+            tracing::debug!(%id, removed = %tombstone.why, "a removed server is reachable again");
             autopilot.add_server(id.clone(), address.clone()).await
         }
         added => added,
     };
     builds::update_all_same_build(&membership.replica);
-    if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
-        tracing::info!(%id, %address, "added a server");
-    }
+    added.map_err(|error| error.to_string())?;
     if removed_generation.is_some_and(|removed| removed > observed.generation) {
         // Generation 0 clears the exclusion, so that later generations need not wait for gossip to settle.
         membership.replica.control.exclude_server(id.as_str(), 0).await.map_err(|error| error.to_string())?;

@@ -4,7 +4,7 @@ use raft_types::{LogIndex, ServerId};
 use tracing::{debug, info, warn};
 
 use super::observers::Observation;
-use crate::core::{Event, Role};
+use crate::core::{Event, RaftCore, Role};
 use crate::driver::state::Actor;
 use crate::telemetry;
 
@@ -24,7 +24,11 @@ impl Actor {
         match event {
             Event::Role { role, term } => {
                 if let Some(reason) = self.core.take_step_down_reason() {
-                    warn!(%term, "the leader stepped down: {reason}");
+                    if [RaftCore::TRANSFERRED, RaftCore::NO_LONGER_VOTER].contains(&reason) {
+                        info!(%term, "the leader stepped down: {reason}");
+                    } else {
+                        warn!(%term, "the leader stepped down: {reason}");
+                    }
                     self.observers.stepped_down(*term, reason);
                 }
                 info!(%role, %term, "role changed");

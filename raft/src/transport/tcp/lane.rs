@@ -20,7 +20,9 @@ use tokio_util::sync::CancellationToken;
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::repeat::PreviousMessage;
 use super::super::wire::{Call, FrameBuffer};
+use super::outage::OutageLog;
 use super::repoll::repoll_on_wake;
+use super::server::is_disconnect;
 use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
 use crate::core::{ExpectedPeer, Features, Peer, Request, Response, Sequence};
 use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
@@ -137,6 +139,7 @@ pub(super) struct Lane {
     peer: ServerId,
     target: Arc<watch::Sender<Target>>,
     target_changes: watch::Receiver<Target>,
+    outages: Arc<OutageLog>,
     jobs: mpsc::Receiver<Job>,
     /// Taken from the queue and not sent yet.
     waiting: VecDeque<Job>,
@@ -150,6 +153,7 @@ impl Lane {
         context: Arc<Context>,
         peer: ServerId,
         target: Arc<watch::Sender<Target>>,
+        outages: Arc<OutageLog>,
         jobs: mpsc::Receiver<Job>,
         stop: CancellationToken,
     ) -> Self {
@@ -160,7 +164,18 @@ impl Lane {
             capacity: Semaphore::new(TcpOptions::clamp_capacity(context.options.pipeline_max)),
         };
         let target_changes = target.subscribe();
-        Self { kind, context, peer, target, target_changes, jobs, waiting: VecDeque::new(), pipeline, stop }
+        Self {
+            kind,
+            context,
+            peer,
+            target,
+            target_changes,
+            outages,
+            jobs,
+            waiting: VecDeque::new(),
+            pipeline,
+            stop,
+        }
     }
 
     /// Sends until the peer is dropped, then fails what is left.
@@ -196,13 +211,11 @@ impl Lane {
             match self.context.dialer.dial(&dialled, self.context.options.connect_timeout).await {
                 Ok(stream) => {
                     tracing::debug!(peer = ?to.id.as_str(), address = ?to.address.as_str(), lane = ?self.kind, "connected");
-                    let responded = self.serve_connection(stream, &to, &dialled.address, failures > 0).await;
+                    let responded = self.serve_connection(stream, &to, &dialled.address).await;
                     failures = if responded { 0 } else { failures + 1 };
                 }
                 Err(error) => {
-                    if failures == 0 {
-                        tracing::warn!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "cannot reach the peer");
-                    }
+                    self.outages.failed(&self.peer, &error);
                     failures += 1;
                     self.fail_unreachable(&to.address, &error).await;
                 }
@@ -210,25 +223,25 @@ impl Lane {
         }
     }
 
-    /// Uses one connection until it closes. Returns whether the peer responded at least once. With `is_retry`
-    /// (the previous attempt failed), a connection that got no response is logged at debug level only.
-    async fn serve_connection(
-        &mut self,
-        stream: ByteStream,
-        to: &Peer,
-        dialled: &ServerAddress,
-        is_retry: bool,
-    ) -> bool {
+    /// Uses one connection until it closes. Returns whether the peer responded at least once.
+    async fn serve_connection(&mut self, stream: ByteStream, to: &Peer, dialled: &ServerAddress) -> bool {
         let (read, write) = stream.into_split();
-        let Self { context, peer, target_changes, jobs, waiting, pipeline, kind, .. } = self;
+        let Self { context, peer, target_changes, jobs, waiting, pipeline, kind, outages, .. } = self;
         pipeline.accepts_repeats.store(false, Ordering::Relaxed);
         let mut responded = false;
         let limit = match kind {
             LaneKind::Entries => context.options.append_timeout,
             LaneKind::Control => context.options.control_timeout,
         };
-        let reading =
-            ResponseReader { context, peer: to, dialled, pipeline, limit, responded: &mut responded };
+        let reading = ResponseReader {
+            context,
+            peer: to,
+            dialled,
+            pipeline,
+            limit,
+            outages,
+            responded: &mut responded,
+        };
         let end = tokio::select! {
             end = write_requests(context, peer, jobs, waiting, pipeline, write) => end,
             end = reading.read(read) => end,
@@ -236,13 +249,12 @@ impl Lane {
         };
         match &end {
             CloseReason::Idle | CloseReason::Reconnect | CloseReason::Dropped => {}
+            // The peer also closes connections that are idle. If it is down, the next attempt shows that.
+            CloseReason::Broken(error) if responded && is_disconnect(error) => {
+                tracing::debug!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "the peer closed the connection");
+            }
             CloseReason::Broken(_) | CloseReason::TimedOut | CloseReason::Refused(_) => {
-                let error = end.reason();
-                if is_retry && !responded {
-                    tracing::debug!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "lost the connection to the peer again");
-                } else {
-                    tracing::warn!(peer = ?self.peer.as_str(), lane = ?self.kind, %error, "lost the connection to the peer");
-                }
+                self.outages.failed(&self.peer, &end.reason());
             }
         }
         if self.kind == LaneKind::Control && matches!(end, CloseReason::TimedOut) {
@@ -377,6 +389,7 @@ struct ResponseReader<'a> {
     pipeline: &'a Pipeline,
     /// The timeout for a response.
     limit: Duration,
+    outages: &'a OutageLog,
     responded: &'a mut bool,
 }
 
@@ -401,7 +414,6 @@ impl ResponseReader<'_> {
                 Ok(Err(ResponseError::Wire(error))) => return CloseReason::Refused(error.to_string()),
                 Err(_) => return CloseReason::TimedOut,
             };
-            *self.responded = true;
             let mut decoded = convert::read_response(frame, &self.peer.id, oldest.pre_vote);
             if let Ok(Response::Append { features, .. }) = &mut decoded
                 && features.contains(Features::REPEAT)
@@ -418,6 +430,9 @@ impl ResponseReader<'_> {
                 return CloseReason::Refused(
                     decoded.map_or_else(|error| error.to_string(), |_| String::new()),
                 );
+            }
+            if !std::mem::replace(self.responded, true) {
+                self.outages.responded(&self.peer.id);
             }
             // Another server may have taken over the address. It would refuse every request on this connection.
             let has_moved =

@@ -11,6 +11,7 @@
 
 mod identify;
 mod lane;
+mod outage;
 mod repoll;
 mod server;
 mod snapshot;
@@ -205,10 +206,18 @@ impl PeerConnections {
     fn start(context: &Arc<Context>, to: &Peer) -> Self {
         let target = Arc::new(watch::Sender::new(Target { address: to.address.clone(), resets: 0 }));
         let stop = context.stop.child_token();
+        let outages = Arc::default();
         let lane = |kind| {
             let (sender, jobs) = mpsc::channel(TcpOptions::clamp_capacity(context.options.queue_max));
-            let lane =
-                Lane::new(kind, Arc::clone(context), to.id.clone(), Arc::clone(&target), jobs, stop.clone());
+            let lane = Lane::new(
+                kind,
+                Arc::clone(context),
+                to.id.clone(),
+                Arc::clone(&target),
+                Arc::clone(&outages),
+                jobs,
+                stop.clone(),
+            );
             context.tasks.spawn_on(lane.run(), &context.runtime);
             sender
         };

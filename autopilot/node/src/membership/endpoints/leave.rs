@@ -49,7 +49,6 @@ pub(super) async fn remove_when_safe(
                 let _ = membership.exclude_server(&id).await;
                 // Its data is only a copy from now on, so recovering it must not stop this cluster.
                 let _ = membership.cluster.raft.record_acknowledgements(vec![id.clone()]).await;
-                tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
             // It is the last server, and stays a member.

@@ -131,7 +131,6 @@ ApiError::Unavailable(format!(
     // Keeps the leader from adding the server again through gossip before it restarts.
     membership.exclude_server(&server.id).await?;
     autopilot.remove_server(server.id.clone()).await.map_err(removal_error)?;
-    tracing::info!(id = %server.id, address = %server.address, "removed a Raft peer on request");
     Ok(Reply::empty())
 }
 
