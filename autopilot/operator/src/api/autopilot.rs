@@ -64,6 +64,9 @@ pub struct ServerHealth {
     pub healthy: bool,
     pub voter: bool,
     pub stable_since: String,
+    /// Extension: why the server is unhealthy. Omitted if empty.
+    #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
+    pub reasons: Vec<Reason>,
 }
 
 /// The response of `operator/autopilot/state`.

@@ -58,7 +58,7 @@ fn domain_tolerance(tolerance: &autopilot::health::DomainTolerance) -> DomainTol
     }
 }
 
-fn reasons(reasons: &[HealthReason]) -> Vec<Reason> {
+pub(crate) fn reasons(reasons: &[HealthReason]) -> Vec<Reason> {
     reasons.iter().map(|reason| Reason::new(reason.code(), reason)).collect()
 }
 

@@ -14,7 +14,7 @@ use crate::api::Reason;
 use crate::api::autopilot::{AutopilotState, Health, ServerHealth, Upgrade};
 use crate::api::capacity::Capacity;
 use crate::api::configuration::AutopilotConfiguration;
-use crate::api::state::last_contact;
+use crate::api::state::{last_contact, reasons};
 use crate::clock::date;
 use crate::http::params::Consistency;
 use crate::http::{ApiError, Call, Reply};
@@ -168,6 +168,7 @@ pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<
         healthy: server.health.healthy,
         voter: server.is_voter(),
         stable_since: date(server.health.stable_since, now, true),
+        reasons: reasons(&server.health.reasons),
     });
     let body = Health {
         healthy: state.healthy,

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
+use live_tests::agent::disable_dead_server_cleanup;
 use live_tests::http::Client;
 use live_tests::process::Process;
 use live_tests::{Agent, Cluster, TIMEOUT, wait_for};
@@ -89,4 +90,32 @@ fn metrics_are_described_and_configuration_changes_are_audited() {
     ] {
         assert!(text.contains(line), "{line}: {text}");
     }
+}
+
+#[test]
+fn change_is_logged_once_and_health_explains_a_stopped_server() {
+    let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
+    cluster.add("n4", &[]);
+    cluster.wait_until_stable();
+    let promotions = wait_for("the promotion in a log", || {
+        let logs: String = cluster.agents.iter().map(Agent::log).collect();
+        let lines = logs.lines().filter(|line| line.contains("=promote") && line.contains("n4"));
+        // A deferred step is no change.
+        let lines: Vec<String> = lines.filter(|line| !line.contains("step=")).map(str::to_owned).collect();
+        if logs.contains("what=promoted") { Ok(lines) } else { Err(logs) }
+    });
+    assert_eq!(promotions.len(), 1, "{promotions:#?}");
+
+    let leader = cluster.leader();
+    let stopped = &mut cluster.agents[leader];
+    assert!(stopped.terminate().success());
+    // A busy machine may cause other warnings, such as timeouts.
+    let log = stopped.log();
+    assert!(!log.lines().any(|line| line.contains("WARN") && line.contains("transferred")), "{log}");
+
+    let expected = format!("Unhealthy: {}: ", stopped.name);
+    wait_for("the reason in the health report", || {
+        let (Ok(text) | Err(text)) = cluster.agents[(leader + 1) % 4].operator(&["health"]);
+        if text.contains(&expected) { Ok(()) } else { Err(text) }
+    });
 }

@@ -345,7 +345,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     let text = match format {
         Format::Json => json(&response.body),
         Format::Pretty => format!(
-            "Healthy:            {}\nFailure Tolerance:  {}\n{}\n{}{}{}{}",
+            "Healthy:            {}\nFailure Tolerance:  {}\n{}\n{}{}{}{}{}",
             health.healthy,
             health.failure_tolerance,
             health
@@ -353,12 +353,25 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
                 .as_ref()
                 .map_or_else(String::new, |it| format!("Oldest Release:     {}\n", sanitize(it))),
             health_table(&health).text(palette),
+            unhealthy_text(&health),
             capacity_text(&health),
             locked_out_text(&health),
             notes(&health)
         ),
     };
     Ok(Outcome::text(text).with_code(if health.healthy { 0 } else { 2 }))
+}
+
+fn unhealthy_text(health: &Health) -> String {
+    let mut lines = String::new();
+    for server in &health.servers {
+        let name = if server.name.is_empty() { &server.id } else { &server.name };
+        for reason in &server.reasons {
+            lines += &sanitize(&format!("Unhealthy: {name}: {} [{}]", reason.sentence(), reason.code));
+            lines.push('\n');
+        }
+    }
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 fn capacity_text(health: &Health) -> String {
