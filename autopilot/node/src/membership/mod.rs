@@ -9,6 +9,7 @@ pub(crate) mod gossip_sync;
 pub(crate) mod leader;
 pub(crate) mod leave;
 pub(crate) mod many_voters;
+pub(crate) mod no_leader;
 pub(crate) mod policy_support;
 pub(crate) mod readiness;
 pub(crate) mod removed;
@@ -21,7 +22,6 @@ mod admission;
 mod bootstrap_agreement;
 mod bootstrap_rpc;
 mod missing_voters;
-mod no_leader;
 mod requests;
 mod state;
 

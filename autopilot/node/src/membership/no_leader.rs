@@ -29,12 +29,19 @@ pub(crate) fn cause(membership: &Membership) -> Option<String> {
     let removed = membership.diagnostics.removal_reason.lock().clone();
     match removed {
         Some(text) => Some(format!("this server is no longer a cluster member: {text}")),
-        None => voters_lost(&configuration, &members, &membership.cluster.id),
+        None => voters_lost(&configuration, &members, &membership.cluster.id, |id| {
+            membership.cluster.members.name(id)
+        }),
     }
 }
 
 /// If the live voters are not a quorum, names the failed ones and explains how to recover.
-fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &ServerId) -> Option<String> {
+fn voters_lost(
+    configuration: &Configuration,
+    members: &[MemberView],
+    own: &ServerId,
+    name_of: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
     let member = |id: &ServerId| members.iter().find(|member| member.profile.id == id.as_str());
     let is_alive =
         |id: &ServerId| id == own || member(id).is_some_and(|member| member.liveness == Liveness::Alive);
@@ -44,7 +51,7 @@ fn voters_lost(configuration: &Configuration, members: &[MemberView], own: &Serv
         return None;
     }
     let names = down.iter().map(|voter| {
-        let name = member(&voter.id).map_or(voter.id.as_str(), |member| &member.profile.name);
+        let name = name_of(voter.id.as_str()).unwrap_or_else(|| voter.id.to_string());
         format!("{name} ({})", voter.address)
     });
     let names = names.collect::<Vec<_>>().join(", ");
@@ -64,10 +71,13 @@ mod tests {
     fn lost_quorum_names_voters_and_remedy() {
         let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:8300")));
         let three = Configuration::new(servers.to_vec());
-        let lost = voters_lost(&three, &[], &"n1".into()).expect("only one of three voters is alive");
-        assert!(lost.starts_with("2 of the 3 voters are needed, and n2 (n2:8300), n3 (n3:8300)"), "{lost}");
+        // After a restart, gossip lists no failed server, but its name may be remembered.
+        let name_of = |id: &str| (id == "n2").then(|| "two".to_owned());
+        let lost =
+            voters_lost(&three, &[], &"n1".into(), name_of).expect("only one of three voters is alive");
+        assert!(lost.starts_with("2 of the 3 voters are needed, and two (n2:8300), n3 (n3:8300)"), "{lost}");
         assert!(lost.ends_with("autopilot operator raft recover"), "{lost}");
         let one = Configuration::new(servers[..1].to_vec());
-        assert_eq!(voters_lost(&one, &[], &"n1".into()), None);
+        assert_eq!(voters_lost(&one, &[], &"n1".into(), name_of), None);
     }
 }

@@ -122,6 +122,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("snapshot_failure", metrics.snapshot_failure.clone().unwrap_or_default()),
     ]);
     let leader = metrics.leader.as_ref().map_or_else(String::new, |peer| peer.address.to_string());
+    let no_leader = if leader.is_empty() { membership::no_leader::cause(membership) } else { None };
     let consul = BTreeMap::from([
         ("leader", is_leader.to_string()),
         ("leader_addr", leader),
@@ -130,6 +131,8 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
             "cluster",
             cluster_of(&membership.cluster.raft).map_or_else(String::new, |cluster| cluster.to_string()),
         ),
+        ("cluster_name", server.reloader.started.cluster_name.clone().unwrap_or_default()),
+        ("no_leader", no_leader.unwrap_or_default()),
         ("removed", membership.diagnostics.removal_reason.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);

@@ -14,10 +14,11 @@ use crate::http::{ApiError, Call, Reply};
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const SCRIPTS: [(&str, &str); 7] = [
+const SCRIPTS: [(&str, &str); 8] = [
     ("/ui/actions.js", include_str!("../ui/actions.js")),
     ("/ui/api.js", include_str!("../ui/api.js")),
     ("/ui/format.js", include_str!("../ui/format.js")),
+    ("/ui/local.js", include_str!("../ui/local.js")),
     ("/ui/page.js", include_str!("../ui/page.js")),
     ("/ui/plots.js", include_str!("../ui/plots.js")),
     ("/ui/servers.js", include_str!("../ui/servers.js")),

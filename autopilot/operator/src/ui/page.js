@@ -3,6 +3,7 @@
 import { perform } from "./actions.js";
 import { HttpError, get, hasToken, request, setToken } from "./api.js";
 import { byId, createElement, formatDuration, setText, stopwatch } from "./format.js";
+import { clusterName, explainNoLeader, refreshLocal } from "./local.js";
 import { recordGap, showPlots } from "./plots.js";
 import { showRemoved, showServers } from "./servers.js";
 import { NO_LEADER, showSummary, showUpgrade, verdict } from "./status.js";
@@ -77,17 +78,19 @@ function showStatus() {
   const problem = [refreshProblem, probeProblem].find((problem) => problem?.denied) ?? probeProblem ?? refreshProblem;
   if (problem && latest) latest.outdated = true;
   const stale = latest !== null && (latest.outdated === true || latest.age() > STALE_MS);
+  const explanation = problem === NO_LEADER ? explainNoLeader(STALE_MS) : null;
   let status;
-  if (problem) status = { level: "bad", ...problem };
+  if (problem) status = { level: "bad", ...problem, ...explanation };
   else if (!latest) status = { level: "warning", text: "Waiting for the cluster…" };
   else if (stale) status = { level: "warning", text: "No current data: waiting for the cluster" };
   else status = verdict(latest.state);
 
   setText(byId("verdict"), status.text);
   byId("banner").className = status.level;
-  document.title = `${MARKS[status.level]} ${status.text.split(":")[0]} · autopilot`;
+  document.title = [`${MARKS[status.level]} ${status.text.split(":")[0]}`, clusterName(), "autopilot"].filter((part) => part).join(" · ");
   setText(byId("trouble"), status.detail ?? "");
   byId("trouble").hidden = !status.detail;
+  byId("local").hidden = !explanation;
   byId("login").hidden = !status.denied && !tokenRequested;
   document.querySelector("main").hidden = latest === null;
   document.body.classList.toggle("stale", stale);
@@ -193,7 +196,7 @@ function repeat(step, pause) {
 }
 
 // A hidden tab polls too, because its title is still visible.
-const loops = [repeat(probe, PROBE_MS), repeat(refresh, REFRESH_MS)];
+const loops = [repeat(probe, PROBE_MS), repeat(refresh, REFRESH_MS), repeat(refreshLocal, REFRESH_MS)];
 
 function refreshNow() {
   showStatus();

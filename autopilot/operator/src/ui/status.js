@@ -30,7 +30,7 @@ const UPGRADE_PHASES = {
 const list = new Intl.ListFormat("en");
 
 /// Says "n1 and n2 are down", or nothing for no servers.
-function describe(servers, condition) {
+export function describe(servers, condition) {
   const names = servers.map(nameOf).sort();
   return names.length ? [`${list.format(names)} ${names.length === 1 ? "is" : "are"} ${condition}`] : [];
 }

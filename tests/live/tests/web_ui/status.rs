@@ -52,19 +52,35 @@ fn intercept(browser: &mut Browser, part: &str, response: &str) {
 #[test]
 #[ignore = "needs Chromium"]
 fn outages_are_headlined_and_data_marked_stale() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster =
+        Cluster::start_with(3, |_, agent| agent.flags.push("--cluster-name=billing".to_owned()));
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, HEALTHY);
+    wait_for_text(&mut browser, &["billing"]);
 
     cluster.agents[1].kill();
     cluster.agents[2].kill();
     wait_for_headline(&mut browser, "No leader");
     assert_stale(&mut browser);
+    let outage =
+        ["billing", "n2 and n3 are unreachable", "restart the failed servers", "Servers as n1 sees them"];
+    wait_for_text(&mut browser, &outage);
     check_layout(&mut browser, "no-leader");
+
+    // Neither this page nor this process has ever seen the missing servers.
+    browser.visit("about:blank");
+    cluster.agents[0].kill();
+    cluster.restart(0);
+    browser.visit(&cluster.agents[0].url("/ui/"));
+    wait_for_text(&mut browser, &outage);
+    assert_eq!(browser.run("document.querySelectorAll('#local .server.bad').length"), 2);
+    assert_eq!(browser.run("document.title"), "✕ No leader · billing · autopilot");
+    check_layout(&mut browser, "no-quorum");
 
     cluster.restart(1);
     cluster.restart(2);
     wait_for_headline(&mut browser, HEALTHY);
+    assert_eq!(browser.run("document.getElementById('local').checkVisibility()"), false);
 
     cluster.agents[0].signal("STOP");
     wait_for_headline(&mut browser, "This server is unreachable");
