@@ -9,7 +9,9 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::cli::outcome::Outcome;
 use crate::cli::render::Palette;
-use crate::cli::{about, args, cluster, keygen, kv, lock, members, operator, security, snapshot, watch};
+use crate::cli::{
+    about, args, cluster, keygen, kv, lock, members, operator, reload, security, snapshot, watch,
+};
 use crate::dev;
 
 /// Automatic health monitoring, promotion and dead server cleanup for Raft clusters.
@@ -51,7 +53,7 @@ enum Command {
     /// Mark a failed server as permanently left
     ForceLeave(cluster::ForceLeaveArgs),
     /// Reload a server's configuration
-    Reload(args::CommonArgs),
+    Reload(reload::ReloadArgs),
     /// Show server statistics
     Info(args::CommonArgs),
     /// Validate a configuration file
@@ -95,7 +97,7 @@ pub fn command_line() -> ExitCode {
         Command::Join(args) => cluster::join(args),
         Command::Leave(args) => cluster::leave(args),
         Command::ForceLeave(args) => cluster::force_leave(args),
-        Command::Reload(common) => cluster::reload(common),
+        Command::Reload(args) => reload::run(args),
         Command::Info(common) => about::info(common),
         Command::Validate(args) => about::validate(args),
         Command::Version => Ok(about::version()),

@@ -1,4 +1,4 @@
-//! The `join`, `leave`, `force-leave` and `reload` subcommands.
+//! The `join`, `leave` and `force-leave` subcommands.
 
 use autopilot_node::address;
 use autopilot_operator::api::autopilot::Stop;
@@ -114,11 +114,6 @@ fn force_leave_via(
     let body = client.fetch(&Request::new(Method::Put, path).flag("prune", prune))?;
     let result = if prune { "is marked as left and pruned" } else { "is marked as left" };
     Ok(Outcome::from_response(format, &body, format!("{} {result}", sanitize(node))))
-}
-
-pub(crate) fn reload(common: &CommonArgs) -> Result<Outcome, CommandError> {
-    let body = common.client()?.fetch(&Request::new(Method::Put, "/agent/reload"))?;
-    Ok(Outcome::from_response(common.format(), &body, "Configuration reload triggered"))
 }
 
 /// Explains a refused leave, from the response of the safe-to-stop check.

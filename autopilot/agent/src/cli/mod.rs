@@ -14,6 +14,7 @@ pub(crate) mod args;
 mod child;
 pub(crate) mod client;
 pub(crate) mod cluster;
+mod data;
 mod failover;
 #[cfg(test)]
 pub(crate) mod fake_server;
@@ -25,8 +26,10 @@ pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod operator;
 pub(crate) mod outcome;
+pub(crate) mod output;
 mod progress;
 pub(crate) mod quorum;
+pub(crate) mod reload;
 pub(crate) mod render;
 pub(crate) mod security;
 pub(crate) mod snapshot;

@@ -2,9 +2,11 @@
 
 mod go_flags;
 mod logging;
+mod reload_socket;
 
 use std::error::Error;
 use std::io::{self, Read};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use tokio::sync::oneshot;
 
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
+use self::reload_socket::ReloadSocket;
 use crate::application::Application;
 use crate::builder::Builder;
 use crate::config::{AgentConfig, ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
@@ -38,6 +41,9 @@ pub struct Args {
     /// Shut down gracefully when standard input closes, so that the server does not outlive its parent process
     #[arg(long)]
     exit_on_stdin_close: bool,
+    /// Create this Unix socket for `autopilot reload --socket`; only the server's user and root can use it
+    #[arg(long, value_name = "SOCKET")]
+    reload_socket: Option<PathBuf>,
 }
 
 impl Args {
@@ -156,8 +162,17 @@ impl<S: Send + Sync + 'static> Builder<S> {
             listen(SignalKind::hangup())?,
         );
         let closed = args.exit_on_stdin_close.then(stdin_closed);
+        // Bound before the start, so that an early reload waits for it.
+        let socket = args
+            .reload_socket
+            .as_deref()
+            .map(|path| signals.block_on(ReloadSocket::bind(path)))
+            .transpose()?;
         let result = application.block_on(self.start()).map_err(Box::from).and_then(|node| {
             signals.spawn(reload_on_sighup(hangups, node.clone()));
+            if let Some(socket) = socket {
+                signals.spawn(socket.serve(Arc::clone(&node.server.reloader)));
+            }
             signals.block_on(announce(&node));
             Ok(signals.block_on(node.run_until(shutdown(interrupts, terminations, closed)))?)
         });
@@ -214,7 +229,7 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
     });
 }
 
-/// Reloads the configuration at each SIGHUP, as sent by `systemctl reload`, logrotate or a closing terminal. An
+/// Reloads the configuration at each SIGHUP, as sent by logrotate or a closing terminal. An
 /// invalid configuration changes nothing.
 async fn reload_on_sighup<S>(mut hangups: Signal, node: Node<S>) {
     while hangups.recv().await.is_some() {

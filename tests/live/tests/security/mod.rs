@@ -11,6 +11,7 @@ mod permissions;
 mod reloads;
 mod renewal;
 mod secrets;
+mod systemd;
 mod unauthenticated;
 
 use std::path::PathBuf;
