@@ -11,13 +11,15 @@ from .process import Servers, process_number
 
 PROGRAMS = ["autopilot"]
 MEGABYTES = [100, 1000]
-VALUE = "x" * 65536
+VALUE_BYTES = 65536
 # Several intervals between snapshots, so that the result depends little on where the last one ends.
 PASSES = 3
 RESTARTS = 4
 
 
-def put(agent: Agents, key: int, value: str = VALUE) -> None:
+def put(agent: Agents, key: int, value: str = "") -> None:
+    # The agent would not store an unchanged value.
+    value = value or f"{time.monotonic_ns():0{VALUE_BYTES}}"
     agent.servers.wait_for("a write", partial(request, agent.addresses[0], "PUT", f"/v1/kv/{key}", value, 60))
 
 
@@ -34,7 +36,7 @@ def size_of(directory: Path) -> int:
 
 
 def row(program: Path, megabytes: int) -> list[str]:
-    keys = megabytes * 1_000_000 // len(VALUE)
+    keys = megabytes * 1_000_000 // VALUE_BYTES
     with Servers() as servers:
         agent = Agents(servers, program, size=1)
         start(agent)
@@ -49,7 +51,7 @@ def row(program: Path, megabytes: int) -> list[str]:
         overwrite(keys)
         before = read("io", "wchar")
         overwrite(PASSES * keys)
-        factor = (read("io", "wchar") - before) / (PASSES * keys * len(VALUE))
+        factor = (read("io", "wchar") - before) / (PASSES * keys * VALUE_BYTES)
         peaks, restarts, sizes = [], [], []
         for part in range(RESTARTS):
             overwrite(keys // RESTARTS, part * keys // RESTARTS)
