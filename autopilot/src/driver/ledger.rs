@@ -73,7 +73,7 @@ impl Task {
         let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         match refused {
             None => {
-                tracing::info!("loaded the previous leader's ledger");
+                tracing::debug!("loaded the previous leader's ledger");
                 let reason = Reason::LedgerTaken { age: stored.age };
                 self.emit(self.new_event(EventKind::LedgerTaken, leader, reason));
             }

@@ -148,10 +148,6 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     replica.budget.backups().inspect(|directory| directory.pin(None));
     let what = if application.is_builtin_kv_store() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
-    tracing::warn!(
-        snapshot = %meta.id, index = %restored.index,
-        "restored a snapshot, replacing the cluster's {what} and configuration"
-    );
     if application.is_durable {
         database::wait_for_quorum(replica, restored.index).await?;
     }

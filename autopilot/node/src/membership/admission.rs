@@ -24,6 +24,8 @@ const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The time gossip needs to deliver a server's latest generation, if it delivers any.
 const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(10);
+/// A server that leaves is alive for a moment after its removal, which deserves no warning.
+const LEAVE_TIME: Duration = Duration::from_secs(3);
 
 /// The name under which the leader's automatic membership changes are recorded in the audit log.
 pub(super) const ACTOR: &str = "agent";
@@ -39,8 +41,8 @@ pub(crate) struct Admission {
     failures: BTreeMap<String, Failure>,
     /// Each server's latest generation, and when it was first seen.
     generations: BTreeMap<String, (u64, Instant)>,
-    /// For each excluded server, the generation for which the exclusion was last logged.
-    reported: BTreeMap<String, u64>,
+    /// For each excluded server, its generation, and when to log the exclusion unless that is done.
+    reported: BTreeMap<String, (u64, Option<Instant>)>,
 }
 
 /// Why a server could not be added, and when to retry.
@@ -82,8 +84,7 @@ impl Admission {
                         continue;
                     }
                     Ok(Outcome::Excluded(reason)) => {
-                        if self.reported.insert(id.clone(), member.generation()) != Some(member.generation())
-                        {
+                        if self.is_warning_due(id, member.generation()) {
                             tracing::warn!(%id, %name, "{reason}");
                         }
                         reason
@@ -102,6 +103,17 @@ impl Admission {
             excluded.push(locked_out);
         }
         *membership.diagnostics.rejected_servers.lock() = excluded;
+    }
+
+    /// Returns true once for each excluded generation of a server that keeps running.
+    fn is_warning_due(&mut self, id: &str, generation: u64) -> bool {
+        let now = Instant::now();
+        let pending = (generation, Some(now + LEAVE_TIME));
+        let entry = self.reported.entry(id.to_owned()).or_insert(pending);
+        if entry.0 != generation {
+            *entry = pending;
+        }
+        entry.1.take_if(|due| *due <= now).is_some()
     }
 
     /// Returns the last failure if its backoff is still running. A restart resets the backoff.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::is_requested;
+use super::departure::Stage;
 use super::{Membership, requests};
 
 /// How often a server without a leader, or outside its own configuration, asks whether it was removed.
@@ -24,6 +25,8 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         else {
             continue;
         };
+        // A server that is leaving has asked for its removal.
+        let is_staying = membership.departure.stage() == Stage::Staying;
         let own_generation = membership
             .cluster
             .members
@@ -38,7 +41,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
             format!("removed by {} at {}: {}", removal.by, removal.since, removal.reason.text)
         });
         let mut known = membership.diagnostics.removal_reason.lock();
-        if let Some(text) = text.as_ref().filter(|text| known.as_ref() != Some(text)) {
+        if let Some(text) = text.as_ref().filter(|text| is_staying && known.as_ref() != Some(text)) {
             if was_requested {
                 tracing::error!(
                     "this server is no longer a cluster member: {text}; to rejoin, restart it or run: autopilot \

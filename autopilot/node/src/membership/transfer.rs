@@ -1,7 +1,11 @@
 //! Voluntary leadership transfer.
 
+use std::time::Duration;
+
 use autopilot::Autopilot;
 use raft::{Raft, TransferError};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Transfers leadership through autopilot, which picks the target and records who requested it. If it finds no suitable
 /// target, any voter will do, as in the election that would follow otherwise.
@@ -16,7 +20,7 @@ pub(crate) async fn to_best_candidate(
         match autopilot.transfer_leadership(None).await {
             Ok(_) => return Ok(()),
             Err(error) => {
-                tracing::warn!(%error, "autopilot did not transfer leadership");
+                tracing::info!(%error, "autopilot did not transfer leadership; trying any voter");
                 let text = format!("the leader is leaving, so any voter takes over: {error}");
                 if autopilot.add_server_note("transferring", raft.id().clone(), "forced", text).is_ok() {
                     // Requests are served in order, so the note is stored once this one returns.
@@ -26,4 +30,20 @@ pub(crate) async fn to_best_candidate(
         }
     }
     raft.transfer_leadership(None).await
+}
+
+/// Resolves once the leader's requests fail on so many voters that no successor can be elected, as when the whole
+/// cluster is stopped.
+pub(crate) async fn quorum_gone(raft: &Raft) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let metrics = raft.current_metrics();
+        let reachable = metrics
+            .configuration
+            .voters()
+            .filter(|voter| metrics.peers.get(&voter.id).is_none_or(|peer| peer.last_failure.is_none()));
+        if reachable.count() < metrics.configuration.quorum() {
+            return;
+        }
+    }
 }

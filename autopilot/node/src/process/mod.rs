@@ -39,10 +39,10 @@ pub struct Args {
     #[command(flatten)]
     setup: SetupArgs,
     /// Shut down gracefully when standard input closes, so that the server does not outlive its parent process
-    #[arg(long)]
+    #[arg(long, help_heading = "Process")]
     exit_on_stdin_close: bool,
     /// Create this Unix socket for `autopilot reload --socket`; only the server's user and root can use it
-    #[arg(long, value_name = "SOCKET")]
+    #[arg(long, value_name = "SOCKET", help_heading = "Process")]
     reload_socket: Option<PathBuf>,
 }
 

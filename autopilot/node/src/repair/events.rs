@@ -79,7 +79,10 @@ impl Events {
     }
 
     pub(crate) fn report_as(&self, repair: Repair, by: &str, text: &str) {
-        tracing::warn!("{}: {text}", repair.codes().0);
+        // The cause of a step-down has been logged where it was found.
+        if !matches!(repair, Repair::SteppedDown) {
+            tracing::warn!("{}: {text}", repair.codes().0);
+        }
         let _ = self.0.try_send(Event {
             repair,
             by: by.to_owned(),

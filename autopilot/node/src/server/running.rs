@@ -177,12 +177,14 @@ impl Server {
         }
         let autopilot =
             supervisor.current().map(|autopilot| autopilot.acting_as(Actor::named(config.node_name.clone())));
-        match tokio::time::timeout(TRANSFER_TIMEOUT, transfer::to_best_candidate(raft, autopilot.as_ref()))
-            .await
-        {
-            Ok(Ok(())) => tracing::info!("transferred leadership"),
-            Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
-            Err(_) => tracing::warn!("leadership transfer timed out"),
+        tokio::select! {
+            result = transfer::to_best_candidate(raft, autopilot.as_ref()) => {
+                if let Err(error) = result {
+                    tracing::warn!(%error, "leadership transfer failed");
+                }
+            }
+            () = transfer::quorum_gone(raft) => tracing::info!("too few voters are running to transfer leadership"),
+            () = tokio::time::sleep(TRANSFER_TIMEOUT) => tracing::warn!("leadership transfer timed out"),
         }
     }
 
@@ -217,6 +219,7 @@ impl Server {
         self.take_last_snapshot().await;
         raft.shutdown().await;
         self.transport.stopped().await;
+        tracing::info!("stopped");
         if let Some(logger) = self.reloader.logger.clone() {
             let _ = tokio::task::spawn_blocking(move || logger.flush()).await;
         }

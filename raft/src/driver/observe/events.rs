@@ -25,7 +25,7 @@ impl Actor {
             Event::Role { role, term } => {
                 if let Some(reason) = self.core.take_step_down_reason() {
                     if [RaftCore::TRANSFERRED, RaftCore::NO_LONGER_VOTER].contains(&reason) {
-                        info!(%term, "the leader stepped down: {reason}");
+                        debug!(%term, "the leader stepped down: {reason}");
                     } else {
                         warn!(%term, "the leader stepped down: {reason}");
                     }
