@@ -252,9 +252,9 @@ pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, S
 #[cfg(feature = "raft")]
 pub use raft_application::RaftApplication;
 // Shared with the node and the adapters; not part of the API.
-#[doc(hidden)]
-pub use raft_types::redact;
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
+#[doc(hidden)]
+pub use raft_types::{input, redact};
 
 /// The machines that a cluster needs, for an autoscaler.
 pub mod capacity {

@@ -32,6 +32,7 @@ use std::fmt;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use raft_types::input::format;
 use raft_types::{
     ClusterId, Configuration, ConfigurationError, EntryId, History, Incarnation, LogIndex, Server,
     ServerAddress, ServerId, Suffrage,
@@ -196,9 +197,11 @@ fn read_peers_on(fs: &dyn FileSystem, path: &Path) -> Result<Configuration, Peer
     if bytes.len() as u64 > PEERS_BYTES_MAX {
         return Err(PeersError::TooLarge { path: path.to_owned() });
     }
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let configuration =
-        parse_peers(bytes).map_err(|source| PeersError::Malformed { path: path.to_owned(), source })?;
+    let text = format::reject_binary(&bytes).and_then(|()| format::decode(bytes));
+    let configuration = text
+        .map_err(serde_json::Error::io)
+        .and_then(|text| parse_peers(text.as_bytes()))
+        .map_err(|source| PeersError::Malformed { path: path.to_owned(), source })?;
     configuration.validate().map_err(|source| PeersError::Invalid { path: path.to_owned(), source })?;
     Ok(configuration)
 }

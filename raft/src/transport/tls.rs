@@ -24,14 +24,15 @@
 mod revocable;
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_types::input::pem::Problem;
+use raft_types::input::{self, Kind};
 use raft_types::{ServerId, redact};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -69,8 +70,6 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
-/// The size limit for PEM files in bytes. A certificate chain takes a few thousand.
-const PEM_BYTES_MAX: u64 = 1 << 20;
 /// Byte and time limits for draining a connection after a failed handshake. Closing it with unread data would
 /// reset it, and the peer would miss the TLS alert.
 const LINGER_BYTES: u64 = 64 << 10;
@@ -447,7 +446,7 @@ impl MutualTls {
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// Like [`MutualTls::new`], from PEM files of up to 1 MiB. The files are read once; to rotate
+    /// Like [`MutualTls::new`], from PEM files of up to 16 MiB. The files are read once; to rotate
     /// certificates without a restart, see [`TlsLayer::with_reload`].
     ///
     /// # Errors
@@ -462,26 +461,25 @@ impl MutualTls {
     }
 }
 
-/// Reads the private key from a PEM file of up to 1 MiB.
+/// Reads the private key from a PEM file of up to 16 MiB.
 ///
 /// # Errors
 /// [`TlsError::Unreadable`], [`TlsError::NoKey`], [`TlsError::EncryptedKey`], [`TlsError::UnsupportedKey`].
 pub fn read_key(path: impl AsRef<Path>) -> Result<PrivateKeyDer<'static>, TlsError> {
     let path = path.as_ref();
-    let pem = read(path, "key file")?;
-    let text = String::from_utf8_lossy(&pem);
-    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(TlsError::EncryptedKey { path: path.to_owned() });
-    }
-    let key = PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|cause| TlsError::NoKey { path: path.to_owned(), cause: without_input(cause) })?;
+    let none = |cause| TlsError::NoKey { path: path.to_owned(), cause: without_input(cause) };
+    let text = input::pem::key(&read(path, "key file")?).map_err(|problem| match problem {
+        Problem::Encrypted => TlsError::EncryptedKey { path: path.to_owned() },
+        problem => none(pem_error(problem)),
+    })?;
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(none)?;
     match crypto_provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
         Err(_) => Err(TlsError::UnsupportedKey { path: path.to_owned() }),
     }
 }
 
-/// Reads trusted CA certificates from a PEM file of up to 1 MiB.
+/// Reads trusted CA certificates from a PEM file of up to 16 MiB.
 ///
 /// # Errors
 /// As [`read_certificates`]; [`TlsError::Unusable`].
@@ -503,33 +501,27 @@ fn without_input(error: pem::Error) -> pem::Error {
     }
 }
 
+fn pem_error(problem: Problem) -> pem::Error {
+    match problem {
+        Problem::Missing => pem::Error::NoItemsFound,
+        problem => pem::Error::Io(io::Error::new(io::ErrorKind::InvalidData, problem.to_string())),
+    }
+}
+
 fn describe(error: &pem::Error) -> String {
     match error {
-        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
-            "the file is truncated or has lost its line breaks; BEGIN and END must each be on a line of their own"
-                .to_owned()
-        }
+        pem::Error::NoItemsFound => Problem::Missing.to_string(),
+        pem::Error::Io(error) => error.to_string(),
         error => error.to_string(),
     }
 }
 
 fn read(path: &Path, kind: &str) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |cause| TlsError::Unreadable { path: redact::file(path, kind), cause };
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(unreadable)?;
-    file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() as u64 > PEM_BYTES_MAX {
-        let text = format!("larger than {PEM_BYTES_MAX} bytes");
-        return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, text)));
-    }
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(unreadable(io::Error::new(io::ErrorKind::InvalidData, "it is UTF-16; save it as UTF-8")));
-    }
-    // Editors on Windows add byte-order marks, and concatenating files moves them to any line.
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
+    input::read(path, Kind::Pem)
+        .map_err(|cause| TlsError::Unreadable { path: redact::file(path, kind), cause })
 }
 
-/// Reads the certificates from a PEM file of up to 1 MiB. There must be at least one.
+/// Reads the certificates from a PEM file of up to 16 MiB. There must be at least one.
 ///
 /// # Errors
 /// [`TlsError::Unreadable`], [`TlsError::NoCertificate`].
@@ -537,8 +529,8 @@ pub fn read_certificates(path: impl AsRef<Path>) -> Result<Vec<CertificateDer<'s
     let path = path.as_ref();
     let none = |cause| TlsError::NoCertificate { path: path.to_owned(), cause: without_input(cause) };
     let bytes = read(path, "certificate file")?;
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&bytes).collect::<Result<_, _>>().map_err(none)?;
-    if found.is_empty() { Err(none(pem::Error::NoItemsFound)) } else { Ok(found) }
+    let text = input::pem::certificates(&bytes).map_err(pem_error).map_err(none)?;
+    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(none)
 }
 
 /// An error loading certificates or keys. Nothing was started; the files need to be fixed. It never holds
@@ -546,7 +538,7 @@ pub fn read_certificates(path: impl AsRef<Path>) -> Result<Vec<CertificateDer<'s
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// A file cannot be read or exceeds 1 MiB.
+    /// A file cannot be read or exceeds 16 MiB.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
         /// The PEM file that could not be read, or a placeholder if the value may be a key instead of a path.

@@ -40,9 +40,9 @@ fn unusable_file_error_names_path_and_reason() {
     assert!(matches!(invalid_ca, TlsError::Unusable(_)), "{invalid_ca}");
 
     let large = ca.with_file_name("large.pem");
-    fs::write(&large, vec![b'x'; (1 << 20) + 1]).unwrap();
+    fs::write(&large, vec![b'x'; (16 << 20) + 1]).unwrap();
     let unreadable = load_error(&large, key, ca);
-    assert!(unreadable.to_string().contains("larger than 1048576 bytes"), "{unreadable}");
+    assert!(unreadable.to_string().contains("larger than 16 MiB"), "{unreadable}");
 }
 
 #[test]

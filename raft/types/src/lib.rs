@@ -11,6 +11,8 @@ mod deprecated;
 mod history;
 mod ids;
 #[doc(hidden)]
+pub mod input;
+#[doc(hidden)]
 pub mod redact;
 mod time;
 

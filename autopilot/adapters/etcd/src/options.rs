@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::input::{self, Kind, pem};
 use autopilot::redact;
 use tokio_rustls::rustls::Error as TlsError;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -19,8 +20,7 @@ use crate::error::OptionsError;
 const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; issue it again with an extension: \
                                `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth) ...`";
 
-const MALFORMED_PEM: &str =
-    "the file is damaged or has lost its line breaks; BEGIN and END must each be on a line of their own";
+const MALFORMED_PEM: &str = "a PEM section is damaged";
 
 /// Connection options for etcd: endpoints, TLS and authentication. Start with [`Options::new`].
 #[derive(Clone)]
@@ -103,15 +103,18 @@ impl Options {
         let (Some((name, _)), Some(file)) = (&self.user, &self.password_file) else {
             return Ok(self.user.clone());
         };
-        let text = String::from_utf8(read(file, redact::password_file(file))?)
-            .map_err(|_| unusable(file, &"it is not UTF-8"))?;
+        let text = input::read_text(file, Kind::Secret).map_err(|error| OptionsError::File {
+            file: redact::password_file(file),
+            problem: error.to_string(),
+        })?;
         Ok(Some((name.clone(), text.trim_end_matches(['\r', '\n']).to_owned())))
     }
 
     /// Returns the contents of the TLS files, to detect a change.
     pub(crate) fn tls_files(&self) -> Vec<Option<Vec<u8>>> {
         let client_files = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
-        self.authority.iter().chain(client_files).map(|file| std::fs::read(file).ok()).collect()
+        let files = self.authority.iter().chain(client_files).filter(|file| !input::is_stream(file));
+        files.map(|file| input::read(file, Kind::Pem).ok()).collect()
     }
 
     pub(crate) fn tls(&self) -> Result<TlsConfig, OptionsError> {
@@ -139,31 +142,30 @@ fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
     OptionsError::File { file: redact::file(file, "file"), problem: problem.to_string() }
 }
 
-/// Reads a file. `shown` is its name in an error.
-fn read(file: &Path, shown: PathBuf) -> Result<Vec<u8>, OptionsError> {
-    let bytes = std::fs::read(file)
-        .map_err(|error| OptionsError::File { file: shown, problem: error.to_string() })?;
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(unusable(file, &"it is UTF-16; save it as UTF-8"));
-    }
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+/// Reads a PEM file. `kind` describes it in an error.
+fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
+    input::read(file, Kind::Pem)
+        .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {
+    let text = pem::certificates(&read(file, "certificate file")?)
+        .map_err(|problem| unusable(file, &format!("no PEM certificate found: {problem}")))?;
     let mut found = Vec::new();
-    for item in parse_pem(&read(file, redact::file(file, "certificate file"))?) {
+    for item in parse_pem(text.as_bytes()) {
         // The parser's error quotes the offending line, which can be a whole key.
         if let PemItem::Certificate(certificate) = item.map_err(|_| unusable(file, &MALFORMED_PEM))? {
             found.push(certificate);
         }
     }
-    if found.is_empty() { Err(unusable(file, &"no PEM certificate found")) } else { Ok(found) }
+    Ok(found)
 }
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let private_key = PrivateKey::from_pem(&read(key, redact::file(key, "key file"))?)
-        .map_err(|_| unusable(key, &"no PEM private key found"))?;
+    let text = pem::key(&read(key, "key file")?)
+        .map_err(|problem| unusable(key, &format!("no PEM private key found: {problem}")))?;
+    let private_key = PrivateKey::from_pem(text.as_bytes()).map_err(|_| unusable(key, &MALFORMED_PEM))?;
     // Check the key now. The HTTP client would fail only on its first request.
     let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|error| unusable(key, &error))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(

@@ -1,0 +1,165 @@
+//! Reads the files that a user names. Shared by this project's crates; not part of the API.
+//!
+//! Every file argument and setting goes through here, so that the same rules hold for all: a dash is standard input, the
+//! size is limited, and a file in another format is named as such. Errors never quote the contents. All calls block.
+
+pub mod format;
+pub mod pem;
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// What a file should hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Settings, in TOML, JSON or lines.
+    Settings,
+    /// Certificates and private keys.
+    Pem,
+    /// A token, a password or gossip keys.
+    Secret,
+    /// The value of a key.
+    Value,
+    /// An autopilot plan.
+    Plan,
+    /// The output of `kv export`.
+    Export,
+}
+
+impl Kind {
+    /// The size limit, which is far above any real file.
+    #[must_use]
+    pub const fn bytes_max(self) -> u64 {
+        match self {
+            Self::Settings | Self::Secret => 1 << 20,
+            Self::Pem | Self::Value | Self::Plan => 16 << 20,
+            Self::Export => 2 << 30,
+        }
+    }
+}
+
+/// An inherited stream. The inode tells apart the pipes that reuse a descriptor.
+type StreamId = (PathBuf, u64);
+
+/// The contents of a stream, and what they were read as.
+type Contents = (Kind, Vec<u8>);
+
+/// The inherited streams that have been read. A second read would find them empty, so reloads get the first contents.
+static CONSUMED: Mutex<Vec<(StreamId, Option<Contents>)>> = Mutex::new(Vec::new());
+
+/// Returns whether `path` is standard input, a pipe or a device, which cannot be polled for changes or rewound.
+#[must_use]
+pub fn is_stream(path: &Path) -> bool {
+    path == Path::new("-") || path.metadata().is_ok_and(|file| !file.is_file() && !file.is_dir())
+}
+
+/// Returns whether `path` names a file descriptor of this process.
+#[must_use]
+pub fn is_descriptor(path: &Path) -> bool {
+    let names = ["/dev/stdin", "/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
+    path == Path::new("-") || names.iter().any(|name| path.starts_with(name))
+}
+
+fn is_stdin(path: &Path) -> bool {
+    ["-", "/dev/stdin", "/dev/fd/0"].iter().any(|name| path == Path::new(name)) && is_stream(path)
+}
+
+fn stream_id(path: &Path) -> Option<StreamId> {
+    if is_stdin(path) {
+        return Some(("-".into(), 0));
+    }
+    #[cfg(unix)]
+    if is_descriptor(path) && is_stream(path) {
+        return Some((path.to_owned(), std::os::unix::fs::MetadataExt::ino(&path.metadata().ok()?)));
+    }
+    None
+}
+
+fn source(path: &Path) -> io::Result<Box<dyn Read + Send>> {
+    if is_stdin(path) {
+        // Opening `/dev/stdin` fails if it is a socket, or another user's pipe.
+        Ok(Box::new(io::stdin()))
+    } else if path.is_dir() {
+        Err(io::Error::new(ErrorKind::IsADirectory, "it is a directory; name a file"))
+    } else {
+        Ok(Box::new(File::open(path)?))
+    }
+}
+
+fn already_read() -> io::Error {
+    io::Error::other("another argument has already read this stream; give one of them as a file")
+}
+
+/// Opens a file of any size, for a caller that processes it as a stream.
+///
+/// # Errors
+/// The file cannot be opened, or is a stream that has been read before.
+pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
+    if let Some(id) = stream_id(path) {
+        let mut consumed = CONSUMED.lock().unwrap_or_else(PoisonError::into_inner);
+        if consumed.iter().any(|(other, _)| *other == id) {
+            return Err(already_read());
+        }
+        consumed.push((id, None));
+    }
+    source(path)
+}
+
+/// Reads a whole file.
+///
+/// # Errors
+/// As [`open`], and [`ErrorKind::FileTooLarge`].
+pub fn read(path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
+    let is_reloaded = matches!(kind, Kind::Settings | Kind::Pem | Kind::Secret);
+    let Some(id) = stream_id(path).filter(|_| is_reloaded) else {
+        return read_limited(open(path)?, path, kind);
+    };
+    let mut consumed = CONSUMED.lock().unwrap_or_else(PoisonError::into_inner);
+    match consumed.iter().find(|(other, _)| *other == id) {
+        Some((_, Some((first, bytes)))) if *first == kind => Ok(bytes.clone()),
+        Some(_) => Err(already_read()),
+        None => {
+            let bytes = read_limited(source(path)?, path, kind);
+            consumed.push((id, bytes.as_ref().ok().map(|bytes| (kind, bytes.clone()))));
+            bytes
+        }
+    }
+}
+
+fn read_limited(source: impl Read, path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
+    let limit = kind.bytes_max();
+    if is_stream(path) || path.metadata()?.len() <= limit {
+        let (mut source, mut bytes) = (source.take(limit + 1), Vec::new());
+        source.by_ref().take(format::HEAD_BYTES).read_to_end(&mut bytes)?;
+        // The limit of an export may exceed the memory, so a wrong file must fail before it is read.
+        if kind == Kind::Export {
+            format::reject_binary(&bytes)?;
+        }
+        // A terminal reports the end of its input only once.
+        if bytes.len() as u64 == format::HEAD_BYTES {
+            source.read_to_end(&mut bytes)?;
+        }
+        if bytes.len() as u64 <= limit {
+            return Ok(bytes);
+        }
+    }
+    let text = format!("it is larger than {} MiB; check that it is the right file", limit >> 20);
+    Err(io::Error::new(ErrorKind::FileTooLarge, text))
+}
+
+/// Reads a whole text file, in UTF-8 or UTF-16.
+///
+/// # Errors
+/// As [`read`], and [`ErrorKind::InvalidData`] for another format.
+pub fn read_text(path: &Path, kind: Kind) -> io::Result<String> {
+    let bytes = read(path, kind)?;
+    format::reject_binary(&bytes)?;
+    let text = format::decode(bytes)?;
+    // A secret may look like anything.
+    match (kind != Kind::Secret).then(|| format::describe_text(text.as_bytes())).flatten() {
+        Some(description) => Err(io::Error::new(ErrorKind::InvalidData, description)),
+        None => Ok(text),
+    }
+}
