@@ -32,6 +32,9 @@ pub(crate) const BACKUP_OVERDUE: &str = "backup-overdue";
 /// A server's certificate, or a CA in its chain, expires within 30 days.
 /// Remedy: replace the files, for example with those from `autopilot tls init ID`.
 pub(crate) const CERTIFICATE_ENDS: &str = "certificate-ends";
+/// A server rejected its changed TLS files. It keeps the previous ones, but may not start again.
+/// Remedy: correct the named file, or put the previous one back.
+pub(crate) const CERTIFICATE_REJECTED: &str = "certificate-rejected";
 /// The round trip to a voter exceeds 90 % of the election timeout, so elections may fail.
 /// Remedy: set `raft.election_timeout` to at least twice the round trip on all servers.
 pub(crate) const DISTANT_VOTER: &str = "distant-voter";

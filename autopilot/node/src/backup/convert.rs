@@ -1,6 +1,6 @@
 //! Reads and writes backups outside a cluster, to bring existing data into one.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Seek};
 use std::path::Path;
 
@@ -26,7 +26,7 @@ fn in_file(path: &Path, error: &io::Error) -> io::Error {
 /// The file is no intact backup, or `S` would lose a value of it.
 pub fn read_state<S: Replicated>(backup: &Path) -> io::Result<S> {
     let read = || {
-        let unpacked = unpack(File::open(backup)?, |_, snapshot| {
+        let unpacked = unpack(autopilot::input::open(backup)?, |_, snapshot| {
             envelope::read_prefix(snapshot)?;
             envelope::copy_sessions(snapshot, &mut io::sink())?;
             Ok(in_memory::decode_state::<S>(&crate::codec::Encoded::default().with_content(snapshot)?)?)

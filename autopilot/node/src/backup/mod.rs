@@ -10,6 +10,7 @@ mod convert;
 mod database;
 pub(crate) mod directory;
 pub(crate) mod endpoints;
+mod layers;
 mod lineage;
 mod meta;
 mod pack;

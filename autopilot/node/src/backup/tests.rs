@@ -72,6 +72,7 @@ fn damaged_archive_is_rejected_or_decodes_unchanged() {
             );
         }
     }
+    assert!(unpack_bytes(&intact.repeat(2)).is_err(), "a second backup must not be ignored");
     let mut longer = intact;
     longer.push(0);
     assert!(unpack_bytes(&longer).is_err());
@@ -81,7 +82,7 @@ fn damaged_archive_is_rejected_or_decodes_unchanged() {
 fn foreign_unknown_and_damaged_archives_are_distinguished() {
     let foreign = pack(&Meta { product: String::new(), ..meta(STATE.len()) }, STATE);
     assert!(matches!(unpack_bytes(&foreign), Err(ArchiveError::Foreign)));
-    assert!(matches!(unpack_bytes(b"PK\x03\x04"), Err(ArchiveError::NoArchive)));
+    assert!(matches!(unpack_bytes(b"some text"), Err(ArchiveError::NoArchive)));
     let intact = pack(&meta(STATE.len()), STATE);
     let unpack_undecodable = |archive: &[u8]| {
         let fail_decode =

@@ -1,19 +1,17 @@
 //! Reads a backup archive as a stream, and verifies it at the end.
 
-use std::io::{self, BufRead, BufReader, Read};
-use std::path::Path;
+use std::io::{self, BufReader, Read};
 
 use flate2::bufread::GzDecoder;
 use ring::digest::{Context, SHA256};
-use tar::{Archive, Entry};
+use tar::{Archive, Entries, Entry};
 use thiserror::Error;
 
+use super::layers::{self, Content};
 use super::meta::{META, Meta, STATE, SUMS};
 use super::pack::hex;
 use crate::control::StateError;
 
-/// The gzip magic number.
-const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// The largest `meta.json` and `SHA256SUMS`: a thousand members fit.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
@@ -39,6 +37,14 @@ pub enum ArchiveError {
     /// Writing the state failed; the archive may be valid.
     #[error("cannot write the snapshot's state: {0}")]
     Write(io::Error),
+    /// The file has another format. The text names it, and says how to convert it.
+    #[error("not a snapshot: {0}")]
+    Format(String),
+    #[error(
+        "this tar archive has {found:?} where a snapshot has {expected}; extract it into an empty directory. If that gives \
+         a .snap file, use it; otherwise run there: tar -czf new.snap {META} {STATE} {SUMS}"
+    )]
+    Repacked { found: String, expected: &'static str },
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
@@ -55,21 +61,17 @@ pub fn unpack<T>(
     archive: impl Read,
     consume: impl FnOnce(&Meta, &mut dyn Read) -> Result<T, StateError>,
 ) -> Result<(Meta, T), ArchiveError> {
-    let mut archive = BufReader::new(archive);
-    let prefix = archive.fill_buf().map_err(damaged)?;
-    if !GZIP.starts_with(&prefix[..prefix.len().min(2)]) {
-        return Err(ArchiveError::NoArchive);
-    }
-    let mut archive = Archive::new(GzDecoder::new(archive));
-    let mut files = archive.entries().map_err(damaged)?;
-    let mut next = |name: &str| {
-        let file = files.next().ok_or_else(|| damaged(format!("{name} is missing")))?.map_err(damaged)?;
-        let path = file.path().map_err(damaged)?.into_owned();
-        if path == Path::new(name) {
-            Ok(file)
-        } else {
-            Err(damaged(format!("found {}, expected {name}", path.display())))
+    let mut archive = match layers::decompress(archive).map_err(damaged)? {
+        Content::Tar(tar) => Archive::new(tar),
+        Content::Other(description) => {
+            return Err(description.map_or(ArchiveError::NoArchive, ArchiveError::Format));
         }
+    };
+    let mut files = archive.entries().map_err(damaged)?;
+    let mut next = |expected: &'static str| match next_file(&mut files)? {
+        Some((name, file)) if name == expected => Ok(file),
+        Some((found, _)) => Err(ArchiveError::Repacked { found, expected }),
+        None => Err(damaged(format!("{expected} is missing"))),
     };
 
     let text = text(&mut next(META)?)?;
@@ -94,8 +96,8 @@ pub fn unpack<T>(
 
     let sums = self::text(&mut next(SUMS)?)?;
     verify_checksums(&sums, &[(META, &meta_checksum), (STATE, &state_checksum)])?;
-    if files.next().is_some() {
-        return Err(damaged("the archive contains unexpected files"));
+    if let Some((found, _)) = next_file(&mut files)? {
+        return Err(ArchiveError::Repacked { found, expected: "its end" });
     }
     verify_trailer(archive.into_inner())?;
     match consumed {
@@ -105,6 +107,22 @@ pub fn unpack<T>(
             Err(ArchiveError::Unknown { by, why: error.to_string() })
         }
     }
+}
+
+/// Returns the next file and its name. Skips what `tar` adds when it repacks: directories, and the attributes of macOS.
+fn next_file<'a, R: Read>(
+    files: &mut Entries<'a, R>,
+) -> Result<Option<(String, Entry<'a, R>)>, ArchiveError> {
+    for file in files {
+        // The library's own errors quote the bytes of a damaged header.
+        let file = file.map_err(|error| damaged(error.to_string().replace(char::is_control, "")))?;
+        let name =
+            file.path().map_err(damaged)?.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if !file.header().entry_type().is_dir() && !name.starts_with("._") {
+            return Ok(Some((name, file)));
+        }
+    }
+    Ok(None)
 }
 
 /// Reads only the metadata, and does not verify it.
@@ -138,14 +156,12 @@ fn verify_checksums(sums: &[u8], files: &[(&str, &str)]) -> Result<(), ArchiveEr
     }
 }
 
-/// Verifies gzip's trailing checksum, and that no data follows.
-fn verify_trailer(mut rest: GzDecoder<impl BufRead>) -> Result<(), ArchiveError> {
-    io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
-    let mut trailing = [0; 1];
-    match rest.into_inner().read(&mut trailing) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err(damaged("trailing data after the archive")),
-        Err(error) => Err(damaged(error)),
+/// Reads to the end, which verifies gzip's checksum. Only tar's padding may follow the files.
+fn verify_trailer(rest: impl Read) -> Result<(), ArchiveError> {
+    match BufReader::new(rest).bytes().find(|byte| !matches!(byte, Ok(0))) {
+        None => Ok(()),
+        Some(Ok(_)) => Err(damaged("trailing data after the archive")),
+        Some(Err(error)) => Err(damaged(format!("at its end: {error}"))),
     }
 }
 

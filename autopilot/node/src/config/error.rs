@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use autopilot::input::Kind;
 use autopilot::redact;
 use thiserror::Error;
 
-pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = Kind::Settings.bytes_max();
 
 /// An invalid configuration, which the operator must fix. Nothing was started or written.
 #[derive(Debug, Error)]

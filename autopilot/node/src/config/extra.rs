@@ -32,6 +32,8 @@ pub(crate) struct ExtraFile {
     pub(super) gossip: GossipSection,
     pub(super) security: SecuritySections,
     pub(super) keys: TopLevelKeys,
+    /// The keys of `[meta]` that look like settings.
+    pub(super) below_meta: Vec<String>,
 }
 
 /// The top-level keys that are not in [`Settings`](super::Settings).
@@ -99,7 +101,7 @@ impl ExtraFile {
         let keys: DeTable<'_> =
             TopLevelKeys::KEYS.iter().filter_map(|key| file.get_mut().remove_entry(*key)).collect();
         let keys = TopLevelKeys::deserialize(toml::Deserializer::from(Spanned::new(file.span(), keys)))?;
-        Ok(Self { policy, gossip, security, keys })
+        Ok(Self { policy, gossip, security, keys, below_meta: Vec::new() })
     }
 
     /// Completes the list of valid keys in serde's error for an unknown one. serde never sees the extracted keys.
@@ -121,6 +123,7 @@ impl ExtraFile {
             gossip: self.gossip.with(&higher.gossip),
             security: self.security.overridden_by(higher.security),
             keys: self.keys.overridden_by(higher.keys),
+            below_meta: [self.below_meta, higher.below_meta].concat(),
         }
     }
 

@@ -10,7 +10,7 @@ use super::settings::{self, AgentArgs, Settings};
 
 /// The arguments of `autopilot agent` that are settings.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "cli", derive(clap::Args))]
+#[cfg_attr(feature = "cli", derive(clap::Args), command(mut_args = super::help::group))]
 pub(crate) struct SetupArgs {
     #[cfg_attr(feature = "cli", command(flatten))]
     pub(crate) agent: AgentArgs,

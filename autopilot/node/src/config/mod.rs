@@ -11,6 +11,8 @@ mod backup;
 mod error;
 mod extra;
 mod gossip;
+#[cfg(feature = "cli")]
+mod help;
 mod layers;
 mod name;
 mod security;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot::input::{self, Kind};
 use autopilot::redact;
-use autopilot_operator::typed::read_text;
 use raft::transport::tls::rustls::pki_types::ServerName;
 use serde::Deserialize;
 use toml::Spanned;
@@ -280,7 +280,7 @@ fn parse_hash(name: &str, text: &str) -> Result<Hash, ConfigError> {
 /// Reads the token with which servers authenticate each other without certificates.
 fn read_token(file: &Path) -> Result<Secret, ConfigError> {
     reject_world_accessible("token.file", file)?;
-    let text = read_text(file);
+    let text = input::read_text(file, Kind::Secret);
     let text = match &text {
         Ok(text) => text.trim(),
         Err(error) => {

@@ -38,6 +38,7 @@ pub(crate) struct ServerConfig {
     pub(super) fast_repair: Option<bool>,
     pub(super) check_interval: Option<Duration>,
     pub(super) memory_budget_mib: Option<usize>,
+    pub(super) below_meta: Vec<String>,
 }
 
 impl ServerConfig {
@@ -72,7 +73,17 @@ impl ServerConfig {
             check_interval,
             memory_budget_mib: file.keys.memory_budget_mib,
             backup: file.keys.backup.validate()?,
+            below_meta: file.below_meta,
         })
+    }
+
+    /// Describes the settings that are valid, but unlikely to do what was meant.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let tags = [&self.base.autopilot.redundancy_zone_tag, &self.base.autopilot.upgrade_version_tag];
+        let misplaced = self.below_meta.iter().filter(|key| !tags.contains(key)).map(|key| {
+            format!("{key} is below [meta], so it is only metadata; if it is meant as a setting, move it to the top of the file")
+        });
+        misplaced.chain(self.security.tokens.warnings()).collect()
     }
 
     /// In bytes.
@@ -126,6 +137,27 @@ mod tests {
             (true, 60, 0)
         );
         assert_eq!(effective(&json!({ "fast_repair": false })), (false, 30, 0));
+    }
+
+    #[test]
+    fn only_likely_mistakes_get_a_warning() {
+        let warnings =
+            |settings: Value| Setup::from_settings(&settings).expect("valid").warnings().join("\n");
+        let token = |prefix: &str| warnings(json!({ "token": [{ "name": "anonymous", "read": [prefix] }] }));
+        for (prefix, cause) in
+            [("app/*", "wildcard"), ("/app/", "slash"), ("app/,web/", "one prefix"), ("app/ ", "whitespace")]
+        {
+            assert!(token(prefix).contains(cause), "{prefix}");
+        }
+        assert_eq!(["", "app/", "my app/"].map(token), ["", "", ""]);
+        for key in ["data_dir", "cluster_name"] {
+            assert!(warnings(json!({ "meta": { key: "a" } })).starts_with(key));
+        }
+        let meta = json!({ "rack": "a", "zone": "b", "backup": "daily" });
+        assert_eq!(warnings(json!({ "meta": meta, "autopilot": { "redundancy_zone_tag": "zone" } })), "");
+        let error =
+            Setup::from_settings(&json!({ "meta": { "bootstrap_expect": 3 } })).expect_err("no string");
+        assert!(error.to_string().contains("move it from [meta]"), "{error}");
     }
 
     #[test]

@@ -1,19 +1,22 @@
 //! Unvalidated settings from the configuration file and the command line.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
+use autopilot::input::{self, Kind};
 use autopilot::redact;
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
-use autopilot_operator::typed::read_text;
+use serde::de::IntoDeserializer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use toml::de::DeTable;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
-use super::error::{ConfigError, FILE_BYTES_MAX};
+use super::error::ConfigError;
 use super::extra::ExtraFile;
 use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 
@@ -105,7 +108,8 @@ pub struct Settings {
     #[cfg_attr(feature = "cli", arg(long, value_enum))]
     pub promoter: Option<PromoterKind>,
     /// Log level [default: info]
-    #[cfg_attr(feature = "cli", arg(long, value_enum))]
+    #[cfg_attr(feature = "cli", arg(long, value_enum, ignore_case = true))]
+    #[serde(deserialize_with = "log_level_text")]
     pub log_level: Option<LogLevel>,
     /// `[autopilot]`
     #[cfg_attr(feature = "cli", command(flatten))]
@@ -245,11 +249,10 @@ pub struct RaftSection {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigError> {
-    let unreadable = |cause| ConfigError::Unreadable { path: redact::file(path, "file"), cause };
-    if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
-        return Err(ConfigError::TooLarge { path: path.to_owned() });
-    }
-    let text = read_text(path).map_err(unreadable)?;
+    let text = input::read_text(path, Kind::Settings).map_err(|cause| match cause.kind() {
+        ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.to_owned() },
+        _ => ConfigError::Unreadable { path: redact::file(path, "file"), cause },
+    })?;
     parse_file(path, &text)
 }
 
@@ -265,10 +268,11 @@ pub(super) fn read_value(settings: &impl Serialize) -> Result<(Settings, ExtraFi
 
 /// Parses the file, condensing a parser error into one line with the file, line number and key.
 fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigError> {
-    let read = DeTable::parse(text).and_then(|mut file| {
-        let extra = ExtraFile::extract_from(&mut file)?;
-        Ok((Settings::deserialize(toml::Deserializer::from(file))?, extra))
-    });
+    let file = DeTable::parse(text);
+    let below_meta = file.as_ref().map(settings_below_meta).unwrap_or_default();
+    let read = file.and_then(parse_table);
+    let read =
+        read.map(|(settings, extra)| (settings, ExtraFile { below_meta: below_meta.clone(), ..extra }));
     read.map_err(|error| {
         let start = error.span().map_or(0, |span| span.start).min(text.len());
         let line = text[..start].matches('\n').count();
@@ -278,11 +282,40 @@ fn parse_file(path: &Path, text: &str) -> Result<(Settings, ExtraFile), ConfigEr
         let mut message = error.message().replace('\n', " ");
         ExtraFile::complete_expected_keys(&mut message);
         let message = match key {
+            Some(key) if below_meta.iter().any(|misplaced| misplaced == key) => {
+                format!("{key}: {message}; if it is meant as a setting, move it from [meta] to the top of the file")
+            }
             Some(key) if !message.contains(key) => format!("{key}: {message}"),
             _ => message,
         };
         ConfigError::File { path: path.to_owned(), line: line + 1, message: redact::text(&message) }
     })
+}
+
+fn parse_table(mut file: Spanned<DeTable<'_>>) -> Result<(Settings, ExtraFile), toml::de::Error> {
+    let extra = ExtraFile::extract_from(&mut file)?;
+    Ok((Settings::deserialize(toml::Deserializer::from(file))?, extra))
+}
+
+/// Returns the keys of `[meta]` that would be valid settings. A line that is appended to a file joins its last table, and
+/// this is the only one that takes any key.
+fn settings_below_meta(file: &Spanned<DeTable<'_>>) -> Vec<String> {
+    let Some(DeValue::Table(meta)) = file.get_ref().get("meta").map(Spanned::get_ref) else {
+        return Vec::new();
+    };
+    let mut keys = Vec::new();
+    for (key, value) in meta {
+        let alone = [(key.clone(), value.clone())].into_iter().collect();
+        if parse_table(Spanned::new(file.span(), alone)).is_ok() {
+            keys.push(key.get_ref().to_string());
+        }
+    }
+    keys
+}
+
+fn log_level_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Option<LogLevel>, D::Error> {
+    let text = Option::<String>::deserialize(text)?;
+    text.map(|text| LogLevel::deserialize(text.to_ascii_lowercase().into_deserializer())).transpose()
 }
 
 fn ip(text: &str) -> Result<IpAddr, String> {

@@ -90,6 +90,12 @@ impl Setup {
         Ok(Self { config: loaded.base.clone(), loaded: loaded.into(), sources })
     }
 
+    /// Describes the settings that are valid, but unlikely to do what was meant. A server logs them when it starts.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.resolve().warnings()
+    }
+
     /// Runs the startup checks on tokens and certificates. Returns `false` if the certificate could not be checked
     /// against the server's id because the id is not known yet.
     ///

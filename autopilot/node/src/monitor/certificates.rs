@@ -28,7 +28,7 @@ pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
 
 /// Reloads the files once they have changed and stayed the same for two polls, which skips half-written ones.
 pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certificates: Arc<Certificates>) {
-    let (mut last_fingerprint, mut last_error) = (Vec::new(), None);
+    let mut last_fingerprint = Vec::new();
     loop {
         tokio::time::sleep(FILE_INTERVAL).await;
         let _reloading = monitor.security.reloading.lock().await;
@@ -37,13 +37,16 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
         let poll = tokio::task::spawn_blocking(move || {
             let config = polled.current().config.clone();
             let fingerprint = config.fingerprint();
-            let prepared = if fingerprint == before { polled.prepare(config, has_peers) } else { Ok(None) };
+            let prepared = (fingerprint == before).then(|| polled.prepare(config, has_peers));
             (fingerprint, prepared)
         });
         let Ok((fingerprint, prepared)) = poll.await else { return };
         last_fingerprint = fingerprint;
+        let Some(prepared) = prepared else { continue };
+        let last_error =
+            std::mem::replace(&mut *certificates.rejected.lock(), prepared.as_ref().err().cloned());
         match prepared {
-            Ok(None) => last_error = None,
+            Ok(None) => {}
             Ok(Some(loaded)) => {
                 tracing::info!(
                     "reloaded the changed TLS files; the certificate expires on {}",
@@ -56,7 +59,6 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
                 tracing::error!(
                     "the changed TLS files were rejected, and the previous ones stay in use: {error}"
                 );
-                last_error = Some(error);
             }
         }
     }

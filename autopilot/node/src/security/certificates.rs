@@ -2,19 +2,20 @@
 //!
 //! A certificate that peers would reject fails here, naming the file and the setting, instead of in their logs.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use autopilot::input::{self, Kind};
+use parking_lot::Mutex;
 use raft::ServerId;
 use raft::transport::tls::rustls::client::verify_server_name;
 use raft::transport::tls::rustls::pki_types::{CertificateDer, ServerName};
 use raft::transport::tls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use raft::transport::tls::rustls::{self, RootCertStore, ServerConfig};
 use raft::transport::tls::{
-    MutualTls, Revocation, TlsError, crypto_provider, read_ca_certificates, read_certificates, read_key,
-    server_ids,
+    MutualTls, Revocation, TlsError, crypto_provider, read_certificates, read_key, server_ids,
 };
 use ring::digest::{Context, SHA256};
 use tokio::sync::watch;
@@ -70,8 +71,8 @@ impl TlsConfig {
         let mut hash = Context::new(&SHA256);
         for file in [&self.cert, &self.key, &self.ca] {
             // Loading reports a file that is unreadable or absurdly large.
-            if std::fs::metadata(file).is_ok_and(|file| file.is_file() && file.len() <= 1 << 20) {
-                hash.update(&std::fs::read(file).unwrap_or_default());
+            if !input::is_stream(file) {
+                hash.update(&input::read(file, Kind::Pem).unwrap_or_default());
             }
         }
         hash.finish().as_ref().to_vec()
@@ -121,6 +122,8 @@ pub(crate) struct Certificates {
     /// `None` for a process that is not a Raft server.
     id: Option<ServerId>,
     current: watch::Sender<Arc<LoadedCertificates>>,
+    /// Why the files on disk are not the ones in use.
+    pub(crate) rejected: Mutex<Option<SettingError>>,
 }
 
 impl Certificates {
@@ -130,7 +133,7 @@ impl Certificates {
     ) -> Result<Arc<Self>, SettingError> {
         let id = id.into();
         let current = watch::Sender::new(Arc::new(read(config, id.as_ref())?));
-        Ok(Arc::new(Self { id, current }))
+        Ok(Arc::new(Self { id, current, rejected: Mutex::default() }))
     }
 
     pub(crate) fn current(&self) -> Arc<LoadedCertificates> {
@@ -166,6 +169,7 @@ impl Certificates {
     /// Activates these certificates for new connections and closes connections to peers no longer trusted.
     pub(crate) fn replace(&self, loaded: LoadedCertificates) {
         self.current.send_replace(Arc::new(loaded));
+        *self.rejected.lock() = None;
     }
 
     /// Completes when a peer with this chain is no longer trusted.
@@ -193,7 +197,12 @@ pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<LoadedCer
     let chain = read_certificates(cert).map_err(|error| setting_error(cert_setting, &error))?;
     let private_key = read_key(key).map_err(|error| setting_error(key_setting, &error))?;
     let bundle = read_certificates(ca).map_err(|error| setting_error(ca_setting, &error))?;
-    let roots = Arc::new(read_ca_certificates(ca).map_err(|error| setting_error(ca_setting, &error))?);
+    let mut roots = RootCertStore::empty();
+    for certificate in &bundle {
+        let unusable = |error| format!("a certificate in {} cannot be used: {error}", ca.display());
+        roots.add(certificate.clone()).map_err(|error| setting_error(ca_setting, &unusable(error)))?;
+    }
+    let roots = Arc::new(roots);
     chain::check(&chain, &roots, &ca.display().to_string())
         .and_then(|()| check_names(&config, id, &chain))
         .map_err(|problem| {
@@ -232,6 +241,9 @@ fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingErr
 /// Rejects a secret file that is accessible to all local users.
 pub(crate) fn reject_world_accessible(key: &'static str, path: &Path) -> Result<(), SettingError> {
     match std::fs::metadata(path) {
+        // The mode of a directory, a device or an inherited stream says nothing about who can read the secret.
+        Ok(file) if !file.is_file() && !file.file_type().is_fifo() => Ok(()),
+        Ok(_) if input::is_descriptor(path) && input::is_stream(path) => Ok(()),
         Ok(file) if file.permissions().mode() & 0o007 == 0o004 && is_mounted_secret(path) => Ok(()),
         Ok(file) if file.permissions().mode() & 0o007 != 0 => Err(SettingError {
             key,

@@ -12,6 +12,7 @@ pub(crate) mod tokens;
 
 use std::sync::Arc;
 
+use autopilot::Finding;
 use tokio::sync::watch::{Receiver, Sender};
 
 use capacity::Capacity;
@@ -58,6 +59,14 @@ impl Security {
     /// Returns the earliest expiry of this server's certificates, in seconds since 1970.
     pub(crate) fn expires(&self) -> Option<u64> {
         self.all_certificates().map(|certificates| certificates.current().expires).min()
+    }
+
+    /// Reports TLS files that were changed, but are not in use.
+    pub(crate) fn rejected_renewal(&self, server: &str) -> Option<Finding> {
+        let error = self.all_certificates().find_map(|certificates| certificates.rejected.lock().clone())?;
+        let text =
+            format!("{server} rejected its changed TLS files, and still uses the previous ones: {error}");
+        Some(Finding::new(crate::notes::CERTIFICATE_REJECTED, text))
     }
 
     pub(crate) fn tokens(&self) -> Arc<Tokens> {

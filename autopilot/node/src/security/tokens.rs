@@ -125,7 +125,38 @@ pub(crate) enum Authentication {
     MissingToken,
 }
 
+/// Explains why a prefix is unlikely to match the keys that were meant.
+fn prefix_mistake(prefix: &str) -> Option<&'static str> {
+    if prefix.contains('*') {
+        Some("has a *, which is not a wildcard; a prefix already covers every key that begins with it")
+    } else if prefix.starts_with('/') {
+        Some("begins with a slash, but the key of /v1/kv/app/port is app/port")
+    } else if prefix.contains([',', ';']) || prefix.trim().contains("/ ") {
+        Some("is one prefix, not a list; write each as a string of its own")
+    } else if autopilot_operator::typed::plain(prefix) != prefix {
+        Some("has whitespace or quotes around it, which a key would need too")
+    } else {
+        None
+    }
+}
+
 impl Tokens {
+    /// Describes the prefixes that are likely mistakes. They are never corrected, because that would widen access.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let named = self.known.iter().map(|token| (token.name.as_str(), &token.permissions));
+        let mut warnings = Vec::new();
+        for (name, permissions) in
+            named.chain(self.anonymous.iter().map(|permissions| (ANONYMOUS, permissions)))
+        {
+            for prefix in permissions.read.iter().chain(&permissions.write) {
+                let warning = |mistake| format!("the prefix {prefix:?} of the token {name:?} {mistake}");
+                warnings
+                    .extend(prefix_mistake(prefix).map(|mistake| autopilot::redact::text(&warning(mistake))));
+            }
+        }
+        warnings
+    }
+
     pub(crate) const fn is_enabled(&self) -> bool {
         !self.known.is_empty() || self.anonymous.is_some()
     }

@@ -46,7 +46,10 @@ pub(super) fn open(
         Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),
         checked => checked?,
     }
-    if let Some([cert, key, ca]) = config.raft_tls.files() {
+    if let Some([cert, key, ca]) = config.raft_tls.files()
+        // A named pipe delivers its contents only once, and they are needed below.
+        && ![cert, key, ca].iter().any(|file| autopilot::input::is_stream(file))
+    {
         MutualTls::from_pem_files(cert, key, ca).map_err(StartError::Tls)?;
     }
     let raft_certificates =

@@ -45,6 +45,7 @@ impl Reloader {
         let layers = self.layers.clone();
         let loaded = tokio::task::spawn_blocking(move || Setup::load(layers)).await.map_err(refused)?;
         let setup = loaded.map_err(refused)?;
+        setup.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         self.apply(&setup.config, Some(setup.resolve())).await
     }
 

@@ -42,6 +42,7 @@ impl Reporter {
         report.member.findings.extend(self.conditions.findings());
         report.member.findings.extend(progress.pauses.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.capacity.finding(&config.node_name));
+        report.member.findings.extend(self.monitor.security.rejected_renewal(&config.node_name));
         report.migrations_id = application.migrations_id;
         report.free_bytes = self.disk.free_bytes.lock().filter(|_| application.is_durable);
         report.is_unreadable = progress.unreadable.lock().is_some();
