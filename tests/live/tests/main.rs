@@ -9,6 +9,7 @@
 mod documentation;
 mod etcd;
 mod faults;
+mod files;
 mod mixed;
 mod monitoring;
 mod operators;

@@ -48,20 +48,23 @@ pub(crate) struct ValidateArgs {
     /// Configuration file, as for agent --config
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Print nothing if the file is valid
+    /// Print only errors and warnings
     #[arg(long)]
     quiet: bool,
 }
 
 /// Performs every check that startup does before it opens a port or a directory.
 pub(crate) fn validate(args: &ValidateArgs) -> Result<Outcome, CommandError> {
-    let note = (!Setup::from_file(&args.file)?.check_security()?).then_some(
-        "Note: a certificate is valid for one server only; set node_id, or pass --node-id at startup",
-    );
-    if args.quiet {
-        return Ok(Outcome::default());
+    let setup = Setup::from_file(&args.file)?;
+    let mut notes: Vec<_> = setup.warnings().iter().map(|warning| format!("Warning: {warning}")).collect();
+    if !setup.check_security()? && !args.quiet {
+        notes.push(
+            "Note: a certificate is valid for one server only; set node_id, or pass --node-id at startup"
+                .to_owned(),
+        );
     }
-    Ok(Outcome::line("Configuration is valid!").with_note(note.map(str::to_owned)))
+    let outcome = if args.quiet { Outcome::default() } else { Outcome::line("Configuration is valid!") };
+    Ok(outcome.with_note((!notes.is_empty()).then(|| notes.join("\n"))))
 }
 
 #[cfg(test)]

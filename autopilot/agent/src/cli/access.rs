@@ -2,11 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use autopilot::input::{self, Kind, pem};
 use autopilot::redact;
 use autopilot_node::security::Secret;
-use autopilot_operator::typed::{self, read_text};
+use autopilot_operator::typed;
 use clap::Args;
 use raft::transport::tls::crypto_provider;
+use raft::transport::tls::rustls::pki_types::PrivateKeyDer;
+use raft::transport::tls::rustls::sign::CertifiedKey;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 /// TLS and token flags, with the same names and environment variables as in Consul.
@@ -114,37 +117,48 @@ fn file_error(file: &Path, problem: &str) -> FileError {
     FileError { file: redact::file(file, "file"), problem: problem.to_owned() }
 }
 
-fn read(file: &Path, kind: &str) -> Result<String, FileError> {
-    read_text(file).map_err(|error| FileError { file: redact::file(file, kind), problem: error.to_string() })
+/// `kind` describes the file, in case its contents were given in place of its path.
+fn unreadable(file: &Path, kind: &str, error: &std::io::Error) -> FileError {
+    FileError { file: redact::file(file, kind), problem: error.to_string() }
 }
 
 fn read_token(file: &Path) -> Result<Secret, FileError> {
-    let text = read(file, "token file")?;
+    let text =
+        input::read_text(file, Kind::Secret).map_err(|error| unreadable(file, "token file", &error))?;
     match typed::plain(&text) {
         "" => Err(file_error(file, "it is empty")),
+        token if token.contains(['\n', '\r']) => {
+            Err(file_error(file, "it has several lines, but should hold only the token"))
+        }
         token => Ok(Secret::new(token)),
     }
 }
 
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
-    let pem = read(file, "certificate file")?;
-    let certificates = parse_pem(pem.as_bytes()).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
+    let bytes = input::read(file, Kind::Pem).map_err(|error| unreadable(file, "certificate file", &error))?;
+    let text = pem::certificates(&bytes)
+        .map_err(|problem| file_error(file, &format!("no PEM certificate: {problem}")))?;
+    let certificates = parse_pem(text.as_bytes()).map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => Ok(certificate),
+        _ => Err(file_error(file, "a certificate in it is damaged")),
     });
-    let certificates: Vec<_> = certificates.collect();
-    if certificates.is_empty() {
-        Err(file_error(file, "it contains no PEM certificate"))
-    } else {
-        Ok(certificates)
-    }
+    certificates.collect()
 }
 
 fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
-    let private_key = PrivateKey::from_pem(read(key, "key file")?.as_bytes())
-        .map_err(|_| file_error(key, "it contains no PEM private key"))?;
-    Ok(ClientCert::new_with_certs(&certificates(certificate)?, private_key))
+    let chain = certificates(certificate)?;
+    let bytes = input::read(key, Kind::Pem).map_err(|error| unreadable(key, "key file", &error))?;
+    let text =
+        pem::key(&bytes).map_err(|problem| file_error(key, &format!("no PEM private key: {problem}")))?;
+    let damaged = || file_error(key, "the key is damaged");
+    let private_key = PrivateKey::from_pem(text.as_bytes()).map_err(|_| damaged())?;
+    // The HTTP client would notice a mismatch only in its first request, and not name the files.
+    let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|_| damaged())?;
+    CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
+        |error| file_error(key, &format!("it does not work with {}: {error}", certificate.display())),
+    )?;
+    Ok(ClientCert::new_with_certs(&chain, private_key))
 }
 
 #[cfg(test)]

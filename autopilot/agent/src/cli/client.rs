@@ -1,7 +1,7 @@
 //! The blocking HTTP client of all subcommands, with timeouts, a response size limit and actionable errors.
 
 use std::io::{self, ErrorKind, Read};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use autopilot::redact;
 use autopilot_node::address::{Address, HTTP_PORT};
@@ -174,6 +174,7 @@ impl Request {
 pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) body: Vec<u8>,
+    retry_after: Option<Duration>,
 }
 
 /// An HTTP client for one server.
@@ -294,7 +295,10 @@ impl Client {
             .limit(RESPONSE_BYTES_MAX)
             .read_to_vec()
             .map_err(|error| self.transport_error(error))?;
-        Ok(Response { status: response.status().as_u16(), body })
+        let seconds =
+            response.headers().get("retry-after").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let retry_after = seconds.map(|seconds| Duration::from_secs(seconds.max(1)));
+        Ok(Response { status: response.status().as_u16(), body, retry_after })
     }
 
     /// Sends a request with streamed request and response bodies, and returns the response body on success. Only
@@ -306,7 +310,7 @@ impl Client {
     pub(crate) fn stream(
         &self,
         request: &Request,
-        body: Option<(u64, Box<dyn Read>)>,
+        body: Option<(Option<u64>, Box<dyn Read>)>,
     ) -> Result<impl Read + use<>, RequestError> {
         let url = self.url(request);
         let token = self.credentials.token.as_ref().map(|token| token.reveal());
@@ -318,7 +322,8 @@ impl Client {
             Some((size, body)) => {
                 let put = self.agent.put(url).config().timeout_global(None).build();
                 let put = token.into_iter().fold(put, |put, token| put.header(TOKEN, token));
-                put.header("Content-Length", size).send(ureq::SendBody::from_owned_reader(body))
+                let put = size.into_iter().fold(put, |put, size| put.header("Content-Length", size));
+                put.send(ureq::SendBody::from_owned_reader(body))
             }
         };
         let mut response = result.map_err(|error| self.transport_error(error))?;
@@ -328,7 +333,7 @@ impl Client {
         }
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
         let body = body.map_err(|error| self.transport_error(error))?;
-        Err(self.refused(request, &Response { status, body }))
+        Err(self.refused(request, &Response { status, body, retry_after: None }))
     }
 
     pub(crate) fn timed_out(&self, after: Duration) -> RequestError {
@@ -347,6 +352,21 @@ impl Client {
     pub(crate) fn fetch(&self, request: &Request) -> Result<Vec<u8>, RequestError> {
         let response = self.send(request)?;
         if response.status == 200 { Ok(response.body) } else { Err(self.refused(request, &response)) }
+    }
+
+    /// Like [`Client::fetch`], but repeats a request that is refused with `Retry-After`, until the timeout.
+    pub(crate) fn fetch_when_admitted(&self, request: &Request) -> Result<Vec<u8>, RequestError> {
+        let started = Instant::now();
+        loop {
+            let response = self.send(request)?;
+            match response.retry_after {
+                _ if response.status == 200 => return Ok(response.body),
+                Some(wait) if wait <= self.timeout.saturating_sub(started.elapsed()) => {
+                    std::thread::sleep(wait);
+                }
+                _ => return Err(self.refused(request, &response)),
+            }
+        }
     }
 
     /// Sends a request and decodes the response as JSON.

@@ -1,22 +1,20 @@
 //! `kv`: the replicated key-value store.
 
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 
+use autopilot::input::{self, Kind};
 use autopilot_operator::http::params::encode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 
+use super::data;
 use super::kv_json::{self, ExportArgs, ImportArgs};
 use super::render::{json, sanitize};
 use crate::cli::args::{ClientArgs, CommonArgs};
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::http::entry::KvEntry;
-
-/// Limit for a value read from a file or standard input. Servers reject values above 512 KiB, so reading much more
-/// would only waste memory.
-const VALUE_BYTES_MAX: u64 = 8 << 20;
 
 /// `kv`.
 #[derive(Debug, Clone, Subcommand)]
@@ -116,7 +114,7 @@ pub(crate) fn run(command: &KvCommand) -> Result<Outcome, CommandError> {
     match command {
         KvCommand::Get(args) => get(&args.common.client()?, args, io::stdout().is_terminal()),
         KvCommand::Put(args) => {
-            let value = value(args, &mut io::stdin().lock())?;
+            let value = value(args)?;
             put(&args.client.client()?, args, value)
         }
         KvCommand::Delete(args) => delete(&args.client.client()?, args),
@@ -208,30 +206,21 @@ fn detailed(entry: &KvEntry, base64: bool) -> Result<Vec<u8>, CommandError> {
     Ok(out)
 }
 
-fn value(args: &PutArgs, stdin: &mut dyn Read) -> Result<Vec<u8>, CommandError> {
-    let (what, value) = if args.value == "-" {
-        ("standard input".to_owned(), read_limited(stdin))
-    } else if let Some(file) = args.value.strip_prefix('@') {
-        (file.to_owned(), std::fs::File::open(file).and_then(|mut file| read_limited(&mut file)))
-    } else {
-        ("the value".to_owned(), Ok(args.value.clone().into_bytes()))
+/// Returns the bytes to store. They are opaque, so a file is never converted.
+fn value(args: &PutArgs) -> Result<Vec<u8>, CommandError> {
+    let value = match data::file(&args.value) {
+        Some(file) => input::read(file, Kind::Value).map_err(|error| CommandError::input(file, error))?,
+        None => args.value.clone().into_bytes(),
     };
-    let value = value.map_err(|error| CommandError::Input { what: what.clone(), error })?;
     if !args.base64 {
         return Ok(value);
     }
+    let invalid = |problem| CommandError::Base64 { what: data::name(&args.value), problem };
+    let text = input::format::decode(value).map_err(|error| invalid(error.to_string()))?;
+    // The `base64` command wraps its lines.
     STANDARD
-        .decode(value.trim_ascii())
-        .map_err(|error| CommandError::Base64 { what, problem: error.to_string() })
-}
-
-fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let mut value = Vec::new();
-    source.take(VALUE_BYTES_MAX + 1).read_to_end(&mut value)?;
-    if value.len() as u64 > VALUE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it exceeds the value size limit (512 KiB)"));
-    }
-    Ok(value)
+        .decode(text.lines().map(str::trim).collect::<String>())
+        .map_err(|error| invalid(error.to_string()))
 }
 
 fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, CommandError> {

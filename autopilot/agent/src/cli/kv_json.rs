@@ -2,17 +2,19 @@
 //!
 //! Keys are imported in atomic batches, and each key is printed once it has been written.
 
-use std::io::{self, Read};
+use std::collections::BTreeMap;
+use std::io;
 
+use autopilot::input::Kind;
 use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
 use autopilot_operator::http::params::encode;
-use autopilot_operator::typed::read_text;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::data;
 use super::render::{sanitize, truncate};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
@@ -107,14 +109,9 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
 }
 
 pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
-    let (what, data) = match args.data.strip_prefix('@') {
-        Some(file) => (file, read_text(file)),
-        None if args.data == "-" => ("standard input", io::read_to_string(io::stdin().lock().by_ref())),
-        None => ("the data", Ok(args.data.clone())),
-    };
-    let data = data.map_err(|error| CommandError::Input { what: what.to_owned(), error })?;
-    let entries = parse(&data, &args.prefix)
-        .map_err(|error| CommandError::Input { what: what.to_owned(), error: io::Error::other(error) })?;
+    let entries = parse(&data::json(&args.data, Kind::Export)?, &args.prefix).map_err(|error| {
+        CommandError::Input { what: data::name(&args.data), error: io::Error::other(error) }
+    })?;
     Ok(import_into(&args.client.client()?, &entries))
 }
 
@@ -122,7 +119,17 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
 fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
     let entries: Vec<ImportedEntry> = serde_json::from_str(data.trim_start_matches('\u{feff}'))
         .map_err(|error| autopilot::redact::text(&error.to_string()))?;
-    // `kv get` ignores leading slashes.
+    // `kv get` and `kv delete` drop leading slashes, so they could not reach a key that kept one.
+    let mut spellings = BTreeMap::new();
+    for ImportedEntry { key, .. } in &entries {
+        if let Some(other) = spellings.insert(key.trim_start_matches('/'), key).filter(|other| *other != key)
+        {
+            let [key, other] = [key, other].map(|key| truncate(key, 80));
+            return Err(format!(
+                "{other:?} and {key:?} are the same key without their leading slashes; nothing was imported"
+            ));
+        }
+    }
     let prefix = prefix.trim_matches('/');
     let check = |(at, entry): (usize, ImportedEntry)| {
         let ImportedEntry { key, flags, value, namespace, partition, .. } = entry;
@@ -136,9 +143,9 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
                 "is in namespace or partition {scope:?}, but these are not supported"
             )));
         }
-        let joined =
-            if prefix.is_empty() { key.clone() } else { format!("{prefix}/{}", key.trim_start_matches('/')) };
-        if key.is_empty() || joined.len() > KEY_BYTES_MAX {
+        let relative = key.trim_start_matches('/');
+        let joined = if prefix.is_empty() { relative.to_owned() } else { format!("{prefix}/{relative}") };
+        if key.is_empty() || joined.is_empty() || joined.len() > KEY_BYTES_MAX {
             return Err(invalid(format!("needs a key of 1 to {KEY_BYTES_MAX} bytes")));
         }
         let bytes = BASE64_STANDARD.decode(value.as_deref().unwrap_or_default());
@@ -181,7 +188,7 @@ fn import_into(client: &Client, entries: &[ExportedEntry]) -> Outcome {
     let mut rest = entries;
     while !rest.is_empty() {
         let (count, body) = batch(rest);
-        if let Err(error) = client.fetch(&Request::new(Method::Put, "/txn").body(body)) {
+        if let Err(error) = client.fetch_when_admitted(&Request::new(Method::Put, "/txn").body(body)) {
             let done = entries.len() - rest.len();
             let (first, last) = (&rest[0].key, &rest[count - 1].key);
             let outcome_unknown = match &error {
@@ -250,6 +257,8 @@ mod tests {
             (r#""key":"b","val":"MQ==""#, "unknown field `val`"),
             (r#""key":"b","value":"plain text""#, "entry 2 (\"b\") has a value that is not base64"),
             (r#""key":"""#, "needs a key"),
+            (r#""key":"/""#, "needs a key"),
+            (r#""key":"/a""#, "the same key"),
             (&large, "the limit is"),
         ] {
             let error = parse(&format!(r#"[{{"key":"a"}},{{{entry}}}]"#), "").expect_err(expected);

@@ -23,9 +23,7 @@ fn check(
     let client = fake.client();
     let outcome = match &command {
         KvCommand::Get(args) => get(&client, args, false),
-        KvCommand::Put(args) => {
-            value(args, &mut &b"from stdin"[..]).and_then(|value| put(&client, args, value))
-        }
+        KvCommand::Put(args) => value(args).and_then(|value| put(&client, args, value)),
         KvCommand::Delete(args) => delete(&client, args),
         KvCommand::Export(_) | KvCommand::Import(_) => unreachable!("covered by the tests in kv_json"),
     };
@@ -113,14 +111,14 @@ fn get_rejects_invalid_base64_value() {
 }
 
 #[test]
-fn put_reads_argument_file_or_stdin() {
+fn put_reads_argument_or_file() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), b"from file\xff").expect("write succeeds");
     let at_file = format!("@{}", file.path().display());
     for (line, expected) in [
         (vec!["put", "a", "v"], &b"v"[..]),
         (vec!["put", "a"], b""),
-        (vec!["put", "a", "-"], b"from stdin"),
+        (vec!["put", "a", "--base64", "eHl6\r\neHl6\n"], b"xyzxyz"),
         (vec!["put", "a", &at_file], b"from file\xff"),
         (vec!["put", "a", "--base64", "eHl6"], b"xyz"),
         (vec!["put", "a", "-5"], b"-5"),

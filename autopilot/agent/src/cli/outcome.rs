@@ -1,6 +1,7 @@
 //! The result of a subcommand: its output or its error.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use autopilot::redact;
@@ -124,7 +125,7 @@ pub(crate) enum CommandError {
         what: String,
         error: io::Error,
     },
-    /// A file is not a valid snapshot. Nothing was sent.
+    /// A file is not a valid snapshot. Nothing was changed.
     #[error("{file}: {error}")]
     Snapshot {
         /// The name to show in the message.
@@ -140,6 +141,23 @@ pub(crate) enum CommandError {
     /// A text is not base64. Nothing was written.
     #[error("{what} is not base64: {problem}")]
     Base64 { what: String, problem: String },
+}
+
+impl CommandError {
+    pub(crate) fn input(file: &Path, error: io::Error) -> Self {
+        Self::Input { what: source_name(file), error }
+    }
+
+    pub(crate) fn output(file: &Path, error: io::Error) -> Self {
+        let what =
+            if file == Path::new("-") { "to standard output".to_owned() } else { file.display().to_string() };
+        Self::Output { what, error }
+    }
+}
+
+/// Names an input file in a message.
+pub(crate) fn source_name(file: &Path) -> String {
+    if file == Path::new("-") { "standard input".to_owned() } else { file.display().to_string() }
 }
 
 /// A name that the system cannot open may be a secret that was given in place of a file.

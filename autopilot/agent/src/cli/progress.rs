@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::client::{Client, Method, Request};
@@ -15,25 +16,83 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before progress is shown.
 const SHOW_AFTER: Duration = Duration::from_secs(1);
 
-/// Bytes transferred so far.
-pub(crate) type ByteCounter = Arc<AtomicU64>;
-
-pub(crate) struct CountingReader<R> {
-    inner: R,
-    transferred: ByteCounter,
+#[derive(Clone, Copy, Default, PartialEq)]
+struct State {
+    phase: &'static str,
+    bytes: u64,
+    total: Option<u64>,
+    /// How long the current step may take, if that is longer than the stall timeout.
+    patience: Duration,
+    /// The finished calls of [`Progress::waiting`].
+    steps: u64,
 }
 
-impl<R> CountingReader<R> {
-    pub(crate) fn new(inner: R, transferred: &ByteCounter) -> Self {
-        Self { inner, transferred: Arc::clone(transferred) }
+impl State {
+    fn line(&self, rows: u64) -> String {
+        let bytes = match self.total {
+            Some(total) if total > 0 => {
+                format!(": {} of {} ({}%)", size(self.bytes), size(total), self.bytes * 100 / total)
+            }
+            _ => String::new(),
+        };
+        let rows = if rows > 0 { format!(", {rows} rows") } else { String::new() };
+        format!("{}{bytes}{rows}", self.phase)
     }
 }
 
-impl<R: Read> Read for CountingReader<R> {
+/// What the work is doing. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Arc<Mutex<State>>);
+
+impl Progress {
+    /// Starts a phase without a known size, which may show no progress for `patience`.
+    pub(crate) fn phase(&self, phase: &'static str, patience: Duration) {
+        *self.0.lock() = State { phase, patience, ..State::default() };
+    }
+
+    /// Starts a phase that reads `total` bytes from `inner`.
+    pub(crate) fn reading<R>(&self, phase: &'static str, total: u64, inner: R) -> Counted<R> {
+        *self.0.lock() = State { phase, total: Some(total), ..State::default() };
+        Counted(inner, self.clone())
+    }
+
+    /// Wraps a local file or pipe. Waiting for it is not the server's fault, so it never times out.
+    pub(crate) fn local<T>(&self, inner: T) -> Local<T> {
+        Local(inner, self.clone())
+    }
+
+    fn waiting<T>(&self, step: impl FnOnce() -> T) -> T {
+        let patience = std::mem::replace(&mut self.0.lock().patience, Duration::MAX);
+        let result = step();
+        let mut state = self.0.lock();
+        *state = State { patience, steps: state.steps + 1, ..*state };
+        result
+    }
+}
+
+pub(crate) struct Counted<R>(R, Progress);
+
+impl<R: Read> Read for Counted<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(out)?;
-        self.transferred.fetch_add(count as u64, Ordering::Relaxed);
-        Ok(count)
+        self.0.read(out).inspect(|count| self.1.0.lock().bytes += *count as u64)
+    }
+}
+
+pub(crate) struct Local<T>(T, Progress);
+
+impl<R: Read> Read for Local<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.1.waiting(|| self.0.read(out))
+    }
+}
+
+impl<W: Write> Write for Local<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.waiting(|| self.0.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -55,21 +114,22 @@ fn count_rows(client: Client) -> Arc<AtomicU64> {
     rows
 }
 
-/// Runs `work`, and returns `None` if it stalls for `stall_timeout(bytes so far)`. The thread may then keep running
+/// Runs `work`, and returns `None` if it stalls for `stall_timeout`. The thread may then keep running
 /// until the process exits. The progress of `server` counts too.
 pub(crate) fn with_progress<T: Send + 'static>(
-    label: &str,
+    first_phase: &'static str,
     server: Option<Client>,
-    stall_timeout: impl Fn(u64) -> Duration,
-    work: impl FnOnce(&ByteCounter) -> T + Send + 'static,
+    stall_timeout: Duration,
+    work: impl FnOnce(&Progress) -> T + Send + 'static,
 ) -> Option<T> {
-    let transferred = ByteCounter::default();
+    let progress = Progress::default();
+    progress.phase(first_phase, Duration::ZERO);
     let handled = server.map(count_rows).unwrap_or_default();
     let (sender, done) = mpsc::channel();
-    let worker_counter = Arc::clone(&transferred);
-    std::thread::spawn(move || sender.send(work(&worker_counter)));
+    let worker = progress.clone();
+    std::thread::spawn(move || sender.send(work(&worker)));
     let is_terminal = io::stderr().is_terminal();
-    let (started, mut last, mut last_progress) = (Instant::now(), (0, 0), Instant::now());
+    let (started, mut last, mut last_progress) = (Instant::now(), (State::default(), 0), Instant::now());
     let result = loop {
         match done.recv_timeout(POLL_INTERVAL) {
             Ok(result) => break Some(result),
@@ -77,17 +137,16 @@ pub(crate) fn with_progress<T: Send + 'static>(
             Err(RecvTimeoutError::Disconnected) => break None,
             Err(RecvTimeoutError::Timeout) => {}
         }
-        let bytes = transferred.load(Ordering::Relaxed);
+        let state = *progress.0.lock();
         let rows = handled.load(Ordering::Relaxed);
-        if (bytes, rows) != last {
-            last = (bytes, rows);
+        if (state, rows) != last {
+            last = (state, rows);
             last_progress = Instant::now();
-        } else if last_progress.elapsed() >= stall_timeout(bytes) {
+        } else if last_progress.elapsed() >= stall_timeout.max(state.patience) {
             break None;
         }
         if is_terminal && started.elapsed() >= SHOW_AFTER {
-            let rows = if rows > 0 { format!(", {rows} rows") } else { String::new() };
-            let _ = write!(io::stderr(), "\r{label}: {}{rows}\x1b[K", size(bytes));
+            let _ = write!(io::stderr(), "\r{}\x1b[K", state.line(rows));
         }
     };
     if is_terminal && started.elapsed() >= SHOW_AFTER {
@@ -112,12 +171,21 @@ mod tests {
 
     #[test]
     fn stalled_work_times_out() {
-        let short = |_| Duration::from_millis(1);
+        let short = Duration::from_millis(1);
         assert_eq!(
             with_progress("waiting", None, short, |_| std::thread::sleep(Duration::from_secs(3600))),
             None
         );
-        assert_eq!(with_progress("waiting", None, |_| Duration::from_secs(60), |_| 7), Some(7));
+        assert_eq!(with_progress("waiting", None, Duration::from_secs(60), |_| 7), Some(7));
+    }
+
+    #[test]
+    fn line_shows_the_phase_and_a_known_total() {
+        let progress = Progress::default();
+        progress.reading("uploading", 4096, io::repeat(0)).read_exact(&mut [0; 1024]).expect("endless");
+        assert_eq!(progress.0.lock().line(0), "uploading: 1KB of 4KB (25%)");
+        progress.phase("restoring", Duration::ZERO);
+        assert_eq!(progress.0.lock().line(7), "restoring, 7 rows");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output;
 use cluster::{ADDED_SERVERS, INITIAL_VOTERS, INTERRUPTED, Interrupted, LocalCluster};
 use directory::{Directory, DirectoryError};
 use process::StartError;
@@ -39,7 +40,7 @@ pub(crate) struct DevArgs {
     /// Run a scenario on real servers, verify every key, print the phase durations, and exit with 0 or 1
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "leader")]
     story: Option<ScenarioKind>,
-    /// Write the durations of the phases to this file as JSON
+    /// Write the durations of the phases to this file as JSON; - for standard output
     #[arg(long, value_name = "FILE", requires = "story")]
     json: Option<PathBuf>,
     /// Directory for the servers' data and logs; must be new or empty [default: a temporary directory]
@@ -84,7 +85,8 @@ fn create_cluster(args: &DevArgs) -> Result<LocalCluster, DevError> {
     let interrupt = Interrupt::listen().map_err(DevError::Signals)?;
     let directory = Directory::create(args.data_dir.as_deref(), args.keep)?;
     let title = args.story.map_or("autopilot dev", ScenarioKind::title);
-    Ok(LocalCluster::new(directory, program, Screen::new(title), interrupt))
+    let screen = Screen::new(title, args.json.as_deref().is_some_and(output::is_stdout));
+    Ok(LocalCluster::new(directory, program, screen, interrupt))
 }
 
 /// Plain `dev`: starts the initial voters, adds more servers once they have formed a cluster, and displays the cluster

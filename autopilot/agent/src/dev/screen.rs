@@ -20,6 +20,7 @@ const FALLBACK_SIZE: (usize, usize) = (80, 24);
 pub(crate) struct Screen {
     title: &'static str,
     started: Instant,
+    uses_stderr: bool,
     terminal: bool,
     palette: Palette,
     timeline: Vec<TimelineEntry>,
@@ -33,12 +34,14 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// A screen on standard output.
-    pub(crate) fn new(title: &'static str) -> Self {
+    /// A screen on standard output, or on standard error if the former carries data.
+    pub(crate) fn new(title: &'static str, uses_stderr: bool) -> Self {
         Self {
             title,
             started: Instant::now(),
-            terminal: std::io::stdout().is_terminal()
+            uses_stderr,
+            terminal: !uses_stderr
+                && std::io::stdout().is_terminal()
                 && std::env::var_os("TERM").is_none_or(|term| term != "dumb"),
             palette: Palette::for_stdout(),
             timeline: Vec::new(),
@@ -58,7 +61,7 @@ impl Screen {
     /// Sets the hints in the footer. Without a terminal they are printed once.
     pub(crate) fn hint(&mut self, hints: Vec<String>) {
         if !self.terminal {
-            write(&(hints.join("\n") + "\n"));
+            self.write(&(hints.join("\n") + "\n"));
         }
         self.hints = hints;
     }
@@ -67,7 +70,7 @@ impl Screen {
     pub(crate) fn log(&mut self, origin: Origin, text: impl Into<String>) {
         let entry = TimelineEntry { at: self.started.elapsed(), origin, text: text.into() };
         if !self.terminal {
-            write(&(entry.line(self.palette, usize::MAX) + "\n"));
+            self.write(&(entry.line(self.palette, usize::MAX) + "\n"));
         }
         if self.timeline.len() == TIMELINE_MAX {
             self.timeline.remove(0);
@@ -104,7 +107,7 @@ impl Screen {
             hints: &self.hints,
         };
         let lines = view::frame(&input, self.palette, width, height);
-        write(&redraw(self.drawn_lines.min(height.saturating_sub(1)), &lines));
+        self.write(&redraw(self.drawn_lines.min(height.saturating_sub(1)), &lines));
         self.drawn_lines = lines.len();
     }
 
@@ -115,24 +118,25 @@ impl Screen {
             let explanations =
                 view::explanations(server_infos, self.state.as_ref(), self.palette, view::WIDTH_MAX);
             let explanations: String = explanations.iter().map(|line| format!("{line}\n")).collect();
-            write(&format!("\n{}{explanations}\n", table.text(self.palette)));
+            self.write(&format!("\n{}{explanations}\n", table.text(self.palette)));
         }
     }
 
     /// Prints below the last frame, which stays on screen.
     pub(crate) fn print(&mut self, text: &str) {
         self.drawn_lines = 0;
-        write(text);
+        self.write(text);
     }
 
     /// How to colour what goes to [`print`](Self::print).
     pub(crate) fn palette(&self) -> Palette {
         self.palette
     }
-}
 
-/// Ignores a closed standard output: the exit code still reports the result.
-fn write(text: &str) {
-    let mut stdout = std::io::stdout().lock();
-    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+    /// Ignores a closed stream: the exit code still reports the result.
+    fn write(&self, text: &str) {
+        let out: &mut dyn Write =
+            if self.uses_stderr { &mut std::io::stderr() } else { &mut std::io::stdout() };
+        let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    }
 }

@@ -6,10 +6,15 @@ use live_tests::agent::binary;
 
 /// Each phase of a scenario has its own timeout.
 fn run_scenario(scenario: &str) {
-    let output = Command::new(binary()).args(["dev", "--story", scenario]).stdin(Stdio::null()).output();
+    let output = Command::new(binary())
+        .args(["dev", "--story", scenario, "--json", "-"])
+        .stdin(Stdio::null())
+        .output();
     let output = output.expect("failed to spawn the binary");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stderr), text(&output.stdout));
+    serde_json::from_slice::<serde_json::Value>(&output.stdout)
+        .expect("only the report is on standard output");
 }
 
 #[test]

@@ -2,14 +2,15 @@
 
 use std::fmt::Write;
 
+use autopilot::input::Kind;
 use autopilot::redact;
 use autopilot_operator::api::autopilot::{AutopilotState, Preview};
 use autopilot_operator::duration;
-use autopilot_operator::typed::read_text;
 use clap::Args;
 use serde_json::{Map, Value, json};
 
 use crate::cli::client::{Client, Method, Request};
+use crate::cli::data;
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
 
@@ -85,12 +86,7 @@ pub(crate) struct ConfigChanges {
 }
 
 pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
-    let read = text.strip_prefix('@').map(|file| {
-        read_text(file).map_err(|error| {
-            format!("cannot read {}: {error}", redact::file(file.as_ref(), "file").display())
-        })
-    });
-    let text = read.transpose()?.unwrap_or_else(|| text.to_owned());
+    let text = data::json(text, Kind::Settings).map_err(|error| error.to_string())?;
     serde_json::from_str(&text).map_err(|error| redact::text(&format!("not a JSON object: {error}")))
 }
 

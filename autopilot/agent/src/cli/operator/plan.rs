@@ -1,12 +1,11 @@
 //! The `operator autopilot explain|plan|apply` subcommands.
 
-use std::io::{self, Read};
 use std::path::Path;
 
+use autopilot::input::{self, Kind};
 use autopilot::plan::ApplyReport;
 use autopilot_operator::api::autopilot::Explained;
 use autopilot_operator::api::capacity::PlanWithCapacity;
-use autopilot_operator::typed::read_text;
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
@@ -60,7 +59,7 @@ pub(super) fn lines(text: &str) -> String {
 pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, "/operator/autopilot/plan")
         .parameter("by", Some(by).filter(|by| !by.is_empty()))
-        .body(read(file)?);
+        .body(input::read_text(file, Kind::Plan).map_err(|error| CommandError::input(file, error))?);
     let body = client.fetch(&request)?;
     let report: ApplyReport = client.decode(&request, &body)?;
     let code = if report.stopped.is_some() { 2 } else { 0 };
@@ -76,16 +75,6 @@ pub(super) fn apply(client: &Client, file: &Path, by: &str, format: Format) -> R
     }
     text.push_str(&format!("{} done, {} left\n", report.performed.len(), report.left));
     Ok(Outcome::text(lines(&text)).with_code(code))
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
-    let what = || file.display().to_string();
-    if file == Path::new("-") {
-        let mut bytes = Vec::new();
-        let read = io::stdin().lock().read_to_end(&mut bytes);
-        return read.map(|_| bytes).map_err(|error| CommandError::Input { what: what(), error });
-    }
-    read_text(file).map(String::into_bytes).map_err(|error| CommandError::Input { what: what(), error })
 }
 
 #[cfg(test)]

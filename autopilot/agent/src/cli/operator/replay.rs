@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use autopilot::core::{Evidence, Record, Replay, ReplayedRound};
+use autopilot::input::{self, format};
 use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
@@ -15,7 +16,7 @@ use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 use autopilot_operator::duration;
 use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
 use clap::Args;
-use flate2::read::GzDecoder;
+use flate2::read::MultiGzDecoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -23,8 +24,11 @@ use serde_json::{Map, Value};
 use super::configuration::{json_object, merge_json};
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
-use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::outcome::{CommandError, Format, Outcome, source_name};
 use crate::cli::render::{json, sanitize};
+
+/// The limit for one recorded round, which takes a few kilobytes for each server.
+const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// The rounds to replay and the settings to override. Omitted settings keep their recorded values.
 #[derive(Debug, Clone, Args)]
@@ -171,12 +175,8 @@ struct RecordStream {
 
 impl RecordStream {
     fn open(file: &Path) -> Result<Self, CommandError> {
-        let name = file.display().to_string();
-        let bytes: Box<dyn Read> = match file == Path::new("-") {
-            true => Box::new(io::stdin()),
-            false => Box::new(std::fs::File::open(file).map_err(|error| input_error(name.clone(), error))?),
-        };
-        Ok(Self { name, bytes })
+        let bytes = input::open(file).map_err(|error| CommandError::input(file, error))?;
+        Ok(Self { name: source_name(file), bytes })
     }
 
     /// Opens the files, and those in directories in name order: servers name their files by start time.
@@ -201,10 +201,7 @@ impl RecordStream {
     /// line.
     fn lines(self) -> impl Iterator<Item = Result<(String, String), CommandError>> {
         let Self { name, bytes } = self;
-        let mut reader = BufReader::new(bytes);
-        let gzipped = reader.fill_buf().is_ok_and(|start| start.starts_with(&[0x1f, 0x8b]));
-        let reader: Box<dyn Read> = if gzipped { Box::new(GzDecoder::new(reader)) } else { Box::new(reader) };
-        let lines = BufReader::new(reader).lines().zip(1..);
+        let lines = text_lines(bytes).unwrap_or_else(|error| Box::new(std::iter::once(Err(error)))).zip(1..);
         let lines = lines.take_while(|(line, _)| {
             !line.as_ref().is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof)
         });
@@ -216,6 +213,34 @@ impl RecordStream {
             }
         })
     }
+}
+
+/// Splits plain or gzipped text into lines of a limited length.
+fn text_lines(mut bytes: Box<dyn Read>) -> io::Result<Box<dyn Iterator<Item = io::Result<String>>>> {
+    let mut head = Vec::new();
+    bytes.by_ref().take(format::HEAD_BYTES).read_to_end(&mut head)?;
+    bytes = Box::new(Cursor::new(head.clone()).chain(bytes));
+    if head.starts_with(&format::GZIP) {
+        // Files that were joined with `cat` are several gzip members.
+        bytes = Box::new(MultiGzDecoder::new(bytes));
+    } else {
+        format::reject_binary(&head)?;
+        let utf16 = "it is UTF-16; convert it with: iconv -f UTF-16 -t UTF-8 FILE > NEW_FILE";
+        if let Some(description) = format::utf16(&head).map(|_| utf16).or(format::describe_text(&head)) {
+            return Err(io::Error::other(description));
+        }
+    }
+    let mut reader = BufReader::new(bytes);
+    Ok(Box::new(std::iter::from_fn(move || {
+        let mut line = Vec::new();
+        Some(match reader.by_ref().take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line) {
+            Ok(0) => return None,
+            Ok(length) if length as u64 > LINE_BYTES_MAX => {
+                Err(io::Error::other(format!("it is larger than {} MiB", LINE_BYTES_MAX >> 20)))
+            }
+            result => result.and_then(|_| format::reject_binary(&line)).and_then(|()| format::decode(line)),
+        })
+    })))
 }
 
 /// Metadata recorded with a round.

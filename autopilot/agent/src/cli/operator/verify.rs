@@ -20,7 +20,7 @@ pub(super) fn run(
         .parameter("wait", Some(wait))
         .parameter("keep", keep);
     let (patient, sent, timeout) = (client.patient()?, request.clone(), common.timeout());
-    let body = with_progress("verifying", Some(client.clone()), |_| timeout, move |_| patient.fetch(&sent));
+    let body = with_progress("verifying", Some(client.clone()), timeout, move |_| patient.fetch(&sent));
     let body = body.ok_or_else(|| client.timed_out(timeout))??;
     let verification: Verification = client.decode(&request, &body)?;
     let code = if verification.result.code == "agree" { 0 } else { 2 };

@@ -1,34 +1,71 @@
-//! Reads the files that `snapshot save` writes.
+//! Reads and verifies snapshots as streams.
 
-use std::fs::File;
-use std::path::Path;
+use std::io::{self, Read, Write};
 
 use autopilot_node::Application;
-use autopilot_node::backup::Meta;
-use autopilot_node::backup::unpack;
+use autopilot_node::backup::{ArchiveError, Meta, unpack};
 
-use crate::cli::outcome::CommandError;
-use crate::cli::progress::{ByteCounter, CountingReader};
+use crate::cli::progress::Progress;
 use crate::kv::backup::{Contents, Usage, count};
-
-pub(super) fn open(path: &Path) -> Result<File, CommandError> {
-    File::open(path).map_err(|error| CommandError::Input { what: path.display().to_string(), error })
-}
 
 /// Reads and verifies a whole snapshot, and counts its records. `group` maps a key to the prefix to count it under.
 pub(super) fn read(
-    path: &Path,
-    file: File,
-    transferred: &ByteCounter,
+    source: impl Read,
+    progress: &Progress,
+    phase: &'static str,
     group: impl Fn(&str) -> Option<String>,
-) -> Result<(Meta, Contents), CommandError> {
-    let result = unpack(CountingReader::new(file, transferred), |meta, state| {
+) -> Result<(Meta, Contents), ArchiveError> {
+    unpack(source, |meta, state| {
+        // The size of the state is known even where that of the archive is not.
+        let mut state = progress.reading(phase, meta.size, state);
         if meta.application() == Application::AGENT {
-            return count(state, group);
+            return count(&mut state, group);
         }
         // Only the owning application can decode its state. The checksums are still verified.
+        io::copy(&mut state, &mut io::sink())?;
         let kinds = [("ApplicationState", Usage { count: 1, bytes: meta.size })].into();
         Ok(Contents { kinds, ..Contents::default() })
-    });
-    result.map_err(|error| CommandError::Snapshot { file: path.display().to_string(), error })
+    })
+}
+
+/// Why [`copy`] failed. The sink may have received a part of the snapshot, or all of it.
+pub(super) enum CopyError {
+    Source(io::Error),
+    Sink(io::Error),
+    Invalid(ArchiveError),
+}
+
+/// Copies a snapshot, and verifies it on the way.
+pub(super) fn copy(
+    source: impl Read,
+    sink: impl Write,
+    progress: &Progress,
+    phase: &'static str,
+) -> Result<Meta, CopyError> {
+    let mut tee = Tee { source, sink, failure: None };
+    let result = read(&mut tee, progress, phase, |_| None);
+    tee.failure.map_or_else(|| result.map(|(meta, _)| meta).map_err(CopyError::Invalid), Err)
+}
+
+/// Writes what it reads. It keeps the first I/O error, which would otherwise be reported as a damaged snapshot.
+struct Tee<R, W> {
+    source: R,
+    sink: W,
+    failure: Option<CopyError>,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.failure.is_none() {
+            self.failure = match self.source.read(out) {
+                Ok(count) => match self.sink.write_all(&out[..count]) {
+                    Ok(()) => return Ok(count),
+                    Err(error) => Some(CopyError::Sink(error)),
+                },
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => None,
+                Err(error) => Some(CopyError::Source(error)),
+            };
+        }
+        Err(io::Error::other("the copy failed"))
+    }
 }

@@ -5,14 +5,15 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use autopilot::input;
 use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use clap::Args;
 use serde_json::json;
 
-use super::file::{open, read};
+use super::file::read;
 use crate::cli::args::FormatArgs;
-use crate::cli::outcome::{CommandError, Format, Outcome};
+use crate::cli::outcome::{CommandError, Format, Outcome, source_name};
 use crate::cli::progress::{size, with_progress};
 use crate::cli::render::{self, Palette, Table};
 use crate::kv::backup::{Contents, Usage};
@@ -20,7 +21,7 @@ use crate::kv::backup::{Contents, Usage};
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InspectArgs {
-    /// Snapshot file written by snapshot save
+    /// Snapshot file written by snapshot save; - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Also show usage by key prefix
@@ -37,21 +38,17 @@ pub(crate) struct InspectArgs {
 }
 
 pub(super) fn run(args: &InspectArgs) -> Result<Outcome, CommandError> {
-    let file = open(&args.file)?;
+    let file = input::open(&args.file).map_err(|error| CommandError::input(&args.file, error))?;
     let options = args.clone();
     // Local reads have no timeout.
-    let inspected = with_progress(
-        "reading",
-        None,
-        |_| Duration::MAX,
-        move |transferred| {
-            read(&options.file, file, transferred, |key| {
-                (options.kvdetails && key.starts_with(&options.kvfilter))
-                    .then(|| prefix(key, options.kvdepth))
-            })
-        },
-    );
-    let (meta, contents) = inspected.expect("a panic has ended the process")?;
+    let inspected = with_progress("reading", None, Duration::MAX, move |progress| {
+        read(file, progress, "verifying", |key| {
+            (options.kvdetails && key.starts_with(&options.kvfilter)).then(|| prefix(key, options.kvdepth))
+        })
+    });
+    let (meta, contents) = inspected
+        .expect("a panic has ended the process")
+        .map_err(|error| CommandError::Snapshot { file: source_name(&args.file), error })?;
     Ok(Outcome::text(match args.format.format {
         Format::Pretty => pretty(&meta, &contents, args.kvdetails),
         Format::Json => as_json(&meta, &contents),

@@ -1,25 +1,25 @@
-//! `snapshot save`: writes a temporary file, verifies it, and only then renames it.
+//! `snapshot save`.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use autopilot_node::Application;
 use autopilot_node::backup::Meta;
 use clap::{Args, ValueEnum};
 use serde_json::Value;
 
-use super::file::{open, read};
+use super::file::{CopyError, copy};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Outcome};
-use crate::cli::progress::{ByteCounter, CountingReader, with_progress};
+use crate::cli::output::{self, Output};
+use crate::cli::progress::with_progress;
 
 /// Arguments of `snapshot save`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SaveArgs {
-    /// Output file; an existing file is replaced only after the new one is verified
+    /// Output file, or - for standard output; an existing file is replaced only after the new one is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Comma-separated fields to append to the file name, before the extension
@@ -45,30 +45,30 @@ enum NameSuffix {
 pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let client = args.client.client()?;
     let file = with_suffixes(&client, &args.file, &args.append_filename)?;
-    let timeout = args.client.timeout();
-    let timed_out = client.timed_out(timeout);
-    let saved = with_progress(
-        "saving",
-        Some(client.clone()),
-        |_| timeout,
-        move |transferred| save(&client, &file, transferred),
-    );
-    let meta = saved.unwrap_or(Err(timed_out.into()))?;
+    let uses_stdout = output::is_stdout(&file);
+    let meta = save(&client, &file, args.client.timeout())?;
     let index = meta.index;
     // If the server's application has decoded the state, or is the built-in key-value store, more than the checksums
     // were verified.
-    Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {
+    let message = match meta.is_decoded() || meta.application() == Application::AGENT {
         true => format!("Saved and verified snapshot to index {index}"),
         false => format!(
             "Saved snapshot to index {index}; its checksums match, but the application has not decoded it"
         ),
-    }))
+    };
+    Ok(if uses_stdout { Outcome::default().with_note(Some(message)) } else { Outcome::line(message) })
 }
 
 /// Appends the requested fields to the file name, in Consul's order.
 fn with_suffixes(client: &Client, file: &Path, suffixes: &[NameSuffix]) -> Result<PathBuf, CommandError> {
     if suffixes.is_empty() {
         return Ok(file.to_owned());
+    }
+    if output::is_stream(file) {
+        return Err(CommandError::output(
+            file,
+            io::Error::other("a stream has no name; omit --append-filename"),
+        ));
     }
     let agent: Value = client.json(&Request::new(Method::Get, "/agent/self"))?;
     let mut name = file.file_stem().unwrap_or_default().to_owned();
@@ -92,49 +92,28 @@ fn with_suffixes(client: &Client, file: &Path, suffixes: &[NameSuffix]) -> Resul
 }
 
 /// Returns the snapshot's metadata.
-pub(super) fn save(client: &Client, file: &Path, transferred: &ByteCounter) -> Result<Meta, CommandError> {
-    let temp = TempFile::new(file)?;
-    let failed = |error| CommandError::Output { what: temp.path.display().to_string(), error };
-    let request = Request::new(Method::Get, "/snapshot").flag("stale", client.is_stale());
-    let mut response = CountingReader::new(client.stream(&request, None)?, transferred);
-    let mut out = &temp.file;
-    io::copy(&mut response, &mut out).and_then(|_| out.sync_all()).map_err(failed)?;
-    let (meta, _) = read(&temp.path, open(&temp.path)?, transferred, |_| None)?;
-    temp.rename(file)?;
+pub(super) fn save(client: &Client, path: &Path, timeout: Duration) -> Result<Meta, CommandError> {
+    let failed = |error| CommandError::output(path, error);
+    let output = Output::create(path, 0o600).map_err(failed)?;
+    if output.file.is_terminal() {
+        return Err(failed(io::Error::other("it is a terminal; redirect it, or name a file")));
+    }
+    let (server, sink) = (client.clone(), output.file.try_clone().map_err(failed)?);
+    let copied = with_progress("taking a snapshot", Some(client.clone()), timeout, move |progress| {
+        let request = Request::new(Method::Get, "/snapshot").flag("stale", server.is_stale());
+        server
+            .stream(&request, None)
+            .map(|response| copy(response, progress.local(sink), progress, "downloading and verifying"))
+    });
+    let download = format!("the download from {}", client.base_url());
+    let meta = copied.ok_or_else(|| client.timed_out(timeout))??.map_err(|error| match error {
+        CopyError::Source(error) => CommandError::Aborted(format!(
+            "{download} failed: {error}; no backup was saved, and it is safe to retry"
+        )),
+        CopyError::Sink(error) => failed(error),
+        CopyError::Invalid(error) => CommandError::Snapshot { file: download, error },
+    })?;
+    let finished = with_progress("syncing", None, Duration::MAX, |_| output.finish());
+    finished.expect("finishing does not panic").map_err(failed)?;
     Ok(meta)
-}
-
-/// A temporary file that is deleted on drop unless it has been renamed.
-struct TempFile {
-    path: PathBuf,
-    file: File,
-}
-
-impl TempFile {
-    fn new(file: &Path) -> Result<Self, CommandError> {
-        let failed = |path: &Path, error| CommandError::Output { what: path.display().to_string(), error };
-        if file.metadata().is_ok_and(|existing| !existing.is_file()) {
-            return Err(failed(file, io::Error::other("it exists and is not a regular file")));
-        }
-        // Concurrent saves to the same name use separate temporary files; the last rename wins.
-        let mut path = file.as_os_str().to_owned();
-        path.push(format!(".unverified-{}", std::process::id()));
-        let path = PathBuf::from(path);
-        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        Ok(Self { file: opened.map_err(|error| failed(&path, error))?, path })
-    }
-
-    fn rename(&self, file: &Path) -> Result<(), CommandError> {
-        let dir = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        std::fs::rename(&self.path, file)
-            .and_then(|()| File::open(dir)?.sync_all())
-            .map_err(|error| CommandError::Output { what: file.display().to_string(), error })
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        // Already gone if it was renamed.
-        let _ = std::fs::remove_file(&self.path);
-    }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
+use autopilot::input::{self, Kind};
 use autopilot::redact;
-use autopilot_operator::typed::{self, read_text};
+use autopilot_operator::typed;
 use clap::Args;
 
 #[derive(Debug, Args)]
@@ -84,7 +85,7 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
 impl ZoneArgs {
     pub(super) fn load(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let read = |file: &PathBuf| {
-            let text = read_text(file).map_err(anyhow::Error::from);
+            let text = input::read_text(file, Kind::Settings).map_err(anyhow::Error::from);
             let context = || format!("cannot read {}", redact::file(file, "zones file").display());
             text.and_then(|text| parse(&text)).with_context(context)
         };

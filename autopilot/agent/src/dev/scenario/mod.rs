@@ -9,6 +9,7 @@ mod steps;
 mod upgrade;
 mod zones;
 
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -18,6 +19,7 @@ use clap::ValueEnum;
 use self::phase::{Phase, PhaseError, Scenario};
 use super::cluster::{INTERRUPTED, LocalCluster};
 use super::report::Report;
+use crate::cli::output::Output;
 
 /// How many lines of each log a failure shows.
 const LOG_LINES: usize = 15;
@@ -82,12 +84,18 @@ pub(crate) fn run(cluster: LocalCluster, kind: ScenarioKind, json: Option<&Path>
         eprintln!("Error: {failure}");
     }
     if let Some(path) = json
-        && let Err(error) = std::fs::write(path, report.json())
+        && let Err(error) = write_report(path, &report)
     {
         eprintln!("Error: cannot write {}: {error}", path.display());
         code = ExitCode::FAILURE;
     }
     code
+}
+
+fn write_report(path: &Path, report: &Report) -> io::Result<()> {
+    let mut output = Output::create(path, 0o666)?;
+    output.file.write_all(report.json().as_ref())?;
+    output.finish()
 }
 
 /// Prints the last known state and the log tails after a failure.

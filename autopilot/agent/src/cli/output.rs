@@ -1,0 +1,75 @@
+//! Writes the files that a user names. A dash is standard output, and a regular file is replaced atomically.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use autopilot::input;
+
+fn stdout() -> io::Result<File> {
+    Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
+}
+
+/// Returns whether `path` leads to standard output, so that messages must go elsewhere.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    let is_same = || {
+        let (named, stdout) = (path.metadata()?, stdout()?.metadata()?);
+        io::Result::Ok((named.dev(), named.ino()) == (stdout.dev(), stdout.ino()))
+    };
+    path == Path::new("-") || is_same().unwrap_or(false)
+}
+
+/// Returns whether `path` is written in place, and cannot be renamed or replaced.
+pub(crate) fn is_stream(path: &Path) -> bool {
+    input::is_descriptor(path)
+        || is_stdout(path)
+        || path.metadata().is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_char_device())
+}
+
+/// A file that is being written. Without [`Output::finish`], a regular file keeps its previous contents.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) file: File,
+    /// The temporary name and the final one. A stream has neither.
+    rename: Option<(PathBuf, PathBuf)>,
+}
+
+impl Output {
+    /// Opens a stream, or creates a temporary file with these permissions.
+    pub(crate) fn create(path: &Path, mode: u32) -> io::Result<Self> {
+        if is_stream(path) {
+            let file = if is_stdout(path) { stdout() } else { File::options().append(true).open(path) };
+            return Ok(Self { file: file?, rename: None });
+        }
+        if path.metadata().is_ok_and(|existing| !existing.is_file()) {
+            return Err(io::Error::other("it exists and is not a regular file"));
+        }
+        // Concurrent commands use separate temporary files; the last rename wins.
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(format!(".unverified-{}", std::process::id()));
+        let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        Ok(Self { file, rename: Some((temporary.into(), path.to_owned())) })
+    }
+
+    /// Makes the contents durable, and gives them their name.
+    pub(crate) fn finish(self) -> io::Result<()> {
+        if self.file.metadata()?.is_file() {
+            self.file.sync_all()?;
+        }
+        let Some((temporary, path)) = &self.rename else { return Ok(()) };
+        fs::rename(temporary, path)?;
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        if let Some((temporary, _)) = &self.rename {
+            // Already gone if it was renamed.
+            let _ = fs::remove_file(temporary);
+        }
+    }
+}
