@@ -13,6 +13,7 @@ mod routes;
 mod running;
 mod runtime;
 mod start;
+mod start_probes;
 mod start_raft;
 
 pub use error::StartError;

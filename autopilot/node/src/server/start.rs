@@ -25,6 +25,7 @@ use super::reload::Reloader;
 use super::report::Reporter;
 use super::running::Server;
 use super::runtime::{OwnedRuntime, Runtimes};
+use super::start_probes::StartProbes;
 use super::start_raft::RaftStart;
 use crate::address::Addresses;
 use crate::application::Application;
@@ -85,7 +86,7 @@ pub(crate) struct Machine {
 
 struct Ports {
     raft: Arc<TcpTransport>,
-    http: TcpListener,
+    http: StartProbes,
     gossip: GossipSocket,
     addresses: Addresses,
 }
@@ -138,6 +139,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let Started { replica, initial_state, security, transport, address_provider, startup_parts } = started;
     let Replica { config, raft, budget, cluster, .. } = &*replica;
     let (settings, layers, ledger_arrival) = (setup.resolve(), setup.layers(), Arc::default());
+    settings.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     for setting in settings.implied() {
         tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
     }
@@ -241,6 +243,7 @@ async fn start_replica<T>(
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
         raft.compact_log().await;
     }
+    let http = http.finish().await;
     let gossip = gossip.with_partition(Arc::clone(partition));
     let members = start_gossip(settings, application, &raft, gossip, addresses, discovery).await?;
     address_provider.follow(&members);
@@ -322,7 +325,7 @@ async fn bind(
         raft: advertised(raft.bound_address()),
         gossip: gossip.address(),
     };
-    Ok(Ports { raft: Arc::new(raft), http, gossip, addresses })
+    Ok(Ports { raft: Arc::new(raft), http: StartProbes::serve(http, security), gossip, addresses })
 }
 
 /// Shuts Raft down if gossip does not start.

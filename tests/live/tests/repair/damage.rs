@@ -1,8 +1,10 @@
 //! A server repairs a flipped bit in any of its files, whether it was stopped or running.
 
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use live_tests::agent::run;
+use live_tests::process::Process;
 use live_tests::{Agent, Cluster, wait_for};
 use raft::storage::DataDirectory;
 
@@ -70,6 +72,26 @@ fn stopped_counter_example_is_repaired() {
 #[ignore = "slow"]
 fn stopped_notes_example_is_repaired() {
     check_stopped_server_is_repaired(App::Notes);
+}
+
+#[test]
+fn server_is_live_but_not_ready_while_it_waits_for_its_repair() {
+    let mut cluster = App::Agent.start(3);
+    App::Agent.write_up_to(&cluster.agents[0], 5);
+    cluster.agents[0].kill();
+    let (damaged, sources) = cluster.agents.split_first().expect("three servers");
+    damage_log(damaged);
+    sources.iter().for_each(|agent| agent.signal("STOP"));
+    let _process = Process::start(damaged.command().stdout(Stdio::null()).stderr(Stdio::null()));
+
+    wait_for("liveness", || damaged.request("GET", "/livez", b"")?.ok());
+    let ready = damaged.request("GET", "/readyz", b"").expect("a response");
+    assert_eq!((ready.status, ready.body.as_str()), (503, "not ready: starting\n"));
+    let write = damaged.request("PUT", "/v1/kv/early", b"").expect("a response");
+    assert!(write.status == 503 && write.not_applied, "{write:?}");
+
+    sources.iter().for_each(|agent| agent.signal("CONT"));
+    wait_for("readiness", || damaged.request("GET", "/readyz", b"")?.ok());
 }
 
 /// With one of three servers down, the cluster stops if the damaged one gives up its vote.

@@ -166,7 +166,7 @@ spec:
             - {name: raft, containerPort: 8300}
             - {name: gossip, containerPort: 8301, protocol: UDP}
             - {name: api, containerPort: 8500}
-          # Allows ten minutes to load a large state.
+          # A server passes /livez while it loads or repairs its data. Images before 0.1.3 do not, and get ten minutes.
           startupProbe:
             httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
             periodSeconds: 2
