@@ -200,7 +200,10 @@ async fn only_responding_member_counts_as_installing_snapshot() {
     tokio::time::sleep(SNAPSHOT_TRANSFER_TIME / 2).await;
     let view = adapter.view().await.unwrap();
     assert_eq!(view.installing, ["3".into()].into());
-    let elapsed = view.stats[&"1".into()].last_contact.unwrap();
-    assert!(elapsed > SNAPSHOT_TRANSFER_TIME / 4, "a member whose disk hangs does not respond");
+    let hung = &view.stats[&"1".into()];
+    assert!(hung.last_index < view.last.index, "a member whose disk hangs stores nothing");
+    // Only in the alpha does the response to a heartbeat wait for earlier appends.
+    let is_silent = hung.last_contact.unwrap() > SNAPSHOT_TRANSFER_TIME / 4;
+    assert_eq!(is_silent, cfg!(feature = "v0-10"));
     wait_until(&**adapter, |view| view.installing.is_empty()).await;
 }
