@@ -57,15 +57,19 @@ impl OutageLog {
         // A follower sends nothing for long periods, so it may have missed the end of a restart.
         outage.take_if(|it| it.stage == Stage::Down && now - it.last_failure > RESTART_TIME);
         let first_failure = outage.as_ref().map_or(now, |it| it.first_failure);
-        let is_down = match error {
-            SendError::Unreachable { source, .. } => source.kind() == ErrorKind::ConnectionRefused,
-            SendError::Broken(error) => is_disconnect(error),
-            _ => false,
+        let cause = match error {
+            SendError::Unreachable { source, .. } | SendError::Broken(source) => Some(source),
+            _ => None,
         };
-        let stage = match is_down {
-            true if now - first_failure < RESTART_TIME => Stage::Down,
-            true => Stage::StillDown,
-            false => Stage::Failing,
+        let is_refused = cause.is_some_and(|cause| cause.kind() == ErrorKind::ConnectionRefused);
+        // A stop also interrupts handshakes and requests, but only for a moment.
+        let stage = if now - first_failure < RESTART_TIME && (is_refused || cause.is_some_and(is_disconnect))
+        {
+            Stage::Down
+        } else if is_refused {
+            Stage::StillDown
+        } else {
+            Stage::Failing
         };
         let logged = outage.as_ref().map(|it| it.stage);
         let furthest = logged.map_or(stage, |logged| logged.max(stage));
@@ -85,15 +89,18 @@ mod tests {
         let refused =
             SendError::Unreachable { address: "a".into(), source: ErrorKind::ConnectionRefused.into() };
         assert_eq!(fail(&SendError::Broken(ErrorKind::UnexpectedEof.into()), 0), Some(Stage::Down));
+        let handshake = SendError::Unreachable { address: "a".into(), source: ErrorKind::BrokenPipe.into() };
+        assert_eq!(fail(&handshake, 1), None);
         assert_eq!(fail(&refused, 9), None);
         assert_eq!(fail(&refused, 10), Some(Stage::StillDown));
         assert_eq!(fail(&refused, 30), None);
-        assert_eq!(fail(&SendError::TimedOut, 31), Some(Stage::Failing));
+        assert_eq!(fail(&handshake, 31), Some(Stage::Failing));
         assert_eq!(fail(&refused, 32), None);
         assert_eq!(fail(&SendError::TimedOut, 60), None);
 
         log.responded(&"n2".into());
         assert_eq!(fail(&refused, 61), Some(Stage::Down));
         assert_eq!(fail(&refused, 600), Some(Stage::Down), "this may be another restart");
+        assert_eq!(fail(&SendError::TimedOut, 601), Some(Stage::Failing));
     }
 }
