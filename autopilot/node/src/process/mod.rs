@@ -161,7 +161,6 @@ impl<S: Send + Sync + 'static> Builder<S> {
             listen(SignalKind::terminate())?,
             listen(SignalKind::hangup())?,
         );
-        let closed = args.exit_on_stdin_close.then(stdin_closed);
         // Bound before the start, so that an early reload waits for it.
         let socket = args
             .reload_socket
@@ -174,6 +173,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
                 signals.spawn(socket.serve(Arc::clone(&node.server.reloader)));
             }
             signals.block_on(announce(&node));
+            // Only now, because the start may read a certificate from standard input.
+            let closed = args.exit_on_stdin_close.then(stdin_closed);
             Ok(signals.block_on(node.run_until(shutdown(interrupts, terminations, closed)))?)
         });
         signals.shutdown_background();

@@ -47,7 +47,7 @@ const READY: &str = "agent ready";
 const VALID: &str = "Configuration is valid";
 const MEMBER: &str = "alive";
 /// The watcher reads all its files before it contacts etcd, which is not there.
-const NO_ETCD: &str = "no member";
+const NO_ETCD: &str = "the engine cannot be reached";
 const REPLAYED: &str = "rounds";
 const UPDATED: &str = "Configuration updated";
 
