@@ -89,11 +89,14 @@ impl Read<'_> {
     }
 
     fn wait_time(&self, blocking: Blocking, index: u64) -> Duration {
-        // A restore between two requests lowers the index unnoticed. It may also have preceded this server's start.
+        // A restore between two requests lowers the index unnoticed.
         let metrics = self.service.node.raft().current_metrics();
-        let may_precede_restore = index < blocking.index
-            && blocking.index <= metrics.restored_index.max(metrics.start_index).0
-            && self.consistency != Consistency::Stale;
+        let restored_index = match self.consistency {
+            Consistency::Stale => metrics.restored_index,
+            // It may have preceded this server's start. A stale client's index may just be another server's.
+            _ => metrics.restored_index.max(metrics.start_index),
+        };
+        let may_precede_restore = index < blocking.index && blocking.index <= restored_index.0;
         let wait = if may_precede_restore { blocking.wait.min(WAIT_AFTER_RESTORE) } else { blocking.wait };
         // Jitter of up to 1/16 of the wait, as in Consul, spreads out clients that started together.
         wait + wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0))

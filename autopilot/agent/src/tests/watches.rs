@@ -85,6 +85,7 @@ async fn restore_answers_waiting_and_later_watches() {
     assert_eq!(woken.text(), "old");
     for server in 0..3 {
         assert_eq!(get(&cluster[server], &path).await.text(), "old");
+        assert_eq!(get(&cluster[server], &format!("{path}&stale")).await.text(), "old");
     }
 }
 

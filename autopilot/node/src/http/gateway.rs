@@ -17,7 +17,7 @@ use super::watch_guard::WatchGuard;
 use super::{admission, unsupported};
 use crate::cluster_client::ClusterClient;
 use crate::membership::Membership;
-use crate::peer_client::hops;
+use crate::peer_client::{hops, without_wait};
 use crate::read::staleness;
 use crate::replica::Replica;
 use crate::security::Security;
@@ -67,13 +67,15 @@ impl NodeGateway {
                 config.datacenter
             )));
         }
+        let is_recent =
+            || call.params.max_stale().map(|limit| limit.is_none_or(|limit| staleness(raft) <= limit));
         let serves_locally = match endpoint.place {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere | Place::Watch => {
                 let is_backup_of_fenced = call.path == "/v1/snapshot" && crate::read::is_only_fenced(raft);
                 call.params.consistency()? == Consistency::Stale
                     && (crate::read::check_sound(raft).is_ok() || is_backup_of_fenced)
-                    && call.params.max_stale()?.is_none_or(|limit| staleness(raft) <= limit)
+                    && is_recent()?
             }
             _ => false,
         };
@@ -87,7 +89,13 @@ impl NodeGateway {
             }
         }
         if serves_locally {
-            endpoint.handle(Arc::clone(call)).await
+            let reply = endpoint.handle(Arc::clone(call)).await;
+            // The state may have become too old during a wait.
+            if endpoint.place != Place::Watch || is_recent()? {
+                return reply;
+            }
+            drop(reply);
+            leader.at_leader(&Arc::new(without_wait(call)?), endpoint).await
         } else if endpoint.place == Place::Watch
             && call.params.blocking()?.is_some()
             && call.params.consistency()? != Consistency::Stale

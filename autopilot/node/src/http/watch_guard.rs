@@ -17,8 +17,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a new leader needs to serve reads.
 const BEHIND_AFTER: Duration = Duration::from_secs(3);
-/// With one more read, this stays below the 10 s on which lock holders rely.
+/// With one more read and a detour, this stays below the 10 s on which lock holders rely.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(7);
+const DETOUR_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a new watch waits for a leader, like any other request.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
@@ -58,13 +59,20 @@ impl WatchGuard {
         let started = Instant::now();
         let cut_off = async {
             self.becomes(Status::CutOff).await;
+            // Another server may still reach the leader.
+            if let Ok(Ok(reply)) = timeout(DETOUR_TIMEOUT, Box::pin(leader.read_now(call))).await
+                && reply.header("x-consul-index").is_some_and(|index| Some(index) != call.params.get("index"))
+            {
+                return Ok(reply);
+            }
             tokio::time::sleep_until(started + LEADER_WAIT).await;
             self.becomes(Status::CutOff).await;
+            Err(ApiError::NoLeader)
         };
         tokio::select! {
             biased;
             reply = respond => reply,
-            () = cut_off => Err(ApiError::NoLeader),
+            reply = cut_off => reply,
         }
     }
 
@@ -76,12 +84,16 @@ impl WatchGuard {
     pub(crate) async fn run(self, raft: Raft) {
         let mut confirmed_at = Instant::now();
         let mut behind_since = None;
+        let mut failing_since = None;
         loop {
             let started = Instant::now();
             let is_confirmed = self.0.is_closed()
                 || (check_sound(&raft).is_ok()
                     && matches!(timeout(READ_TIMEOUT, raft.linearizable_read()).await, Ok(Ok(_))));
             behind_since = behind_since.or(Some(started)).filter(|_| !is_confirmed && hears_leader(&raft));
+            // After a pause of this process, the first failure proves nothing.
+            failing_since = failing_since.or(Some(Instant::now())).filter(|_| !is_confirmed);
+            let keeps_failing = failing_since.is_some_and(|since| since.elapsed() >= READ_TIMEOUT);
             let status = if is_confirmed {
                 confirmed_at = started;
                 Status::Current
@@ -89,7 +101,7 @@ impl WatchGuard {
                 // The leader now vouches for the watches.
                 confirmed_at = started;
                 Status::Behind
-            } else if confirmed_at.elapsed() >= CUT_OFF_AFTER {
+            } else if keeps_failing && confirmed_at.elapsed() >= CUT_OFF_AFTER {
                 Status::CutOff
             } else {
                 *self.0.borrow()

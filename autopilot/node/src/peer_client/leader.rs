@@ -253,9 +253,13 @@ impl LeaderClient {
         Ok(if reply.is_streamed() { reply.holding(permit) } else { reply })
     }
 
-    /// Sends a blocking query to another server that leads, once, as a plain read.
+    /// Sends a blocking query to another server that leads, or that may know the leader, once, as a plain read.
     pub(crate) async fn read_now(&self, call: &Call) -> Result<Reply, ApiError> {
-        let Leader::Remote(peer) = self.leader() else { return Err(ApiError::NoLeader) };
+        let target = match self.leader() {
+            Leader::Unknown => self.other_server(rand::random::<u16>().into()),
+            target => target,
+        };
+        let Leader::Remote(peer) = target else { return Err(ApiError::NoLeader) };
         self.forward_to_leader(&peer, &without_wait(call)?).await
     }
 

@@ -93,6 +93,23 @@ fn blocking_query_moves_from_frozen_leader_to_next() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn blocking_query_outlasts_a_pause_of_its_server() {
+    let cluster = Cluster::start(3);
+    let (leader, agent) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);
+    let mut query = live_tests::http::send_get(&agent.http, "/v1/kv/k?index=1").expect("failed to send");
+    // Once this returns, the first query waits too.
+    request(agent, "GET", "kv/k?index=1&wait=1s", "");
+    agent.signal("STOP");
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    request(leader, "PUT", "kv/k", "1");
+    agent.signal("CONT");
+    let mut status = [0; 12];
+    std::io::Read::read_exact(&mut query, &mut status).expect("a response");
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[test]
 fn token_uses_only_its_own_sessions_and_keys() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let new_token = |arguments: &str| {
