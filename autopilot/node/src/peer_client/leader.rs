@@ -255,12 +255,19 @@ impl LeaderClient {
 
     /// Sends a blocking query to another server that leads, or that may know the leader, once, as a plain read.
     pub(crate) async fn read_now(&self, call: &Call) -> Result<Reply, ApiError> {
-        let target = match self.leader() {
-            Leader::Unknown => self.other_server(rand::random::<u16>().into()),
-            target => target,
+        let call = &without_wait(call)?;
+        let turn = usize::from(rand::random::<u16>());
+        let targets = match self.leader() {
+            // One of them may be the leader that this server cannot reach.
+            Leader::Unknown => vec![self.other_server(turn), self.other_server(turn + 1)],
+            leader => vec![leader],
         };
-        let Leader::Remote(peer) = target else { return Err(ApiError::NoLeader) };
-        self.forward_to_leader(&peer, &without_wait(call)?).await
+        let mut reads = Vec::new();
+        for target in targets {
+            let Leader::Remote(peer) = target else { return Err(ApiError::NoLeader) };
+            reads.push(Box::pin(async move { self.forward_to_leader(&peer, call).await }));
+        }
+        futures_util::future::select_ok(reads).await.map(|(reply, _)| reply)
     }
 
     /// Ends a blocking query when this server stops leading, since it may then miss changes.
