@@ -251,8 +251,8 @@ pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
 #[cfg(feature = "raft")]
 pub use raft_application::RaftApplication;
-// Shared with the node and the adapters; not part of the API.
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
+// Shared with the node and the adapters; not part of the API.
 #[doc(hidden)]
 pub use raft_types::{input, redact};
 

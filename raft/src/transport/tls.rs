@@ -517,8 +517,12 @@ fn describe(error: &pem::Error) -> String {
 }
 
 fn read(path: &Path, kind: &str) -> Result<Vec<u8>, TlsError> {
-    input::read(path, Kind::Pem)
-        .map_err(|cause| TlsError::Unreadable { path: redact::file(path, kind), cause })
+    let bytes = input::read(path, Kind::Pem)
+        .map_err(|cause| TlsError::Unreadable { path: redact::file(path, kind), cause })?;
+    if let Some(warning) = input::pem::warning(path, &bytes) {
+        tracing::warn!("{warning}");
+    }
+    Ok(bytes)
 }
 
 /// Reads the certificates from a PEM file of up to 16 MiB. There must be at least one.

@@ -144,8 +144,13 @@ fn unusable(file: &Path, problem: &impl ToString) -> OptionsError {
 
 /// Reads a PEM file. `kind` describes it in an error.
 fn read(file: &Path, kind: &str) -> Result<Vec<u8>, OptionsError> {
-    input::read(file, Kind::Pem)
-        .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })
+    let bytes = input::read(file, Kind::Pem)
+        .map_err(|error| OptionsError::File { file: redact::file(file, kind), problem: error.to_string() })?;
+    if let Some(warning) = pem::warning(file, &bytes) {
+        // The watcher has no log.
+        eprintln!("Warning: {warning}");
+    }
+    Ok(bytes)
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> {

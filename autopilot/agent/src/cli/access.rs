@@ -134,9 +134,17 @@ fn read_token(file: &Path) -> Result<Secret, FileError> {
     }
 }
 
+fn read_pem(file: &Path, kind: &str) -> Result<Vec<u8>, FileError> {
+    let bytes = input::read(file, Kind::Pem).map_err(|error| unreadable(file, kind, &error))?;
+    if let Some(warning) = pem::warning(file, &bytes) {
+        eprintln!("Warning: {warning}");
+    }
+    Ok(bytes)
+}
+
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
-    let bytes = input::read(file, Kind::Pem).map_err(|error| unreadable(file, "certificate file", &error))?;
+    let bytes = read_pem(file, "certificate file")?;
     let text = pem::certificates(&bytes)
         .map_err(|problem| file_error(file, &format!("no PEM certificate: {problem}")))?;
     let certificates = parse_pem(text.as_bytes()).map(|item| match item {
@@ -148,7 +156,7 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
 
 fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
     let chain = certificates(certificate)?;
-    let bytes = input::read(key, Kind::Pem).map_err(|error| unreadable(key, "key file", &error))?;
+    let bytes = read_pem(key, "key file")?;
     let text =
         pem::key(&bytes).map_err(|problem| file_error(key, &format!("no PEM private key: {problem}")))?;
     let damaged = || file_error(key, "the key is damaged");

@@ -1,7 +1,10 @@
 //! Prepares PEM files for a parser. Parsers skip whatever they do not recognize, such as an indented certificate or one
 //! that was appended to an unterminated line. Here each part is either passed on in its standard form or reported.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use super::format;
 
@@ -46,7 +49,7 @@ impl Section {
         self.label.ends_with("PRIVATE KEY")
     }
 
-    /// Describes a section that is meant to change whom to trust, but would have no effect.
+    /// Describes a section that holds certificates which a parser would skip.
     fn unsupported(&self) -> Option<&'static str> {
         Some(match self.label.as_str() {
             "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => {
@@ -54,9 +57,6 @@ impl Section {
             }
             "PKCS7" => {
                 "it has a PKCS #7 bundle; convert that with: openssl pkcs7 -print_certs -in FILE -out NEW_FILE"
-            }
-            "X509 CRL" => {
-                "it has a revocation list (X509 CRL), which would not be enforced; remove that section"
             }
             _ => return None,
         })
@@ -90,30 +90,41 @@ pub fn certificates(file: &[u8]) -> Result<String, Problem> {
     }
 }
 
-/// Returns the only private key of a file. The file may also hold certificates.
+/// Returns the first private key of a file. The file may also hold certificates.
 ///
 /// # Errors
 /// See [`Problem`].
 pub fn key(file: &[u8]) -> Result<String, Problem> {
     let sections = sections(file)?;
-    let mut keys: Vec<_> = sections.iter().filter(|section| section.is_key()).collect();
-    keys.dedup();
-    match keys[..] {
-        [key] if key.label.starts_with("ENCRYPTED") || key.body.contains("4,ENCRYPTED") => {
+    match sections.iter().find(|section| section.is_key()) {
+        Some(key) if key.label.starts_with("ENCRYPTED") || key.body.contains("4,ENCRYPTED") => {
             Err(Problem::Encrypted)
         }
-        [key] if key.label.starts_with("OPENSSH") => {
+        Some(key) if key.label.starts_with("OPENSSH") => {
             Err(Problem::Other("it is an SSH key; use the key of the certificate"))
         }
-        [key] => Ok(key.text()),
-        [] if sections.iter().any(|section| section.label == "CERTIFICATE") => {
+        Some(key) => Ok(key.text()),
+        None if sections.iter().any(|section| section.label == "CERTIFICATE") => {
             Err(Problem::Other("it is a certificate; check whether the key and the certificate are swapped"))
         }
-        [] => Err(Problem::Missing),
-        _ => Err(Problem::Other(
-            "it has several private keys; use a file with only the key of the certificate",
-        )),
+        None => Err(Problem::Missing),
     }
+}
+
+/// Describes a part that has no effect, although the rest of the file works. Each is described once per process,
+/// because files are read again and again.
+pub fn warning(path: &Path, file: &[u8]) -> Option<String> {
+    static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let sections = sections(file).ok()?;
+    let part = if sections.iter().any(|section| section.label == "X509 CRL") {
+        "a revocation list, which is not enforced"
+    } else if sections.iter().filter(|section| section.is_key()).count() > 1 {
+        "several private keys, of which only the first is used"
+    } else {
+        return None;
+    };
+    let text = format!("{} has {part}", path.display());
+    REPORTED.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone()).then_some(text)
 }
 
 /// Splits a file into sections. Text between them is a comment, as in the output of `openssl x509 -text`.
@@ -188,7 +199,6 @@ mod tests {
                 &new.replace('\n', "\\n"),
                 &format!("# remark{new}"),
                 &section("TRUSTED CERTIFICATE", "BBBB"),
-                &section("X509 CRL", "BBBB"),
                 "LS0tLS1CRUdJTiBDRVJU",
                 "0\x06\x03\x55\x04\x03",
             ] {
@@ -209,7 +219,15 @@ mod tests {
     fn one_file_may_hold_the_certificate_and_one_key() {
         let (certificate, private) = (section("CERTIFICATE", "AAAA"), section("EC PRIVATE KEY", "BBBB"));
         let both = section("EC PARAMETERS", "CCCC") + &private + &certificate;
-        assert_eq!((certificates(both.as_bytes()), key(both.as_bytes())), (Ok(certificate), Ok(private)));
-        assert!(key((both + &section("PRIVATE KEY", "DDDD")).as_bytes()).is_err());
+        for (extra, is_unused) in [
+            (String::new(), false),
+            (section("PRIVATE KEY", "DDDD"), true),
+            (section("X509 CRL", "EEEE"), true),
+        ] {
+            let file = format!("{both}{extra}").into_bytes();
+            assert_eq!((certificates(&file), key(&file)), (Ok(certificate.clone()), Ok(private.clone())));
+            assert_eq!(warning(Path::new("a.pem"), &file).is_some(), is_unused);
+            assert_eq!(warning(Path::new("a.pem"), &file), None);
+        }
     }
 }
