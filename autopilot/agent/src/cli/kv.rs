@@ -123,7 +123,7 @@ pub(crate) fn run(command: &KvCommand) -> Result<Outcome, CommandError> {
     }
 }
 
-/// The path of a key. A leading slash is dropped as Consul's command line does, since no key begins with one.
+/// The path of a key, without leading slashes as in Consul's command line.
 pub(super) fn path(key: &str) -> String {
     format!("/kv/{}", encode(key.trim_start_matches('/'), "/"))
 }
@@ -133,10 +133,11 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, Comma
     let name = |key: &str| if terminal { sanitize(key) } else { key.to_owned() };
     let use_separator = args.keys && !args.recurse && !args.separator.is_empty();
     let separator = use_separator.then_some(args.separator.as_str());
-    let request = Request::new(Method::Get, path(&args.key))
-        .flag("recurse", args.recurse && !args.keys)
-        .flag("keys", args.keys)
-        .parameter("separator", separator);
+    let request =
+        Request::new(Method::Get, kv_json::stored_path(client, &args.key, args.recurse || args.keys)?)
+            .flag("recurse", args.recurse && !args.keys)
+            .flag("keys", args.keys)
+            .parameter("separator", separator);
     let response = client.send(&request)?;
     match response.status {
         200 => {}
@@ -224,7 +225,7 @@ fn value(args: &PutArgs) -> Result<Vec<u8>, CommandError> {
 }
 
 fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Put, path(&args.key))
+    let request = Request::new(Method::Put, kv_json::stored_path(client, &args.key, false)?)
         .parameter("flags", args.flags)
         .parameter("cas", args.compare.modify_index)
         .parameter(if args.acquire { "acquire" } else { "release" }, args.session.as_ref())
@@ -245,7 +246,7 @@ fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, Comma
 }
 
 fn delete(client: &Client, args: &DeleteArgs) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Delete, path(&args.key))
+    let request = Request::new(Method::Delete, kv_json::stored_path(client, &args.key, args.recurse)?)
         .flag("recurse", args.recurse)
         .parameter("cas", args.compare.modify_index);
     match client.json(&request)? {

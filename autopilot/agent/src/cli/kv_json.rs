@@ -2,7 +2,6 @@
 //!
 //! Keys are imported in atomic batches, and each key is printed once it has been written.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use autopilot::input::Kind;
@@ -85,8 +84,28 @@ pub(crate) fn export(args: &ExportArgs) -> Result<Outcome, CommandError> {
     export_from(&args.client.client()?, &args.prefix)
 }
 
+/// Returns the path of a key or prefix. It keeps its leading slashes only if it is stored with them, as after an import
+/// from etcd. The prefix `/` means all keys.
+pub(super) fn stored_path(client: &Client, key: &str, is_prefix: bool) -> Result<String, CommandError> {
+    let relative = key.trim_start_matches('/');
+    let [exact, trimmed] = [key, relative].map(|key| format!("/kv/{}", encode(key, "/")));
+    if relative == key || (is_prefix && relative.is_empty()) {
+        return Ok(trimmed);
+    }
+    let request = Request::new(Method::Get, exact.clone())
+        .flag("keys", is_prefix)
+        .parameter("separator", is_prefix.then_some("/"));
+    let response = client.send(&request)?;
+    match response.status {
+        200 => Ok(exact),
+        // A proxy may redirect a double slash.
+        300..400 | 403 | 404 => Ok(trimmed),
+        _ => Err(client.refused(&request, &response).into()),
+    }
+}
+
 fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
-    let path = format!("/kv/{}", encode(prefix.trim_start_matches('/'), "/"));
+    let path = stored_path(client, prefix, true)?;
     let request = Request::new(Method::Get, path).flag("recurse", true);
     let response = client.send(&request)?;
     let entries: Vec<KvEntry> = match response.status {
@@ -119,17 +138,6 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
 fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
     let entries: Vec<ImportedEntry> = serde_json::from_str(data.trim_start_matches('\u{feff}'))
         .map_err(|error| autopilot::redact::text(&error.to_string()))?;
-    // `kv get` and `kv delete` drop leading slashes, so they could not reach a key that kept one.
-    let mut spellings = BTreeMap::new();
-    for ImportedEntry { key, .. } in &entries {
-        if let Some(other) = spellings.insert(key.trim_start_matches('/'), key).filter(|other| *other != key)
-        {
-            let [key, other] = [key, other].map(|key| truncate(key, 80));
-            return Err(format!(
-                "{other:?} and {key:?} are the same key without their leading slashes; nothing was imported"
-            ));
-        }
-    }
     let prefix = prefix.trim_matches('/');
     let check = |(at, entry): (usize, ImportedEntry)| {
         let ImportedEntry { key, flags, value, namespace, partition, .. } = entry;
@@ -144,8 +152,8 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
             )));
         }
         let relative = key.trim_start_matches('/');
-        let joined = if prefix.is_empty() { relative.to_owned() } else { format!("{prefix}/{relative}") };
-        if key.is_empty() || joined.is_empty() || joined.len() > KEY_BYTES_MAX {
+        let joined = if prefix.is_empty() { key.clone() } else { format!("{prefix}/{relative}") };
+        if key.is_empty() || joined.len() > KEY_BYTES_MAX {
             return Err(invalid(format!("needs a key of 1 to {KEY_BYTES_MAX} bytes")));
         }
         let bytes = BASE64_STANDARD.decode(value.as_deref().unwrap_or_default());
@@ -257,8 +265,6 @@ mod tests {
             (r#""key":"b","val":"MQ==""#, "unknown field `val`"),
             (r#""key":"b","value":"plain text""#, "entry 2 (\"b\") has a value that is not base64"),
             (r#""key":"""#, "needs a key"),
-            (r#""key":"/""#, "needs a key"),
-            (r#""key":"/a""#, "the same key"),
             (&large, "the limit is"),
         ] {
             let error = parse(&format!(r#"[{{"key":"a"}},{{{entry}}}]"#), "").expect_err(expected);

@@ -43,8 +43,8 @@ const TWO_ENTRIES: &str = r#"[{"Key":"a","Value":"eHl6"},{"Key":"a/b","Value":nu
 fn get_prints_the_value() {
     assert_eq!(text(&["get", "a"], ONE_ENTRY), "xyz\n");
     assert_eq!(text(&["get", "a", "--base64"], ONE_ENTRY), "eHl6\n");
-    let (_, requests, _) = check(&["get", "/a b/c"], 200, ONE_ENTRY);
-    assert_eq!(requests, ["GET /v1/kv/a%20b/c"]);
+    let (_, requests, _) = check(&["get", "/a b/c"], 404, "");
+    assert_eq!(requests, ["GET /v1/kv//a%20b/c", "GET /v1/kv/a%20b/c"]);
 }
 
 #[test]

@@ -55,7 +55,18 @@ fn stream_is_shared_only_by_arguments_of_one_kind() {
 #[test]
 fn every_imported_key_can_be_read_and_deleted() {
     let (shell, _cluster) = Shell::with_cluster(1, "");
-    let keys = ["/app/port", "//a//b/", "..", "a/../b", " a?b#c%2F+ ", "a\nb", "-x", &"ü".repeat(4096)];
+    let keys = [
+        "/app/port",
+        "app/port",
+        "/",
+        "//a//b/",
+        "..",
+        "a/../b",
+        " a?b#c%2F+ ",
+        "a\nb",
+        "-x",
+        &"ü".repeat(4096),
+    ];
     shell.write("keys.json", &json!(keys.map(|key| json!({ "key": key, "value": "ODA=" }))).to_string());
     shell.fails("autopilot kv import keys.json", "put @ before its name");
     shell.ok("autopilot kv import @keys.json");
