@@ -13,6 +13,8 @@ const END: &str = "-----END ";
 const DASHES: &str = "-----";
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 const COMMENT: [char; 2] = ['#', ';'];
+/// A comment may mention a marker. A section on one line is longer than this.
+const PROSE_BYTES_MAX: usize = 110;
 const MALFORMED: &str =
     "the file is truncated or has lost its line breaks; BEGIN and END must each be on a line of their own";
 const MIXED: &str = "a part of the file is not PEM, but base64 or binary data such as DER; convert each part to PEM before you join them";
@@ -74,13 +76,12 @@ impl Section {
 /// See [`Problem`].
 pub fn certificates(file: &[u8]) -> Result<String, Problem> {
     let sections = sections(file)?;
-    if let Some(description) = sections.iter().find_map(Section::unsupported) {
-        return Err(Problem::Other(description));
-    }
     let text: String =
         sections.iter().filter(|section| section.label == "CERTIFICATE").map(Section::text).collect();
     if !text.is_empty() {
         Ok(text)
+    } else if let Some(description) = sections.iter().find_map(Section::unsupported) {
+        Err(Problem::Other(description))
     } else if sections.iter().any(|section| section.label.ends_with("CERTIFICATE REQUEST")) {
         Err(Problem::Other("it is a certificate request; use the certificate that the CA issued for it"))
     } else if sections.iter().any(Section::is_key) {
@@ -116,7 +117,9 @@ pub fn key(file: &[u8]) -> Result<String, Problem> {
 pub fn warning(path: &Path, file: &[u8]) -> Option<String> {
     static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let sections = sections(file).ok()?;
-    let part = if sections.iter().any(|section| section.label == "X509 CRL") {
+    let part = if sections.iter().any(|section| section.unsupported().is_some()) {
+        "certificates in PKCS #7 or OpenSSL's own format, which are not used"
+    } else if sections.iter().any(|section| section.label == "X509 CRL") {
         "a revocation list, which is not enforced"
     } else if sections.iter().filter(|section| section.is_key()).count() > 1 {
         "several private keys, of which only the first is used"
@@ -163,7 +166,8 @@ fn sections(file: &[u8]) -> Result<Vec<Section>, Problem> {
             is_commented_out = false;
         } else if is_commented_out && line.starts_with(END) {
             is_commented_out = false;
-        } else if has_marker {
+        } else if has_marker && (line.starts_with('-') || line.ends_with('-') || line.len() > PROSE_BYTES_MAX)
+        {
             return Err(Problem::Other(MALFORMED));
         } else if line.starts_with(BEGIN_IN_BASE64) {
             return Err(Problem::Other(MIXED));
@@ -198,7 +202,6 @@ mod tests {
                 &new.replace('\n', " "),
                 &new.replace('\n', "\\n"),
                 &format!("# remark{new}"),
-                &section("TRUSTED CERTIFICATE", "BBBB"),
                 "LS0tLS1CRUdJTiBDRVJU",
                 "0\x06\x03\x55\x04\x03",
             ] {
@@ -220,7 +223,8 @@ mod tests {
         let (certificate, private) = (section("CERTIFICATE", "AAAA"), section("EC PRIVATE KEY", "BBBB"));
         let both = section("EC PARAMETERS", "CCCC") + &private + &certificate;
         for (extra, is_unused) in [
-            (String::new(), false),
+            (format!("Paste from {BEGIN}CERTIFICATE{DASHES} on"), false),
+            (section("TRUSTED CERTIFICATE", "FFFF"), true),
             (section("PRIVATE KEY", "DDDD"), true),
             (section("X509 CRL", "EEEE"), true),
         ] {
