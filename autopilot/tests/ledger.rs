@@ -52,6 +52,15 @@ fn next_leader_restores_health_history() {
 }
 
 #[test]
+fn late_ledger_replaces_the_guessed_stable_size() {
+    let ledger = exported(&three_with_standby());
+    let mut next = next_leader(&three_with_standby().voter("n5").voter("n6"));
+    next.inputs.memory = next.round(&StablePromoter).memory;
+    next.inputs.memory.stable_size = Some(5);
+    assert_eq!(ledger.import(&next.inputs, Duration::ZERO).unwrap().memory.stable_size, Some(3));
+}
+
+#[test]
 fn ledger_carries_flap_counts_and_recent_removals() {
     let mut flapping_server = three_with_standby();
     flapping_server.inputs.memory.removals = vec![flapping_server.inputs.now - Duration::from_secs(5); 5];

@@ -368,7 +368,11 @@ fn merge_history(inputs: &Inputs, imported: History) -> History {
     merge_times(&mut history.changes, imported.changes);
     merge_times(&mut history.removals, imported.removals);
     history.voter_removed_at = history.voter_removed_at.max(imported.voter_removed_at);
-    history.stable_size = history.stable_size.max(imported.stable_size);
+    // Without the ledger, the extra voters of an upgrade or a replacement looked permanent.
+    if imported.stable_size.is_some() {
+        history.stable_size = imported.stable_size;
+        history.voters = imported.voters;
+    }
     for (id, tombstone) in &imported.tombstones {
         // Skip servers that have rejoined since.
         let has_capacity = history.tombstones.len() < History::TOMBSTONES_MAX;
