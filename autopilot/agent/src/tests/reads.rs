@@ -36,7 +36,9 @@ async fn quorum_loss_fails_requests_but_allows_stale_reads() {
     }
     let too_old = send(request(agent, "GET", "/v1/kv/k?raw&stale&max_stale=10ms"), "");
     let refused = wait_for(agent, "/v1/kv/k", |response| response.text().contains("No cluster leader: "));
-    let (too_old, refused) = tokio::join!(too_old, refused);
+    let watch = send(request(agent, "GET", "/v1/kv/k?stale&max_stale=10ms&index=1"), "");
+    let (too_old, watch, refused) = tokio::join!(too_old, watch, refused);
+    watch.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
     too_old.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
     assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
     let old = wait_for(agent, "/v1/kv/k?raw&stale", |response| last_contact_ms(response) >= 1000).await;

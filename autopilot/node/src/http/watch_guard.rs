@@ -58,16 +58,22 @@ impl WatchGuard {
         let _keeps_reads_going = self.0.subscribe();
         let started = Instant::now();
         let cut_off = async {
-            self.becomes(Status::CutOff).await;
-            // Another server may still reach the leader.
-            if let Ok(Ok(reply)) = timeout(DETOUR_TIMEOUT, Box::pin(leader.read_now(call))).await
-                && reply.header("x-consul-index").is_some_and(|index| Some(index) != call.params.get("index"))
-            {
-                return Ok(reply);
+            let mut fails_at = started + LEADER_WAIT;
+            loop {
+                self.becomes(Status::CutOff).await;
+                // Another server may still reach the leader.
+                if let Ok(Ok(reply)) = timeout(DETOUR_TIMEOUT, Box::pin(leader.read_now(call))).await
+                    && let Some(index) = reply.header("x-consul-index")
+                {
+                    if Some(index) != call.params.get("index") || started.elapsed() >= call.wait()? {
+                        return Ok(reply);
+                    }
+                    fails_at = Instant::now() + LEADER_WAIT;
+                } else if Instant::now() >= fails_at {
+                    return Err(ApiError::NoLeader);
+                }
+                sleep(INTERVAL).await;
             }
-            tokio::time::sleep_until(started + LEADER_WAIT).await;
-            self.becomes(Status::CutOff).await;
-            Err(ApiError::NoLeader)
         };
         tokio::select! {
             biased;
@@ -80,14 +86,16 @@ impl WatchGuard {
         let _ = self.0.subscribe().wait_for(|status| *status == wanted).await;
     }
 
-    /// Runs until the server stops. Without watches, it sends nothing.
+    /// Runs until the server stops. A current server without watches sends nothing.
     pub(crate) async fn run(self, raft: Raft) {
         let mut confirmed_at = Instant::now();
         let mut behind_since = None;
         let mut failing_since = None;
         loop {
             let started = Instant::now();
-            let is_confirmed = self.0.is_closed()
+            // A server stays cut off after its watches have failed, because their clients will return.
+            let is_idle = self.0.is_closed() && *self.0.borrow() == Status::Current;
+            let is_confirmed = is_idle
                 || (check_sound(&raft).is_ok()
                     && matches!(timeout(READ_TIMEOUT, raft.linearizable_read()).await, Ok(Ok(_))));
             behind_since = behind_since.or(Some(started)).filter(|_| !is_confirmed && hears_leader(&raft));

@@ -111,3 +111,26 @@ fn netns_partition_ends_blocking_queries() {
         cluster.wait_until_stable();
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs network namespaces"]
+fn netns_watch_continues_while_another_server_reaches_the_leader() {
+    use live_tests::faults::network::{Effect, Network, Rule};
+    let network = Network::create(3).expect("network namespaces");
+    let cluster = Cluster::start_with(3, |number, agent| network.assign(number - 1, agent));
+    // Otherwise autopilot would move the leadership away from the broken link.
+    wait_for("the pause", || cluster.agents[0].operator(&["pause"]));
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let agent = &cluster.agents[follower];
+    wait_for("a write", || cluster.write(leader, "key", "value"));
+    let path = format!("/v1/kv/key?index={}&wait=12s", request(agent, "GET", "kv/key", "").index);
+    let block = |from, to| Rule { from, to, port: None, effect: Effect::DropAll };
+    network.set_rules([block(leader, follower), block(follower, leader)]);
+    wait_for("a watch that lasts for its whole wait", || {
+        let mut query = live_tests::http::send_get(&agent.http, &path).expect("failed to send");
+        let mut status = [0; 12];
+        std::io::Read::read_exact(&mut query, &mut status).expect("a response");
+        if &status == b"HTTP/1.1 200" { Ok(()) } else { Err(String::from_utf8_lossy(&status).into_owned()) }
+    });
+}
