@@ -40,13 +40,13 @@ impl Kind {
     }
 }
 
-/// An inherited stream. The inode tells apart the pipes that reuse a descriptor.
+/// An inherited stream or a named pipe. The inode tells apart the pipes that reuse a descriptor.
 type StreamId = (PathBuf, u64);
 
 /// The contents of a stream, and what they were read as.
 type Contents = (Kind, Vec<u8>);
 
-/// The inherited streams that have been read. A second read would find them empty, so reloads get the first contents.
+/// The streams that have been read. A reload that finds one empty gets its earlier contents.
 static CONSUMED: Mutex<Vec<(StreamId, Option<Contents>)>> = Mutex::new(Vec::new());
 
 /// Returns whether `path` is standard input, a pipe or a device, which cannot be polled for changes or rewound.
@@ -66,12 +66,23 @@ fn is_stdin(path: &Path) -> bool {
     ["-", "/dev/stdin", "/dev/fd/0"].iter().any(|name| path == Path::new(name)) && is_stream(path)
 }
 
+#[cfg(unix)]
+fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| std::os::unix::fs::FileTypeExt::is_fifo(&file.file_type()))
+}
+
+/// Opens a named pipe without waiting for a writer. It is empty if there is none.
+fn reopen(path: &Path) -> io::Result<File> {
+    let _writer = File::options().read(true).write(true).open(path);
+    File::open(path)
+}
+
 fn stream_id(path: &Path) -> Option<StreamId> {
     if is_stdin(path) {
         return Some(("-".into(), 0));
     }
     #[cfg(unix)]
-    if is_descriptor(path) && is_stream(path) {
+    if is_stream(path) && (is_descriptor(path) || is_pipe(path)) {
         return Some((path.to_owned(), std::os::unix::fs::MetadataExt::ino(&path.metadata().ok()?)));
     }
     None
@@ -97,7 +108,7 @@ fn already_read() -> io::Error {
 /// # Errors
 /// The file cannot be opened, or is a stream that has been read before.
 pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
-    if let Some(id) = stream_id(path) {
+    if let Some(id) = stream_id(path).filter(|_| is_descriptor(path)) {
         let mut consumed = CONSUMED.lock().unwrap_or_else(PoisonError::into_inner);
         if consumed.iter().any(|(other, _)| *other == id) {
             return Err(already_read());
@@ -117,12 +128,22 @@ pub fn read(path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
         return read_limited(open(path)?, path, kind);
     };
     let mut consumed = CONSUMED.lock().unwrap_or_else(PoisonError::into_inner);
-    match consumed.iter().find(|(other, _)| *other == id) {
-        Some((_, Some((first, bytes)))) if *first == kind => Ok(bytes.clone()),
+    match consumed.iter_mut().find(|(other, _)| *other == id) {
+        Some((_, Some((first, bytes)))) if *first == kind => {
+            if !is_descriptor(path) {
+                let update = read_limited(reopen(path)?, path, kind)?;
+                if !update.is_empty() {
+                    *bytes = update;
+                }
+            }
+            Ok(bytes.clone())
+        }
         Some(_) => Err(already_read()),
         None => {
             let bytes = read_limited(source(path)?, path, kind);
-            consumed.push((id, bytes.as_ref().ok().map(|bytes| (kind, bytes.clone()))));
+            if bytes.is_ok() || is_descriptor(path) {
+                consumed.push((id, bytes.as_ref().ok().map(|bytes| (kind, bytes.clone()))));
+            }
             bytes
         }
     }
@@ -161,5 +182,28 @@ pub fn read_text(path: &Path, kind: Kind) -> io::Result<String> {
     match (kind != Kind::Secret).then(|| format::describe_text(text.as_bytes())).flatten() {
         Some(description) => Err(io::Error::new(ErrorKind::InvalidData, description)),
         None => Ok(text),
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::{fs, process, thread};
+
+    use super::{Kind, read};
+
+    #[test]
+    fn named_pipe_keeps_its_contents_until_it_has_a_new_writer() {
+        let path = std::env::temp_dir().join(format!("autopilot-pipe-{}", process::id()));
+        assert!(process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        for text in [b"one", b"two"] {
+            thread::scope(|scope| {
+                scope.spawn(|| fs::write(&path, text).unwrap());
+                while read(&path, Kind::Secret).unwrap() != text {
+                    thread::sleep(std::time::Duration::from_millis(50));
+                }
+            });
+            assert_eq!(read(&path, Kind::Secret).unwrap(), text);
+        }
+        fs::remove_file(path).unwrap();
     }
 }
