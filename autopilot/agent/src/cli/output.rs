@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use autopilot::input;
+use rustix::fs::{AtFlags, CWD};
 
 fn stdout() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
@@ -26,6 +27,27 @@ pub(crate) fn is_stream(path: &Path) -> bool {
     input::is_descriptor(path)
         || is_stdout(path)
         || path.metadata().is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_char_device())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn descriptor_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Creates a file that disappears if the process is killed. Not every file system can.
+#[cfg(target_os = "linux")]
+fn create_unnamed(directory: &Path, mode: u32) -> io::Result<File> {
+    let flags = rustix::fs::OFlags::TMPFILE.bits().cast_signed();
+    let file = File::options().write(true).custom_flags(flags).mode(mode).open(directory)?;
+    fs::metadata(descriptor_path(&file)).map(|_| file)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn create_unnamed(_directory: &Path, _mode: u32) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// A file that is being written. Without [`Output::finish`], a regular file keeps its previous contents.
@@ -49,7 +71,8 @@ impl Output {
         // Concurrent commands use separate temporary files; the last rename wins.
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(format!(".unverified-{}", std::process::id()));
-        let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        let named = |_| File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary);
+        let file = create_unnamed(directory_of(path), mode).or_else(named)?;
         Ok(Self { file, rename: Some((temporary.into(), path.to_owned())) })
     }
 
@@ -59,9 +82,13 @@ impl Output {
             self.file.sync_all()?;
         }
         let Some((temporary, path)) = &self.rename else { return Ok(()) };
+        if self.file.metadata()?.nlink() == 0 {
+            // A link cannot replace a file.
+            let _ = fs::remove_file(temporary);
+            rustix::fs::linkat(CWD, descriptor_path(&self.file), CWD, temporary, AtFlags::SYMLINK_FOLLOW)?;
+        }
         fs::rename(temporary, path)?;
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+        File::open(directory_of(path))?.sync_all()
     }
 }
 
@@ -71,5 +98,26 @@ impl Drop for Output {
             // Already gone if it was renamed.
             let _ = fs::remove_file(temporary);
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs;
+    use std::io::Write;
+
+    use super::Output;
+
+    #[test]
+    fn unfinished_output_has_no_name_to_leave_behind() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("backup");
+        fs::write(&path, "old").unwrap();
+        let mut output = Output::create(&path, 0o600).unwrap();
+        output.file.write_all(b"new").unwrap();
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        output.finish().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
     }
 }
