@@ -292,7 +292,8 @@ fn check_names(
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     Err(format!(
         "was issued for {names}, but this server has the id {id}; create its own with: autopilot tls init {id}. If \
-         the server has no data yet, you can change node_id instead"
+         the server has no data yet, you can change node_id instead. If its data is a copy of another server's, do \
+         neither: start it with an empty data directory"
     ))
 }
 
