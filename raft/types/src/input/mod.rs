@@ -195,15 +195,14 @@ mod tests {
     fn named_pipe_keeps_its_contents_until_it_has_a_new_writer() {
         let path = std::env::temp_dir().join(format!("autopilot-pipe-{}", process::id()));
         assert!(process::Command::new("mkfifo").arg(&path).status().unwrap().success());
-        for text in [b"one", b"two"] {
-            thread::scope(|scope| {
-                scope.spawn(|| fs::write(&path, text).unwrap());
-                while read(&path, Kind::Secret).unwrap() != text {
-                    thread::sleep(std::time::Duration::from_millis(50));
-                }
-            });
-            assert_eq!(read(&path, Kind::Secret).unwrap(), text);
-        }
+        thread::scope(|scope| {
+            scope.spawn(|| fs::write(&path, "one").unwrap());
+            assert_eq!(read(&path, Kind::Secret).unwrap(), b"one");
+        });
+        assert_eq!(read(&path, Kind::Secret).unwrap(), b"one");
+        let _keeps_the_write = super::reopen(&path).unwrap();
+        fs::write(&path, "two").unwrap();
+        assert_eq!(read(&path, Kind::Secret).unwrap(), b"two");
         fs::remove_file(path).unwrap();
     }
 }
