@@ -217,7 +217,7 @@
 //! # }
 //! ```
 
-mod deprecated;
+mod compat;
 mod model;
 mod notes;
 pub mod promoter;
@@ -233,7 +233,7 @@ mod driver;
 mod raft_application;
 pub mod testing;
 
-pub use deprecated::root::*;
+pub use compat::deprecated::root::*;
 #[cfg(feature = "tokio")]
 pub use driver::{
     Autopilot, Builder, Leadership, LeadershipSource, RequestError, Status, Supervisor, WatchedLeadership,

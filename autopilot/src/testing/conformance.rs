@@ -7,7 +7,7 @@ use raft_types::ServerId;
 
 use super::settle::later_clock;
 use super::{Situation, voter_loss};
-use crate::core::removal;
+use crate::core::reconcile::removal;
 use crate::model::{NodeStatus, NodeType, ServerState};
 use crate::promoter::{Changes, Description, Promoter, PromoterInput, ProposedChange};
 

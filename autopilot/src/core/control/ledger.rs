@@ -1,0 +1,450 @@
+//! Exports and imports the ledger.
+//!
+//! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
+//! moment as now. It credits each server with the healthy time that was observed before, but not with the time in
+//! between. Only the application knows the ledger's age; health history older than [`Ledger::AGE_MAX`] is rejected.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_types::{ServerId, Time};
+
+use crate::compat::refusal;
+use crate::core::input::hash::fnv;
+use crate::core::input::inputs::Inputs;
+use crate::core::safety::limits;
+use crate::core::update::{flaps, progress};
+use crate::model::{
+    AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
+    MemoryEntries, Override, Overrides, Roster, ServerHistory, State, StoredHistory,
+};
+
+/// The creation time on the ledger's own clock, far enough from both ends of the range for any offset.
+const ORIGIN: Time = Time::from_nanos(u64::MAX / 4);
+
+/// The prefix of every ledger in this format.
+const HEADER: &str = "autopilot ledger 1 ";
+
+/// The state that a new leader imports from a ledger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Takeover {
+    /// The history for the first round.
+    pub memory: History,
+    /// The active operator overrides.
+    pub hand: Overrides,
+    /// Why the health history was rejected, if it was.
+    pub refused: Option<LedgerError>,
+}
+
+impl Takeover {
+    /// Returns the active operator overrides.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.hand
+    }
+
+    /// Returns the history for the first round.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.memory
+    }
+}
+
+impl Ledger {
+    /// Creates a ledger from the leader's current state.
+    #[must_use]
+    pub fn export(
+        state: &State,
+        history: &History,
+        overrides: &Overrides,
+        config: &Config,
+        now: Time,
+    ) -> Self {
+        let mut history = history.clone();
+        for server in history.servers.values_mut() {
+            flaps::update(server, &config.health, now, false);
+            flaps::apply_decay(server, &config.health, now);
+        }
+        expire_limits(&mut history, config, now);
+        let promoter = shifted_memory(&refusal::read(&history), now, ORIGIN);
+        // The next leader finds out for itself what has been reported.
+        history.refused.clear();
+        history.drained = CopyOnWrite::default();
+        let mut overrides = overrides.clone();
+        overrides.leaving.retain(|_, until| now < *until);
+        shift_history(&mut history, now, ORIGIN);
+        shift_overrides(&mut overrides, now, ORIGIN);
+        Self {
+            term: state.term,
+            configuration_index: state.configuration_index,
+            voters: state.voters.clone(),
+            stored: StoredHistory {
+                history,
+                audit: Vec::new(),
+                transfers: Vec::new(),
+                promoter,
+                roster: Roster::default(),
+                held: BTreeMap::new(),
+            },
+            overrides,
+            local: ExportInfo { exported_at: now, ..ExportInfo::default() },
+        }
+    }
+
+    /// Adds the end of the audit log, with times on the exporting leader's clock.
+    #[must_use]
+    pub fn with_audit(mut self, entries: impl IntoIterator<Item = AuditEntry>) -> Self {
+        let audit = &mut self.stored.audit;
+        *audit = entries.into_iter().collect();
+        audit.drain(..audit.len().saturating_sub(AuditEntry::KEPT_MAX));
+        audit.iter_mut().for_each(|entry| shift(&mut entry.at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    /// Returns the end of the audit log, oldest first, for a leader that loads a ledger of this age at `now`.
+    #[must_use]
+    pub fn audit(&self, now: Time, age: Duration) -> Vec<AuditEntry> {
+        let mut audit = self.stored.audit.clone();
+        audit.iter_mut().for_each(|entry| shift(&mut entry.at, ORIGIN + age, now));
+        audit
+    }
+
+    pub(crate) fn with_promoter_memory(mut self, memory: &MemoryEntries) -> Self {
+        self.stored.promoter = shifted_memory(memory, self.local.exported_at, ORIGIN);
+        self
+    }
+
+    /// A ledger of release 0.1.1 has no field for it.
+    fn promoter_memory(&self) -> MemoryEntries {
+        match self.stored.promoter.is_empty() {
+            true => refusal::read(&self.stored.history),
+            false => self.stored.promoter.clone(),
+        }
+    }
+
+    pub(crate) fn with_roster(mut self, roster: &Roster) -> Self {
+        self.stored.roster = roster.clone();
+        self.stored.roster.0.values_mut().for_each(|entry| entry.may_be_removed = false);
+        self.stored.roster.times_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    pub(crate) fn roster(&self, now: Time, age: Duration) -> Roster {
+        let mut roster = self.stored.roster.clone();
+        roster.times_mut().for_each(|at| shift(at, ORIGIN + age, now));
+        roster
+    }
+
+    pub(crate) fn with_transfers(mut self, times: &[Time]) -> Self {
+        self.stored.transfers = times.to_vec();
+        self.stored.transfers.iter_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
+        self
+    }
+
+    /// Returns the transfers that still count for a leader that loads a ledger of this age at `now`. A clock that has
+    /// just started cannot represent earlier times, so they may count for longer, but never for shorter.
+    pub(crate) fn transfers(&self, now: Time, age: Duration) -> Vec<Time> {
+        let ages = self.stored.transfers.iter().map(|at| (ORIGIN + age).since(*at));
+        let recent = ages.filter(|age| *age < limits::TRANSFERS_WINDOW);
+        recent.take(CHANGES_REMEMBERED_MAX).map(|age| now - age).collect()
+    }
+
+    /// Returns whether this ledger differs from an earlier one of the same leader only in health history. If writes
+    /// are expensive, it then need not be stored.
+    #[must_use]
+    pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
+        let summary = |it: &Self| {
+            (
+                it.term,
+                it.configuration_index,
+                it.stored.history.stable_size,
+                it.stored.history.tombstones.len(),
+                it.stored.roster.0.values().map(|entry| entry.slot).collect::<Vec<_>>(),
+            )
+        };
+        // The times in a ledger are relative to its export.
+        let mut overrides = self.overrides.clone();
+        shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
+        let memory = shifted_memory(&self.stored.promoter, earlier.local.exported_at, self.local.exported_at);
+        let last_audit_entry =
+            |it: &Self| it.stored.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
+        summary(self) == summary(earlier)
+            && memory == earlier.stored.promoter
+            && last_audit_entry(self) == last_audit_entry(earlier)
+            && overrides == earlier.overrides
+            && self.stored.history.changes.len() <= earlier.stored.history.changes.len()
+    }
+
+    /// Encodes the ledger as a header line with a checksum, followed by JSON.
+    ///
+    /// # Panics
+    /// Never: every field serializes to JSON.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        // A server of release 0.1.1 can become the leader during an upgrade, and would otherwise lose the memory.
+        let mut stored = self.clone();
+        refusal::write(&mut stored.stored.history, &self.promoter_memory());
+        let body = serde_json::to_vec(&stored).expect("a ledger always serializes to JSON");
+        let mut bytes = format!("{HEADER}{:016x}\n", fnv(&body)).into_bytes();
+        bytes.extend(body);
+        bytes
+    }
+
+    /// Decodes the output of [`Ledger::encode`].
+    ///
+    /// # Errors
+    /// [`LedgerError::Unreadable`] for an unsupported format, [`LedgerError::Corrupt`] for damaged data.
+    pub fn decode(bytes: &[u8]) -> Result<Self, LedgerError> {
+        let unreadable = |why: String| LedgerError::Unreadable { why };
+        let Some(rest) = bytes.strip_prefix(HEADER.as_bytes()) else {
+            return Err(unreadable(String::from("unknown header or format version")));
+        };
+        let truncated = LedgerError::Corrupt { what: "truncated header" };
+        let end = rest.iter().position(|byte| *byte == b'\n').ok_or(truncated)?;
+        let (checksum, body) = (&rest[..end], &rest[end + 1..]);
+        if format!("{:016x}", fnv(body)).as_bytes() != checksum {
+            return Err(LedgerError::Corrupt { what: "checksum mismatch" });
+        }
+        let mut ledger: Self = serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))?;
+        ledger.stored.promoter = ledger.promoter_memory();
+        ledger.stored.history.refused.clear();
+        Ok(ledger)
+    }
+
+    /// See [`Run::import`](crate::core::Run::import).
+    pub(crate) fn take_over(
+        &self,
+        inputs: &Inputs,
+        age_min: Duration,
+        age: Duration,
+    ) -> Result<(Takeover, MemoryEntries), LedgerError> {
+        self.check_identity(inputs)?;
+        let now = inputs.now;
+        let mut overrides = self.overrides.clone();
+        let present = ORIGIN + age_min.min(age);
+        shift_overrides(&mut overrides, present, now);
+        overrides.expire(now);
+        let refused = self.check_history(inputs, age).err();
+        let history = match &refused {
+            None => self.history(now),
+            Some(_) => self.without_health(inputs, present),
+        };
+        let mut history = match inputs.history().last_state_at {
+            None => history,
+            Some(_) => merge_history(inputs, history),
+        };
+        // An earlier leader already reported the drains of servers that are no longer members.
+        let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
+        history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
+        let memory =
+            shifted_memory(&self.promoter_memory(), if refused.is_some() { present } else { ORIGIN }, now);
+        Ok((Takeover { memory: history, hand: overrides, refused }, memory))
+    }
+
+    fn history(&self, now: Time) -> History {
+        let mut history = self.stored.history.clone();
+        for server in history.servers.values_mut() {
+            // This leader must measure for itself how long a server has been dead.
+            server.credit = match server.healthy {
+                true => server.credit.saturating_add(ORIGIN.since(server.since)),
+                false => Duration::ZERO,
+            };
+            (server.since, server.stats_at, server.sampled_at) = (ORIGIN, None, None);
+            progress::reset(server);
+        }
+        // The previous leader's suspension of removals does not apply to this one.
+        (history.first_state_at, history.last_state_at, history.suspended) = (None, None, None);
+        shift_history(&mut history, ORIGIN, now);
+        history
+    }
+
+    /// Returns the history without its health data. `present` is a lower bound on the current time, on the ledger's
+    /// clock.
+    fn without_health(&self, inputs: &Inputs, present: Time) -> History {
+        let mut history = History {
+            changes: self.stored.history.changes.clone(),
+            removals: self.stored.history.removals.clone(),
+            voter_removed_at: self.stored.history.voter_removed_at,
+            tombstones: self.stored.history.tombstones.clone(),
+            stable_size: self.stored.history.stable_size,
+            voters: self.stored.history.voters,
+            ..History::default()
+        };
+        // Do this before shifting: a clock that has just started cannot represent earlier times.
+        expire_limits(&mut history, &inputs.config.clone().unwrap_or_default(), present);
+        shift_history(&mut history, present, inputs.now);
+        history
+    }
+
+    fn check_identity(&self, inputs: &Inputs) -> Result<(), LedgerError> {
+        self.check_bounds()?;
+        // Voters change between ledgers. One common voter is enough to import the overrides: those for unknown
+        // servers are harmless, whereas lost ones would not be set again.
+        match self.members(inputs) {
+            0 => Err(LedgerError::Foreign { members: 0, voters: self.voters.len() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// How many of its voters are members here.
+    fn members(&self, inputs: &Inputs) -> usize {
+        let configuration = &inputs.view.configuration;
+        self.voters.iter().filter(|id| configuration.server(id).is_some()).count()
+    }
+
+    fn check_history(&self, inputs: &Inputs, age: Duration) -> Result<(), LedgerError> {
+        let (members, voters) = (self.members(inputs), self.voters.len());
+        if members < voters.div_ceil(2) {
+            return Err(LedgerError::Foreign { members, voters });
+        }
+        if self.term >= inputs.term {
+            return Err(LedgerError::NotEarlier { made: self.term, current: inputs.term });
+        }
+        let (made, current) = (self.configuration_index, inputs.view.configuration_index);
+        if made > current {
+            return Err(LedgerError::Ahead { made, current });
+        }
+        if age > Self::AGE_MAX {
+            return Err(LedgerError::TooOld { age });
+        }
+        Ok(())
+    }
+
+    fn check_bounds(&self) -> Result<(), LedgerError> {
+        let corrupt = |what| Err(LedgerError::Corrupt { what });
+        let (history, overrides) = (&self.stored.history, &self.overrides);
+        if history.servers.len() > Self::SERVERS_MAX || history.tombstones.len() > History::TOMBSTONES_MAX {
+            return corrupt("too many servers");
+        }
+        let counts = [
+            overrides.cordoned.len(),
+            overrides.drained.len(),
+            overrides.windows.len(),
+            overrides.leaving.len(),
+        ];
+        if counts.iter().any(|count| *count > Overrides::OVERRIDES_MAX) {
+            return corrupt("too many overrides");
+        }
+        if history.changes.len().max(history.removals.len()) > CHANGES_REMEMBERED_MAX {
+            return corrupt("too many changes");
+        }
+        let past = history.servers.values().map(|server| server.since).chain(history.changes.iter().copied());
+        let mut past = past.chain(history.removals.iter().copied());
+        if past.any(|at| at > ORIGIN) {
+            return corrupt("a recorded event is later than the ledger itself");
+        }
+        let ends = overrides.windows.iter().map(|window| window.until);
+        let ends = ends.chain(overrides.leaving.values().copied());
+        let mut ends = ends.chain(overrides.paused.iter().map(|pause| pause.until));
+        if ends.any(|until| until.since(ORIGIN) > Overrides::SPAN_MAX * 2) {
+            return corrupt("an override exceeds the maximum duration");
+        }
+        Ok(())
+    }
+}
+
+/// Forgets the changes and removals that are too old to count against any rate limit.
+fn expire_limits(history: &mut History, config: &Config, now: Time) {
+    let retain_within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
+    retain_within(&mut history.removals, config.removal.window);
+    retain_within(&mut history.changes, config.changes.window);
+    history.voter_removed_at =
+        history.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
+}
+
+/// Merges into this leader's history the parts of the ledger that it cannot observe by itself.
+fn merge_history(inputs: &Inputs, imported: History) -> History {
+    let mut history = inputs.history().clone();
+    for (id, server) in imported.servers {
+        let Some(existing) = history.servers.get_mut(&id) else { continue };
+        existing.proven |= server.proven;
+        if server.flaps > existing.flaps {
+            (existing.flaps, existing.flaps_at, existing.flapping) =
+                (server.flaps, server.flaps_at, server.flapping);
+        }
+    }
+    let merge_times = |existing: &mut Vec<Time>, imported: Vec<Time>| {
+        existing.extend(imported);
+        existing.sort_unstable();
+        existing.drain(..existing.len().saturating_sub(CHANGES_REMEMBERED_MAX));
+    };
+    merge_times(&mut history.changes, imported.changes);
+    merge_times(&mut history.removals, imported.removals);
+    history.voter_removed_at = history.voter_removed_at.max(imported.voter_removed_at);
+    // Without the ledger, the extra voters of an upgrade or a replacement looked permanent.
+    if imported.stable_size.is_some() {
+        history.stable_size = imported.stable_size;
+        history.voters = imported.voters;
+    }
+    for (id, tombstone) in &imported.tombstones {
+        // Skip servers that have rejoined since.
+        let has_capacity = history.tombstones.len() < History::TOMBSTONES_MAX;
+        if has_capacity && inputs.view.configuration.server(id).is_none() {
+            history.tombstones.entry(id.clone()).or_insert_with(|| tombstone.clone());
+        }
+    }
+    history
+}
+
+/// Converts a time to another clock, on which `from` corresponds to `to`.
+fn shift(at: &mut Time, from: Time, to: Time) {
+    *at = if *at >= from { to + at.since(from) } else { to - from.since(*at) };
+}
+
+fn shift_history(history: &mut History, from: Time, to: Time) {
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    history.servers.values_mut().for_each(|server| shift_server(server, from, to));
+    history.first_state_at.iter_mut().for_each(shift_time);
+    history.last_state_at.iter_mut().for_each(shift_time);
+    history.changes.iter_mut().for_each(shift_time);
+    history.removals.iter_mut().for_each(shift_time);
+    history.voter_removed_at.iter_mut().for_each(shift_time);
+    history.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
+    history.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
+}
+
+fn shifted_memory(memory: &MemoryEntries, from: Time, to: Time) -> MemoryEntries {
+    let mut memory = memory.clone();
+    memory.times_mut().for_each(|at| shift(at, from, to));
+    memory
+}
+
+impl Inputs {
+    /// Moves the inputs to another clock, on which the present is `now`.
+    pub(crate) fn change_clock(&mut self, now: Time) {
+        let before = self.now;
+        shift_history(self.history_mut(), before, now);
+        shift_overrides(self.overrides_mut(), before, now);
+        let memory = shifted_memory(&refusal::read(self.history()), before, now);
+        refusal::write(self.history_mut(), &memory);
+        self.now = now;
+    }
+}
+
+fn shift_server(history: &mut ServerHistory, from: Time, to: Time) {
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    shift_time(&mut history.since);
+    shift_time(&mut history.flaps_at);
+    history.stats_at.iter_mut().for_each(shift_time);
+    history.sampled_at.iter_mut().for_each(shift_time);
+    history.progress_at.iter_mut().for_each(shift_time);
+}
+
+fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    let shift_map = |entries: &mut BTreeMap<ServerId, Override>| {
+        entries.values_mut().for_each(|entry| shift(&mut entry.at, from, to));
+    };
+    shift_map(&mut overrides.cordoned);
+    shift_map(&mut overrides.drained);
+    overrides.leaving.values_mut().for_each(shift_time);
+    if let Some(pause) = &mut overrides.paused {
+        shift_time(&mut pause.until);
+        shift_time(&mut pause.order.at);
+    }
+    for window in overrides.windows.iter_mut() {
+        shift_time(&mut window.from);
+        shift_time(&mut window.until);
+        shift_time(&mut window.order.at);
+    }
+}

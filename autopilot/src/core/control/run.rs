@@ -1,0 +1,631 @@
+//! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
+//! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
+
+mod roster;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use raft_types::{LogIndex, ServerId, Term, Time};
+
+use super::fast_repair::{Latest, Repair};
+use super::measurements::Measurements;
+use super::stop_holds::StopHolds;
+use crate::core::input::evidence::{Evidence, witnesses};
+use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode, Round};
+use crate::core::reconcile::faulty_leader;
+use crate::core::safety::limits;
+use crate::core::safety::probe::Probe;
+use crate::core::update::{progress, returning};
+use crate::model::{
+    Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
+    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Phase, Plan, Reason,
+    Roster, ServerState, ServerStats, State, Step, Witnesses,
+};
+
+/// The maximum age of a measurement or an application response, in update intervals.
+const AGE_MAX_INTERVALS: u32 = 3;
+/// The minimum number of reconcile intervals before a failed step is retried (its cool-down), so that other steps get a
+/// turn.
+const COOL_DOWN_INTERVALS: u32 = 2;
+/// The maximum number of steps in cool-down, far more than can fail within one cool-down period. Beyond it the oldest
+/// is dropped.
+const COOL_DOWNS_MAX: usize = 64;
+/// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// How long a new leader waits for the first responses from the other servers.
+const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
+/// The poll interval while a server that rejoined after its removal is awaiting promotion.
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest pause before an extra update.
+const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
+
+/// Why an update runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// The update interval has passed.
+    Interval,
+    /// A voter may be down, and a standby could replace it; or the leader is faulty.
+    Repair,
+    /// A server that rejoined after its removal is awaiting promotion.
+    Return,
+}
+
+/// The state that one autopilot run carries between rounds.
+///
+/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and
+/// call [`Round::decide`] with [`Run::observe`]. Pass the round to [`Run::track`] and [`Run::decided`]. After a
+/// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
+/// [`Run::failed`].
+#[derive(Clone, Debug)]
+pub struct Run {
+    /// The history from the last round. Empty while a round is in progress.
+    pub memory: History,
+    term: Term,
+    update_interval: Duration,
+    reconcile_interval: Duration,
+    config: Option<Config>,
+    /// The application's latest list of servers.
+    known: KnownServers,
+    known_at: Time,
+    cool_downs: Vec<CoolDown>,
+    next_reconcile: Time,
+    last_probe: Time,
+    stop_holds: StopHolds,
+    /// When the demotion of each unhealthy server was counted against the removal budget.
+    budget_charges: BTreeMap<ServerId, Time>,
+    /// `None` if fast repair is disabled.
+    repair: Option<Repair>,
+    /// Whether the Raft engine and the configuration of the last round allow swaps.
+    swaps_allowed: bool,
+    /// Whether the last round allows this run to write to the log without a request.
+    may_write: bool,
+    ledger_stored_at: Time,
+    measurements: Measurements,
+    /// When leadership last moved away from a healthy leader, oldest first.
+    transfers: Vec<Time>,
+    /// Whether the last of those is this leader's own attempt.
+    is_transferring: bool,
+    pub(crate) promoter_memory: MemoryEntries,
+    pub(crate) roster: Roster,
+    /// The position in the rotation of calls to removed servers.
+    calls: usize,
+}
+
+/// The inputs gathered for one round, other than those passed to [`Run::record_responses`].
+#[derive(Clone, Debug)]
+pub struct Gathered {
+    /// The engine's view of the cluster.
+    pub view: ClusterView,
+    /// The engine's capabilities.
+    pub capabilities: Capabilities,
+    /// The application's measurements, if any.
+    pub fetched: Option<BTreeMap<ServerId, ServerStats>>,
+    /// What other servers report about unreachable ones, if requested.
+    pub witnesses: BTreeMap<ServerId, Witnesses>,
+    /// The operator overrides.
+    pub hand: Overrides,
+    /// Whether autopilot may change members on its own.
+    pub reconciliation_enabled: bool,
+}
+impl Gathered {
+    /// Returns the operator overrides.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.hand
+    }
+}
+
+impl Run {
+    /// The pause before the first round is repeated.
+    pub const FIRST_ROUND_PAUSE: Duration = Duration::from_millis(20);
+
+    /// Starts a run in `term` that polls every `update` and reconciles every `reconcile`.
+    #[must_use]
+    pub fn new(term: Term, now: Time, update: Duration, reconcile: Duration) -> Self {
+        Self {
+            memory: History::default(),
+            term,
+            update_interval: update,
+            reconcile_interval: reconcile,
+            config: None,
+            known: KnownServers::default(),
+            known_at: now,
+            cool_downs: Vec::new(),
+            next_reconcile: now + reconcile,
+            last_probe: now,
+            stop_holds: StopHolds::default(),
+            budget_charges: BTreeMap::new(),
+            repair: None,
+            swaps_allowed: false,
+            may_write: false,
+            ledger_stored_at: Time::ZERO,
+            measurements: Measurements::default(),
+            transfers: Vec::new(),
+            is_transferring: false,
+            promoter_memory: MemoryEntries::default(),
+            roster: Roster::default(),
+            calls: 0,
+        }
+    }
+
+    /// Enables or disables fast repair (see [`Builder::fast_repair`](crate::Builder::fast_repair)), before the
+    /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
+    #[must_use]
+    pub fn with_fast_repair(mut self, enabled: bool) -> Self {
+        self.repair = enabled.then(|| Repair::new(self.known_at, self.update_interval));
+        self
+    }
+
+    /// The term in which it was started.
+    #[must_use]
+    pub const fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Returns the maximum age of a measurement or an application response: three update intervals.
+    #[must_use]
+    pub const fn age_max(&self) -> Duration {
+        self.update_interval.saturating_mul(AGE_MAX_INTERVALS)
+    }
+
+    pub(crate) const fn history(&self) -> &History {
+        &self.memory
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) const fn history_mut(&mut self) -> &mut History {
+        &mut self.memory
+    }
+
+    pub(crate) const fn update_interval(&self) -> Duration {
+        self.update_interval
+    }
+
+    pub(crate) const fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    /// Returns how long to keep repeating the first round while [`Run::is_first_round_complete`] is false.
+    #[must_use]
+    pub fn first_round_wait(&self) -> Duration {
+        FIRST_CONTACT_WAIT.min(self.update_interval / 2)
+    }
+
+    /// Returns whether a first round can be published. A newly elected leader has had no responses yet, so it waits
+    /// for the other servers before it reports them as unhealthy, and for its own state machine to catch up.
+    #[must_use]
+    pub fn is_first_round_complete(&self, view: &ClusterView, state: &State, caught_up: bool) -> bool {
+        // The engine may report the election before its view shows the result.
+        let outdated = view.term < self.term || (view.term == self.term && view.leader.is_none());
+        let leads = view.is_leader && view.term == self.term;
+        !outdated && (caught_up || !leads) && all_responded(state)
+    }
+
+    /// If an update is needed before the update interval has passed, returns the delay until then and the cause.
+    #[must_use]
+    pub fn early_update(
+        &self,
+        state: &State,
+        plan: &Plan,
+        overrides: &Overrides,
+        now: Time,
+    ) -> Option<(Duration, Trigger)> {
+        let mut decisions = plan.decisions.iter();
+        let must_transfer = faulty_leader::cause(state).is_some()
+            && decisions.any(|it| it.action == Action::Transfer && it.reason == Reason::NextRound);
+        let repair = (must_transfer.then_some(now))
+            .or_else(|| self.extra_update(state, plan, overrides))
+            .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
+        let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));
+        repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
+    }
+
+    /// Returns the mode of the next round.
+    #[must_use]
+    pub fn mode(&self, now: Time) -> Mode {
+        if now >= self.next_reconcile { Mode::Reconcile } else { Mode::Watch }
+    }
+
+    /// Records a reconciliation and schedules the next one an interval later.
+    pub fn reconciled(&mut self, now: Time) {
+        self.next_reconcile = now + self.reconcile_interval;
+    }
+
+    /// Makes the next update a reconcile: after a step the next one need not wait for the whole interval.
+    pub fn reconcile_soon(&mut self, now: Time) {
+        self.next_reconcile = now;
+    }
+
+    /// Returns whether a removed server whose vote is needed has just rejoined, so that the next reconciliation should
+    /// run early.
+    #[must_use]
+    pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
+        self.config
+            .as_ref()
+            .is_some_and(|config| returning::needs_early_reconcile(self.history(), config, state, now))
+    }
+
+    /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
+    pub fn check_leader(&mut self, state: &State) {
+        if faulty_leader::cause(state).is_some() {
+            self.reconcile_soon(state.at);
+        }
+    }
+
+    /// Returns when to run an update ahead of schedule, to confirm that a voter is down or to replace it. `state`
+    /// and `plan` are those of the latest round. The time may have passed.
+    #[must_use]
+    pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
+        let repair = self.repair.as_ref().filter(|_| self.swaps_allowed)?;
+        repair.next_update(Latest { state, plan, overrides, history: &self.memory })
+    }
+
+    /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
+    /// standby can replace a voter that is down. It postpones a reconcile while a voter that was approved to stop
+    /// restarts, until that voter has been unhealthy for one and a half reconcile intervals.
+    pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
+        let Some(repair) = &mut self.repair else { return };
+        let latest = Latest { state, plan, overrides, history: &self.memory };
+        if repair.begin_update(latest, now) {
+            self.reconcile_soon(now);
+        } else if self.swaps_allowed
+            && Repair::awaits_restart(latest, self.reconcile_interval + self.reconcile_interval / 2)
+        {
+            self.next_reconcile = self.next_reconcile.max(now + self.update_interval / 2);
+        }
+    }
+
+    /// Returns whether a standby has become stable since the ledger was stored. The caller then stores it again,
+    /// so that the next leader can use that standby at once.
+    #[must_use]
+    pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
+        let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
+        self.repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
+    }
+
+    /// Records that the application stored a ledger that was exported at this time.
+    pub const fn stored(&mut self, at: Time) {
+        self.ledger_stored_at = at;
+    }
+
+    /// Returns whether a standby has become stable, or a server silent, since the ledger was stored.
+    pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
+        let stored_at = self.ledger_stored_at;
+        let has_new_silence =
+            self.roster.0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
+        self.may_write && (has_new_silence || self.has_new_standby(state, stored_at))
+    }
+
+    /// Returns whether the periodic probe is due, and if so schedules the next one.
+    pub fn probe_due(&mut self, now: Time) -> bool {
+        let interval = self.reconcile_interval.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        // Updates are not exactly periodic, and missing one would add a whole update interval.
+        let due = now.since(self.last_probe) + self.update_interval / 2 >= interval;
+        if due {
+            self.last_probe = now;
+        }
+        due
+    }
+
+    /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout.
+    pub fn probed(&mut self, probe: &Probe) {
+        self.measurements.probed(probe);
+        for (id, history) in self.memory.servers.iter_mut().filter(|(_, history)| history.healthy) {
+            history.progress_at = history.progress_at.or(probe.lacking_since(id));
+        }
+    }
+
+    /// Ends the stop holds of servers that have restarted and are healthy, and returns those servers. Call it after
+    /// each round and after placing a hold.
+    pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
+        self.stop_holds.end(overrides, state, &self.known)
+    }
+
+    /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
+    /// previous configuration then stays. If `known` is an error, the previous server list is kept for a few
+    /// rounds, together with the error.
+    pub fn record_responses(
+        &mut self,
+        now: Time,
+        config: Option<Option<Config>>,
+        known: Result<Vec<KnownServer>, String>,
+    ) {
+        if let Some(config) = config {
+            self.config = config;
+        }
+        match known {
+            Ok(servers) => (self.known, self.known_at) = (KnownServers::from_iter(servers), now),
+            Err(error) => {
+                if now.since(self.known_at) > self.age_max() {
+                    self.known = KnownServers::default();
+                }
+                self.known.error = Some(error);
+            }
+        }
+    }
+
+    /// Records the engine's latencies and the members' reports for the next round.
+    pub fn reported(
+        &mut self,
+        latencies: BTreeMap<ServerId, Latency>,
+        reports: BTreeMap<ServerId, MemberReport>,
+    ) {
+        (self.measurements.engine, self.measurements.reports) = (latencies, reports);
+    }
+
+    /// Returns the members' latest reports.
+    #[must_use]
+    pub const fn reports(&self) -> &BTreeMap<ServerId, MemberReport> {
+        &self.measurements.reports
+    }
+
+    /// Counts a leadership transfer that is about to be made towards the rate limit.
+    pub(crate) fn record_transfer(&mut self, now: Time) {
+        self.transfers.retain(|at| now.since(*at) < limits::TRANSFERS_WINDOW);
+        self.transfers.drain(..self.transfers.len().saturating_sub(limits::TRANSFERS_MAX));
+        self.transfers.push(now);
+        self.is_transferring = true;
+    }
+
+    /// Keeps the round's history and the promoter's memory for the next round. It moves the history out of `round`.
+    pub fn decided(&mut self, round: &mut Round) {
+        (self.memory, self.promoter_memory) = (round.take_history(), round.state.promoter_memory().entries);
+    }
+
+    /// Creates the ledger for the next leader.
+    #[must_use]
+    pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
+        let mut ledger = Ledger::export(state, &self.memory, overrides, config, now)
+            .with_transfers(&self.transfers)
+            .with_promoter_memory(&self.promoter_memory)
+            .with_roster(&self.roster);
+        ledger.stored.held = self.stop_holds.export(overrides);
+        ledger
+    }
+
+    /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
+    /// bound of `age` decides whether the ledger is too old. The lower bound is subtracted from the remaining time of
+    /// overrides and rate limits, so that none expires early.
+    ///
+    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
+    /// is credited.
+    ///
+    /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only its
+    /// health history is dropped, and the reason is returned.
+    ///
+    /// # Errors
+    /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). Nothing is
+    /// changed then.
+    pub fn import(
+        &mut self,
+        ledger: &Ledger,
+        age: RangeInclusive<Duration>,
+        inputs: &mut Inputs,
+        evidence: &mut Evidence,
+    ) -> Result<Option<LedgerError>, LedgerError> {
+        let (takeover, memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
+        (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
+        (self.transfers, self.promoter_memory) = (ledger.transfers(inputs.now, *age.start()), memory);
+        evidence.transfers.clone_from(&self.transfers);
+        evidence.promoter_memory.clone_from(&self.promoter_memory);
+        self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
+        // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
+        let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
+        self.roster = ledger.roster(inputs.now, elapsed).inherited();
+        self.roster.inform(evidence, inputs.history().stable_size);
+        Ok(takeover.refused)
+    }
+
+    /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
+    pub(crate) fn record_found_alive(&mut self, step: &Step) {
+        if self.cool_downs.len() >= COOL_DOWNS_MAX {
+            self.cool_downs.remove(0);
+        }
+        let error = CoolDown::STILL_RESPONDS.to_owned();
+        self.cool_downs.push(CoolDown { step: step.clone(), until: Time::NEVER, error });
+    }
+
+    /// Forgets which servers were found alive, so that each is checked again.
+    pub fn recheck_dead_servers(&mut self) {
+        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none());
+    }
+
+    /// Returns the latest configuration from the application, if any.
+    #[must_use]
+    pub const fn config(&self) -> Option<&Config> {
+        self.config.as_ref()
+    }
+
+    /// Returns the latest server list from the application.
+    #[must_use]
+    pub const fn known(&self) -> &KnownServers {
+        &self.known
+    }
+
+    /// Builds the inputs and the evidence of a round. This moves [`Run::memory`] into the inputs; the caller must store
+    /// the round's history back.
+    ///
+    /// `requested_at` is when the round's first request was sent, not when the last response arrived, so that timers
+    /// never count unobserved time.
+    pub fn observe(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> (Inputs, Evidence) {
+        self.reset_timers_after_gap(requested_at);
+        let Gathered {
+            view,
+            capabilities,
+            fetched,
+            witnesses: mut testimony,
+            hand: overrides,
+            reconciliation_enabled,
+        } = gathered;
+        self.swaps_allowed =
+            capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
+        self.may_write =
+            view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
+        let (known, config) = (self.known.clone(), self.config.clone().unwrap_or_default());
+        let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
+        let mut evidence = Evidence {
+            transfers: self.transfers.clone(),
+            promoter_memory: self.promoter_memory.clone(),
+            ..evidence
+        };
+        self.roster.inform(&mut evidence, self.memory.stable_size);
+        let is_alive =
+            |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
+        let members =
+            view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
+        for id in members.filter(|id| !is_alive(id) && **id != view.id) {
+            // The leader is no witness of its own observation.
+            let others =
+                evidence.reports.iter().filter(|(from, _)| **from != view.id).map(|(_, report)| report);
+            testimony.entry(id.clone()).or_insert_with(|| witnesses(others, id));
+        }
+        let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
+        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none_or(responds));
+        let inputs = Inputs {
+            now: requested_at,
+            term: self.term,
+            config: self.config.clone(),
+            capabilities,
+            view,
+            known,
+            fetched,
+            stats_age_max: self.age_max(),
+            mode,
+            next_reconcile: Some(self.next_reconcile.max(requested_at)),
+            reconciliation_enabled,
+            cool_downs: self.cool_downs.clone(),
+            hand: overrides,
+            // The driver sets these two if the overrides are not loaded or the promotion policy does not respond.
+            orders_unread: None,
+            silent_promoter: None,
+            witnesses: testimony,
+            memory: std::mem::take(&mut self.memory),
+        };
+        (inputs, evidence)
+    }
+
+    /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
+    /// caller reports at most the timeout of that work; any excess counts as a pause.
+    pub fn was_busy(&mut self, busy: Duration) {
+        self.memory.last_state_at = self.memory.last_state_at.map(|at| at + busy);
+    }
+
+    /// Restarts all health timers after a pause (a suspended machine or stopped process) longer than the maximum
+    /// measurement age, because no server is then known to have been continuously healthy or dead.
+    fn reset_timers_after_gap(&mut self, now: Time) {
+        if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
+            self.memory.first_state_at = None;
+            // This also drops the healthy time credited from an earlier leader.
+            self.memory.servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
+            self.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
+        }
+    }
+
+    /// Returns whether the plan is too old to apply: its inputs are more than an update interval old.
+    #[must_use]
+    pub fn is_outdated(&self, plan: &Plan, now: Time) -> bool {
+        now.since(plan.at) > self.update_interval
+    }
+
+    /// Records an applied step.
+    pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
+        self.is_transferring = false;
+        match step {
+            Step::Demote { id } if self.memory.servers.get(id).is_some_and(|history| !history.healthy) => {
+                self.refund_budget(id);
+                self.budget_charges.insert(id.clone(), details.at);
+            }
+            Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
+            _ => {}
+        }
+        // The reason for a swap does not show that the outgoing server has left, and must stay out.
+        let status =
+            step.demoted_or_removed().and_then(|id| self.known.servers.get(id)).map(|it| it.node_status);
+        let left = Reason::Failed { status: NodeStatus::Left };
+        let has_left = matches!(step, Step::Swap { .. }) && status == Some(NodeStatus::Left);
+        self.memory
+            .performed(step, &Performed { why: if has_left { &left } else { details.why }, ..*details });
+    }
+
+    /// Records a requested removal, and whether the server was a voter.
+    pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
+        self.refund_budget(id);
+        self.memory.removed(id, was_voter, details);
+    }
+
+    /// Removes the server's earlier demotion from the removal budget, so that the server is not counted twice.
+    fn refund_budget(&mut self, id: &ServerId) {
+        let removals = &mut self.memory.removals;
+        if let Some(at) =
+            self.budget_charges.remove(id).and_then(|at| removals.iter().position(|it| *it == at))
+        {
+            removals.remove(at);
+        }
+        self.budget_charges.retain(|_, at| removals.contains(at));
+    }
+
+    /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration
+    /// state that the next round will see.
+    ///
+    /// The cool-down is two intervals, plus one for each other step in cool-down. However many steps keep failing,
+    /// there is then a round in which all of them wait and another step gets its turn.
+    pub fn failed(&mut self, now: Time, step: &Step, error: &ClusterError) {
+        if std::mem::take(&mut self.is_transferring) {
+            self.transfers.pop();
+        }
+        if matches!((step, error), (Step::Swap { .. }, ClusterError::Unsupported { .. })) {
+            // The same replacement is made in two steps instead.
+            self.reconcile_soon(now);
+        }
+        if starts_cool_down(error) {
+            self.cool_downs.retain(|cool_down| cool_down.until > now && cool_down.step != *step);
+            if self.cool_downs.len() >= COOL_DOWNS_MAX {
+                self.cool_downs.remove(0);
+            }
+            let others = u32::try_from(self.cool_downs.len()).unwrap_or(u32::MAX);
+            let until = now + self.reconcile_interval.saturating_mul(COOL_DOWN_INTERVALS + others);
+            self.cool_downs.push(CoolDown { step: step.clone(), until, error: error.to_string() });
+        }
+    }
+}
+
+/// Returns the expected configuration index for a change, if the engine supports compare-and-set.
+#[must_use]
+pub fn expected(base_index: LogIndex, capabilities: Capabilities) -> Option<LogIndex> {
+    capabilities.compare_and_set.then_some(base_index)
+}
+
+const fn starts_cool_down(error: &ClusterError) -> bool {
+    !matches!(
+        error,
+        ClusterError::NotLeader { .. }
+            | ClusterError::NotReady
+            | ClusterError::ChangeInProgress { .. }
+            | ClusterError::ConfigurationMoved { .. }
+    )
+}
+
+/// Returns whether every member that the application reports as alive has responded to this leader. Until then, a
+/// server's last contact and a voter's log position are unknown, which says nothing about its health. The first
+/// round of a run waits briefly for this. Healthy servers are checked too, because with imported history one missing
+/// response does not make a server unhealthy.
+#[must_use]
+pub fn all_responded(state: &State) -> bool {
+    let has_responded = |server: &ServerState| {
+        let mut missing = server.health.failed_checks();
+        !missing.any(|reason| match reason {
+            HealthReason::NoContact | HealthReason::NoStats { age: None, .. } => true,
+            HealthReason::LastTerm { .. } => server.is_voter(),
+            _ => false,
+        })
+    };
+    let mut alive = state.servers.values().filter(|server| server.node_status == NodeStatus::Alive);
+    state.leader.is_none() || alive.all(has_responded)
+}
+
+#[cfg(test)]
+mod tests;

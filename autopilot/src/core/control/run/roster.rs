@@ -1,0 +1,88 @@
+//! The part of a run that follows the servers' life cycles.
+
+use raft_types::{Configuration, ServerId, Time};
+
+use super::Run;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::{Inputs, Round};
+use crate::model::{Actor, Capacity, Finding, Machine, NodeStatus, Overrides, RosterEntry};
+use crate::notes;
+use crate::promoter::Requirements;
+
+impl Run {
+    /// How many removed servers are called at once.
+    pub(crate) const CALLS_MAX: usize = 16;
+
+    /// Records where each server is in its life cycle after this round. Returns the capacity, if this server is a leader
+    /// with a quorum.
+    pub fn track(
+        &mut self,
+        inputs: &Inputs,
+        evidence: &Evidence,
+        round: &Round,
+        required: &Requirements,
+    ) -> Option<Capacity> {
+        let (Round { state, plan, .. }, view) = (round, &inputs.view);
+        let replicating = state.servers.values().filter(|it| it.is_healthy_voter() || it.is_unready_voter());
+        let leads = view.is_leader && view.term == self.term && replicating.count() >= state.quorum;
+        if !leads || inputs.overrides_load_error().is_some() || !state.is_health_known() {
+            return None;
+        }
+        if view.configuration_committed && !view.configuration.is_joint() {
+            self.roster.update(inputs, state, plan, required);
+        }
+        (!self.roster.is_empty()).then(|| self.roster.capacity(inputs, evidence, state, required))
+    }
+
+    /// Returns the servers that were removed for silence, and may be readmitted now if they respond. That evicts no
+    /// member.
+    pub fn readmittable<'a>(
+        &'a self,
+        configuration: &'a Configuration,
+        overrides: &Overrides,
+        now: Time,
+    ) -> impl Iterator<Item = &'a Machine> + use<'a> {
+        let is_active = self.may_write && overrides.pause_reason(now).is_none();
+        self.roster.removed().map(|entry| &entry.machine).filter(move |Machine { id, address, .. }| {
+            let is_free = configuration.server(id).is_none() && configuration.server_at(address).is_none();
+            is_active && is_free && !address.as_str().is_empty()
+        })
+    }
+
+    /// Returns the next few of the [readmittable](Run::readmittable) servers, in rotation.
+    pub fn next_calls(
+        &mut self,
+        configuration: &Configuration,
+        overrides: &Overrides,
+        now: Time,
+    ) -> Vec<Machine> {
+        let mut servers: Vec<_> = self.readmittable(configuration, overrides, now).cloned().collect();
+        let first = self.calls.checked_rem(servers.len()).unwrap_or(0);
+        servers.rotate_left(first);
+        servers.truncate(Self::CALLS_MAX);
+        self.calls = first + servers.len();
+        servers
+    }
+
+    /// Makes the removal of a silent server final. Returns false if it was not removed for silence.
+    pub fn dismiss(&mut self, id: &ServerId, by: &Actor) -> bool {
+        let may_return = self.roster.removed().any(|entry| entry.machine.id == *id);
+        self.roster.forget(id);
+        self.memory.dismissed(id, by) || may_return
+    }
+
+    /// Returns the findings for an engine that cannot call removed servers.
+    #[must_use]
+    pub fn not_readmitted(&self) -> Vec<Finding> {
+        let runs = |id| self.known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
+        let relevant = self.roster.removed().filter(|it| it.is_missing() || runs(&it.machine.id));
+        let finding = |RosterEntry { machine, .. }: &RosterEntry| {
+            let text = format!(
+                "{} was removed for silence, and this engine cannot readmit it; if it returns, add it again",
+                machine.name
+            );
+            Finding::new(notes::NOT_READMITTED, text).about(machine.id.clone())
+        };
+        relevant.take(Self::CALLS_MAX).map(finding).collect()
+    }
+}

@@ -1,0 +1,63 @@
+//! Derives events by comparing a round with the previous one: health changes, completed drains, refused steps, and the
+//! start of a suspension.
+
+use raft_types::ServerId;
+
+use crate::core::input::inputs::{Inputs, RoundEvent};
+use crate::core::input::reuse::Cursor;
+use crate::core::reconcile::drain;
+use crate::core::update::suspension;
+use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
+
+/// Compares this round with the previous one, and records in `history` which events were reported.
+pub(crate) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut History) -> Vec<RoundEvent> {
+    let mut previous = Cursor::new(&inputs.history().servers);
+    let health_changed = |server: &&ServerState| {
+        previous.find(&server.id).is_some_and(|previous| previous.healthy != server.health.healthy)
+    };
+    let mut events: Vec<RoundEvent> =
+        state.servers.values().filter(health_changed).map(health_change).collect();
+    let suspended = |history: &History| suspension::reason(history.suspended, inputs.now);
+    if let (None, Some(reason)) = (suspended(inputs.history()), suspended(history)) {
+        let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
+        events.push(RoundEvent { what: EventKind::Suspended, server, reason });
+    }
+    let is_done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
+    let drained: Vec<ServerId> = inputs.overrides().drained.keys().filter(is_done).cloned().collect();
+    history.drained = match *inputs.history().drained == drained {
+        true => inputs.history().drained.clone(),
+        false => drained.into(),
+    };
+    for server in history.drained.iter().filter(|id| !inputs.history().drained.contains(id)) {
+        let (server, reason) = (server.clone(), Reason::DrainDone);
+        events.push(RoundEvent { what: EventKind::DrainDone, server, reason });
+    }
+    refusals(inputs, plan, history, &mut events);
+    events
+}
+
+fn health_change(server: &ServerState) -> RoundEvent {
+    let (what, reason) = match server.health.reasons.first() {
+        None => (EventKind::BecameHealthy, Reason::Healthy),
+        Some(reason) => (EventKind::BecameUnhealthy, Reason::Health(reason.clone())),
+    };
+    RoundEvent { what, server: server.id.clone(), reason }
+}
+
+/// Reports each refusal once, and again if its reason changes.
+fn refusals(inputs: &Inputs, plan: &Plan, history: &mut History, events: &mut Vec<RoundEvent>) {
+    let mut refused = Vec::new();
+    for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
+        let (server, action) = (decision.server.clone(), decision.action);
+        refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
+        let reported =
+            refused.last().is_some_and(|refusal| inputs.history().refused.binary_search(refusal).is_ok());
+        if !reported {
+            let (server, reason) = (decision.server.clone(), decision.reason.clone());
+            events.push(RoundEvent { what: EventKind::Refused, server, reason });
+        }
+    }
+    refused.sort_unstable();
+    refused.dedup();
+    history.refused = refused;
+}

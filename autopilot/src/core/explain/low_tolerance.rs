@@ -1,0 +1,100 @@
+//! Explains why the failure tolerance is lower than the running servers could provide. Each cause, such as a standby
+//! that is not promoted, is reported to the operator as a [`Finding`].
+
+use std::time::Duration;
+
+use crate::core::safety::limits::VOTERS_KEPT;
+use crate::model::{Action, Finding, Plan, Reason, ServerState, State};
+use crate::notes;
+
+/// A wait that ends within this time is part of normal operation and is not reported.
+const SHORT_WAIT: Duration = Duration::from_secs(15);
+/// The most servers for which a cause is reported.
+const CAUSES_MAX: usize = 5;
+
+/// Returns one finding, with cause and suggested fix, for each server that keeps failure tolerance low.
+pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
+    let (voters, healthy) = (state.voters.len(), state.healthy_voters_count());
+    let standbys = || {
+        let healthy = state.servers.values().filter(|server| server.health.healthy);
+        let blocked = healthy.filter_map(|server| Some((server, &server.blocked_by.as_ref()?.reason)));
+        blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
+    };
+    // The promotion policy may limit the number of voters on purpose, so the standbys that it did not select
+    // (`NotWanted`) only count for filling vacancies, and for tolerating one failure.
+    let selected = standbys()
+        .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))
+        .count();
+    let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1).max(VOTERS_KEPT));
+    let possible = usable.saturating_sub(1) / 2;
+    // What a broken link costs has a finding of its own.
+    if possible <= healthy.saturating_sub(state.quorum) || state.leader.is_none() {
+        return Vec::new();
+    }
+    let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
+    let mut causes: Vec<_> = standbys().map(|(server, reason)| (server, Some(reason))).collect();
+    causes.extend(unhealthy.map(|server| (server, blocking_reason(plan, server))));
+    let is_in_progress =
+        |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
+    let imminent =
+        plan.step.is_some() || plan.decisions.iter().any(|decision| is_in_progress(&decision.reason));
+    if imminent || causes.iter().any(|(_, reason)| reason.is_some_and(ends_soon)) {
+        return Vec::new();
+    }
+    // The most specific causes come first.
+    causes.sort_by_key(|(_, reason)| matches!(reason, Some(Reason::NotWanted { .. })));
+    let finding = |(server, reason): (&ServerState, Option<&Reason>)| {
+        let (actual, cause) = (state.failure_tolerance, cause(server, reason));
+        let text = format!("failure tolerance is {actual} and could be {possible}: {cause}");
+        Finding::new(notes::LOW_TOLERANCE, text).about(server.id.clone())
+    };
+    causes.into_iter().take(CAUSES_MAX).map(finding).collect()
+}
+
+/// Returns why the unhealthy voter is neither demoted nor removed, if either was considered.
+fn blocking_reason<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reason> {
+    let mut decisions = plan.decisions.iter().filter(|decision| decision.server == server.id);
+    decisions.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
+}
+
+fn ends_soon(reason: &Reason) -> bool {
+    matches!(reason, Reason::Probation { left, .. } | Reason::Grace { left, .. } if *left <= SHORT_WAIT)
+}
+
+fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
+    let name = server.label();
+    match reason {
+        Some(reason) if server.is_voter() => {
+            format!("unhealthy voter {name} keeps its vote ({reason}); {}", hint(reason))
+        }
+        Some(reason) => format!("standby {name} is not promoted ({reason}); {}", hint(reason)),
+        None => {
+            let why = server.health.reasons.first().map(ToString::to_string).unwrap_or_default();
+            format!("voter {name} is running but unhealthy ({why}); repair, drain or stop it")
+        }
+    }
+}
+
+fn hint(reason: &Reason) -> &'static str {
+    match reason {
+        Reason::Paused { .. } => "resume autopilot",
+        Reason::Maintenance { .. } => "end the maintenance window",
+        Reason::Cordoned { .. } | Reason::Leaving { .. } => "uncordon it",
+        Reason::Drained { .. } => "end the drain (on the command line: uncordon it)",
+        Reason::ReconciliationDisabled => "allow autopilot to make changes",
+        Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
+        Reason::Floor { .. } => "add a server, remove this one, or set min_quorum to permit its removal",
+        Reason::MinQuorum { .. } => "add a server, or lower min_quorum",
+        Reason::NotReplaced { .. } => "add a server, or remove this one",
+        Reason::RemovalBudget { .. } | Reason::RemovalCoolDown { .. } | Reason::Grace { .. } => {
+            "wait, add a server, or remove this one"
+        }
+        Reason::NotWanted { .. } | Reason::KeptByPolicy { .. } | Reason::PromoterFault { .. } => {
+            "check the policy, and any cordon or drain of this server"
+        }
+        Reason::BrokenLink { .. } => "repair that link",
+        Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } => "bring the unhealthy voters back",
+        reason if reason.left().is_some() => "wait, or add a server",
+        _ => "fix that cause, or replace the server",
+    }
+}

@@ -1,0 +1,107 @@
+//! The input of a round that comes from the members' reports and the leader's measurements.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raft_types::{Configuration, ServerId, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
+
+/// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an
+/// idle cluster.
+const OUTLIER_GRACE: Duration = Duration::from_secs(25);
+
+/// What the leader knows beyond [`Inputs`](crate::core::Inputs): the members' reports, their latencies, the links between
+/// them and the promoter's memory. [`Run::observe`](crate::core::Run::observe) returns both, and a round is a function of both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) reports: BTreeMap<ServerId, MemberReport>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) latencies: BTreeMap<ServerId, LatencyStats>,
+    /// The pairs in which the first server has failed to reach the second for the stall timeout, although that runs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) broken_links: BTreeSet<(ServerId, ServerId)>,
+    /// The members that the application reports as failed, although they persist new entries.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) progressing: BTreeSet<ServerId>,
+    /// When leadership last moved away from a healthy leader, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) transfers: Vec<Time>,
+    #[serde(skip_serializing_if = "MemoryEntries::is_empty")]
+    pub(crate) promoter_memory: MemoryEntries,
+    /// The absent members that voted until they stopped or were drained.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) voted: BTreeSet<ServerId>,
+    /// The absent members in whose place another server has joined.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) replaced: BTreeSet<ServerId>,
+    /// A potential voter that was removed for silence, and has not been replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost: Option<ServerId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) voters_max: Option<usize>,
+}
+
+/// The members' latest reports.
+pub(crate) type Reports = BTreeMap<ServerId, MemberReport>;
+
+impl Evidence {
+    /// Returns the member's report, if it gave one.
+    #[must_use]
+    pub fn report(&self, id: &ServerId) -> Option<&MemberReport> {
+        self.reports.get(id)
+    }
+
+    /// Returns the member's sync time and round trip, as the leader measures them.
+    #[must_use]
+    pub fn latency(&self, id: &ServerId) -> Latency {
+        self.latencies.get(id).map(|it| it.latency).unwrap_or_default()
+    }
+
+    /// Returns how many entries are in flight to the member at the current write rate.
+    #[must_use]
+    pub fn in_flight(&self, id: &ServerId) -> u64 {
+        self.latencies.get(id).map_or(0, |it| it.in_flight)
+    }
+
+    /// Returns whether the member has been an outlier for long enough to lose its vote or leadership.
+    #[must_use]
+    pub fn is_lasting_outlier(&self, id: &ServerId) -> bool {
+        self.latencies.get(id).is_some_and(|it| it.outlier_for >= Some(OUTLIER_GRACE))
+    }
+
+    /// Returns whether a dead non-voter has handed on its vote, or another server has joined in its place.
+    #[must_use]
+    pub fn is_replaced(&self, id: &ServerId) -> bool {
+        self.voted.contains(id) || self.replaced.contains(id)
+    }
+
+    /// Returns how many voters the wanted size allows for, if that is less than the stable size. The others are surplus,
+    /// and need no replacement when they fail.
+    #[must_use]
+    pub const fn voters_max(&self) -> Option<usize> {
+        self.voters_max
+    }
+
+    /// Counts the other voters that reach this member (`alive`), and those whose link to it is broken (`dead`). The links
+    /// of a non-voter are checked when it is to be promoted.
+    pub(crate) fn reachability(&self, configuration: &Configuration, id: &ServerId) -> Witnesses {
+        let dead =
+            self.broken_links.iter().filter(|(from, to)| to == id && configuration.is_voter(from)).count();
+        let reports = configuration.voters().filter_map(|voter| self.report(&voter.id));
+        Witnesses { dead, alive: if dead == 0 { 0 } else { witnesses(reports, id).alive } }
+    }
+}
+
+/// Counts the members whose latest attempt to reach this one succeeded (`alive`) or failed (`dead`).
+pub(crate) fn witnesses<'a>(reports: impl Iterator<Item = &'a MemberReport>, id: &ServerId) -> Witnesses {
+    let mut witnesses = Witnesses::default();
+    for attempt in reports.filter_map(|report| report.round_trips.get(id)) {
+        witnesses.alive += usize::from(attempt.is_some());
+        witnesses.dead += usize::from(attempt.is_none());
+    }
+    witnesses
+}

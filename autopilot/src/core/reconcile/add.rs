@@ -1,0 +1,104 @@
+//! Plans the addition of a server. Members that have the same address under another id are removed first.
+
+use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
+
+use super::removal::time_since_contact;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::core::safety::checks::Safety;
+use crate::model::{Reason, State};
+
+/// The changes needed to add a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddPlan {
+    /// It is already a member at this address.
+    Unchanged,
+    /// Apply the removals, then add the server.
+    Change {
+        /// Other members with the same address, voters first.
+        removals: Vec<ServerId>,
+        /// Whether to add it as a voter, because it already is one and only its address changes.
+        as_voter: bool,
+        /// Whether it is a member already.
+        member: bool,
+    },
+}
+
+/// Why a server must not be added.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddRefusal {
+    /// Too many voters have its address.
+    TooManyRemovals {
+        /// The number of voters that would be removed.
+        would_remove: usize,
+        /// The number of voters that may be removed.
+        allowed: usize,
+    },
+    /// The leader has its address.
+    AddressOfLeader {
+        /// The leader, which is never evicted.
+        leader: ServerId,
+    },
+}
+
+/// Plans the addition of a server, with the same limit as hashicorp/raft-autopilot: it evicts at most as many voters as
+/// the cluster can lose while keeping a quorum. The leader is never evicted, and an addition that evicts no member is
+/// always allowed.
+///
+/// # Errors
+/// Fails if the leader or too many voters would have to be removed.
+pub fn plan_add(
+    configuration: &Configuration,
+    leader: Option<&ServerId>,
+    id: &ServerId,
+    address: &ServerAddress,
+) -> Result<AddPlan, AddRefusal> {
+    let existing = configuration.server(id);
+    if existing.is_some_and(|server| server.address == *address) {
+        return Ok(AddPlan::Unchanged);
+    }
+    let same_address = || configuration.servers().iter().filter(|s| s.address == *address && s.id != *id);
+    if let Some(server) = same_address().find(|server| Some(&server.id) == leader) {
+        return Err(AddRefusal::AddressOfLeader { leader: server.id.clone() });
+    }
+    let (voters, others): (Vec<_>, Vec<_>) =
+        same_address().partition(|server| server.suffrage == Suffrage::Voter);
+    let allowed = configuration.voters_count().saturating_sub(configuration.quorum());
+    if voters.len() > allowed {
+        return Err(AddRefusal::TooManyRemovals { would_remove: voters.len(), allowed });
+    }
+    Ok(AddPlan::Change {
+        removals: voters.into_iter().chain(others).map(|server| server.id.clone()).collect(),
+        as_voter: existing.is_some_and(|server| server.suffrage == Suffrage::Voter),
+        member: existing.is_some(),
+    })
+}
+
+/// Checks, in order, the removals that [`plan_add`] requires: after each, the healthy voters must form a quorum,
+/// and no running voter may be removed below `min_quorum`.
+///
+/// If the addition `is_automatic`, a member that still responds to the leader is not evicted either: the
+/// response proves that it owns the address.
+///
+/// # Errors
+/// The member that must stay, and the reason.
+pub fn check_evictions(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &State,
+    evicted: &[ServerId],
+    is_automatic: bool,
+) -> Result<(), (ServerId, Reason)> {
+    let config = inputs.config.clone().unwrap_or_default();
+    let mut safety = Safety::new(inputs, evidence, &config, state);
+    for id in evicted {
+        let refused = |reason| (id.clone(), reason);
+        let Some(server) = state.server(id) else { continue };
+        let last_contact = time_since_contact(inputs, server);
+        if is_automatic && last_contact <= config.contact_limit(server.latency()) {
+            return Err(refused(Reason::StillAnswers { last_contact }));
+        }
+        safety.check_and_apply_eviction(server).map_err(refused)?;
+    }
+    Ok(())
+}

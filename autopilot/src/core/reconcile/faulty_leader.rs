@@ -1,0 +1,41 @@
+//! Moves leadership away from a leader that cannot persist entries or cannot serve requests.
+
+use super::plan::Candidate;
+use super::successor::Succession;
+use crate::core::input::promoter::Policy;
+use crate::core::safety::checks::Safety;
+use crate::model::{Action, HealthReason, Reason, ServerState, State};
+use crate::promoter::PromoterInput;
+
+/// Returns why the leader should transfer leadership, if it should.
+pub(crate) fn cause(state: &State) -> Option<&HealthReason> {
+    let mut reasons = state.server(state.leader.as_ref()?)?.health.reasons.iter();
+    reasons.find(|reason| reason.is_stall() || reason.is_unready())
+}
+
+/// Returns the transfer, or why there is none. Returns nothing if the leader is not faulty.
+pub(crate) fn transfer(
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    policy: &mut Policy<'_>,
+) -> Vec<Candidate> {
+    let state = input.state;
+    let (Some(cause), Some(leader)) = (cause(state), &state.leader) else { return Vec::new() };
+    // The next leader needs a quorum that it can connect to, and that persists entries.
+    let replicates = |voter: &&ServerState| {
+        voter
+            .health
+            .failed_checks()
+            .all(|it| it.is_unready() && !matches!(it, HealthReason::Unreachable { .. }))
+    };
+    let healthy = input.voters().filter(replicates).count();
+    if healthy < state.quorum {
+        let reason = Reason::QuorumAfter { healthy, quorum: state.quorum };
+        return vec![Candidate::refused(leader, Action::Transfer, reason)];
+    }
+    let succession = Succession::new(input, safety, policy);
+    succession.transfer(
+        succession.best(),
+        Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() },
+    )
+}

@@ -1,0 +1,134 @@
+//! Asks the promoter about a hypothetical state, so that autopilot makes no change of its own that the promoter would
+//! undo.
+
+use raft_types::{ServerId, Suffrage, Time};
+
+use crate::core::input::evidence::Evidence;
+use crate::core::input::promoter::Policy;
+use crate::core::update::state::summarise;
+use crate::model::{HealthReason, NodeStatus, NodeType, RaftState, ServerState, State};
+use crate::promoter::{Changes, PromoterInput};
+
+/// Returns whether the promoter would leave leadership with `target`, however long it leads.
+pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerId) -> bool {
+    let changes = changes_under(input, policy, target);
+    changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
+}
+
+/// Returns what the promoter would propose if `target` had led for a long time.
+pub(super) fn changes_under(
+    input: &PromoterInput<'_>,
+    policy: &mut Policy<'_>,
+    target: &ServerId,
+) -> Changes {
+    let mut state = input.state.clone();
+    set_leader(&mut state, target);
+    state.first_state_at = Time::ZERO;
+    proposed_changes(input, policy, state)
+}
+
+/// Returns whether `target` and each of its successors would pass leadership on at once.
+pub(super) fn transfers_endlessly(
+    input: &PromoterInput<'_>,
+    policy: &mut Policy<'_>,
+    target: &ServerId,
+) -> bool {
+    let (mut state, mut target) =
+        (State { first_state_at: input.now, ..input.state.clone() }, target.clone());
+    for _ in 0..=state.voters.len() {
+        set_leader(&mut state, &target);
+        state.term = state.term.next();
+        summarise(&mut state, &Evidence::default());
+        if let Some(memory) = policy.remember(&PromoterInput { state: &state, ..*input }) {
+            state.set_promoter_memory(&memory);
+        }
+        let next = policy.changes(&PromoterInput { state: &state, ..*input }).leader;
+        match next
+            .and_then(|it| state.server(&it.server))
+            .filter(|it| it.is_healthy_voter() && !it.is_leader())
+        {
+            Some(next) => target = next.id.clone(),
+            None => return false,
+        }
+    }
+    true
+}
+
+/// Returns whether a rule bars the server from voting. A read replica is not meant to vote in the first place.
+pub(super) fn is_barred(server: &ServerState) -> bool {
+    server.never_votes() && server.node_type != NodeType::READ_REPLICA
+}
+
+/// Returns the state in which every voter is healthy and eligible. With `barred_vote`, the healthy non-voters that the
+/// promoter bars are such voters too, so that their earlier demotions do not change what it asks for.
+pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -> State {
+    let mut state = input.state.clone();
+    for server in state.servers.values_mut() {
+        if !server.is_voter() {
+            if !(barred_vote && is_barred(server) && server.health.healthy) {
+                continue;
+            }
+            (server.raft_state, server.suffrage) = (RaftState::Voter, Suffrage::Voter);
+        }
+        if is_barred(server) {
+            // It then ranks below the servers that are really eligible.
+            (server.blocked_by, server.health.stable_since) = (None, input.now);
+        }
+        if !server.health.healthy {
+            (server.known, server.node_status) = (true, NodeStatus::Alive);
+            (server.health.healthy, server.stable_at) = (true, input.now);
+            server.health.reasons.clear();
+        }
+    }
+    summarise(&mut state, &Evidence::default());
+    state
+}
+
+/// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The
+/// promoter must accept the result although `voter` remains a member.
+pub(super) fn replacement<'a>(
+    input: &PromoterInput<'a>,
+    policy: &mut Policy<'_>,
+    voter: &ServerState,
+    suitable: impl Fn(&ServerState) -> bool,
+) -> Option<&'a ServerState> {
+    let is_candidate = |it: &ServerState| it.is_promotable(input.now) && suitable(it);
+    input.state.servers.values().find(|server| is_candidate(server))?;
+    let mut without = input.state.clone();
+    set_role(&mut without, &voter.id, RaftState::Nonvoter);
+    for server in
+        without.servers.values_mut().filter(|it| it.id == voter.id || !(it.is_voter() || suitable(it)))
+    {
+        (server.health.healthy, server.stable_at) = (false, Time::NEVER);
+        server.health.reasons.push(HealthReason::NoContact);
+    }
+    let promotions = proposed_changes(input, policy, without).promotions;
+    let nonvoter = promotions
+        .iter()
+        .filter_map(|change| input.state.server(&change.server))
+        .find(|it| is_candidate(it))?;
+
+    let mut after = input.state.clone();
+    set_role(&mut after, &voter.id, RaftState::Nonvoter);
+    set_role(&mut after, &nonvoter.id, RaftState::Voter);
+    proposed_changes(input, policy, after).is_empty().then_some(nonvoter)
+}
+
+pub(super) fn set_leader(state: &mut State, target: &ServerId) {
+    if let Some(leader) = state.leader.replace(target.clone()) {
+        set_role(state, &leader, RaftState::Voter);
+    }
+    set_role(state, target, RaftState::Leader);
+}
+
+fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
+    if let Some(server) = state.servers.get_mut(id) {
+        server.raft_state = role;
+        server.suffrage = if role == RaftState::Nonvoter { Suffrage::Nonvoter } else { Suffrage::Voter };
+    }
+}
+
+fn proposed_changes(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
+    summarise(&mut state, &Evidence::default());
+    policy.changes(&PromoterInput { state: &state, ..*input })
+}

@@ -1,0 +1,296 @@
+//! Safety checks, which override the promotion policy and every other rule.
+//!
+//! Invariants for every step:
+//! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
+//!   cluster stays available;
+//! * when a voter is demoted or removed, suspect voters and voters approved to stop do not count;
+//! * voters that replicate but cannot serve requests count as well, unless the step takes a healthy server's vote.
+//!   Otherwise they could not be replaced;
+//! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
+//! * the leader is never demoted, and the module `removal` ensures that it is never removed;
+//! * no demotion or removal leaves fewer than `min_quorum` voters, unless the voter is down, and is replaced or makes
+//!   room for a departure;
+//! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
+//!   or is needed after rejoining (see `returning`);
+//! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
+//! * the health of non-voters never affects a quorum check.
+//!
+//! Under the first rule fewer than half of the voters can be dead, so no sequence of removals takes half of
+//! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
+
+use raft_types::Time;
+
+use super::limits;
+use super::tolerance::VoterSet;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::model::{Capabilities, Config, Overrides, RaftState, Reason, ServerState, State};
+
+/// Checks steps against one state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Safety<'a> {
+    now: Time,
+    config: &'a Config,
+    capabilities: Capabilities,
+    overrides: &'a Overrides,
+    pub(crate) evidence: &'a Evidence,
+    pub(crate) current: VoterSet<'a>,
+    state: &'a State,
+    voters: usize,
+    /// The voters that are healthy, or unhealthy only because they cannot serve requests.
+    replicating_voters: usize,
+    /// The healthy voters that are neither suspect nor approved to stop.
+    reliable_voters: usize,
+    /// The voters that replicate but cannot serve requests, and are not approved to stop.
+    unready_voters: usize,
+}
+
+impl<'a> Safety<'a> {
+    pub(crate) fn new(
+        inputs: &'a Inputs,
+        evidence: &'a Evidence,
+        config: &'a Config,
+        state: &'a State,
+    ) -> Self {
+        let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, inputs.overrides());
+        let unready = || state.servers.values().filter(|server| server.is_unready_voter());
+        Self {
+            now,
+            config,
+            capabilities,
+            overrides,
+            evidence,
+            current: VoterSet::current(state, evidence),
+            state,
+            voters: state.voters.len(),
+            replicating_voters: state.healthy_voters_count() + unready().count(),
+            reliable_voters: state
+                .servers
+                .values()
+                .filter(|server| is_reliable(overrides, server, now))
+                .count(),
+            unready_voters: unready()
+                .filter(|it| overrides.stop_hold_remaining(&it.id, now).is_none())
+                .count(),
+        }
+    }
+
+    pub(crate) fn check_promotion(&self, server: &ServerState) -> Result<(), Reason> {
+        self.check_standby(server)?;
+        self.check_early_promotion(server)
+    }
+
+    fn check_standby(&self, server: &ServerState) -> Result<(), Reason> {
+        match server.raft_state {
+            // The Raft implementation promotes a staging server by itself.
+            RaftState::Staging => return Err(Reason::IsStaging),
+            RaftState::Leader | RaftState::Voter | RaftState::None => return Err(Reason::AlreadyVoter),
+            RaftState::Nonvoter => {}
+        }
+        check_health(server)?;
+        if !server.is_stable(self.now) {
+            return Err(stabilization_wait(self.config, server, self.now));
+        }
+        self.quorum_before()
+    }
+
+    /// Checks whether the member may be promoted to replace a leaving voter, without the stabilization time.
+    pub(crate) fn check_early_promotion(&self, server: &ServerState) -> Result<(), Reason> {
+        check_health(server)?;
+        self.quorum_before()?;
+        quorum_after(self.voters + 1, self.replicating_voters + 1)?;
+        self.check_tolerance(Some(server), None)
+    }
+
+    /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
+    /// removed, even if it was approved to stop.
+    pub(crate) fn check_leave(&self, server: &ServerState) -> Result<(), Reason> {
+        if !server.is_voter() {
+            return self.quorum_before();
+        }
+        let remaining = self.voters.saturating_sub(1);
+        self.naming_holds(server, |held| quorum_after(remaining, self.counted_without(server) + held))?;
+        self.check_tolerance(None, Some(server))
+    }
+
+    pub(crate) fn check_demotion(&self, server: &ServerState) -> Result<(), Reason> {
+        if server.is_leader() {
+            return Err(Reason::IsLeader);
+        }
+        if server.raft_state == RaftState::Staging {
+            return Err(Reason::IsStaging);
+        }
+        if !server.is_voter() {
+            return Err(Reason::NotVoter);
+        }
+        if !self.capabilities.demotion {
+            return Err(Reason::Unsupported { what: String::from("demote voters") });
+        }
+        self.check_vote_loss(server)
+    }
+
+    /// Checks whether the dead member, which is not the leader, may be removed.
+    pub(crate) fn check_removal(&self, server: &ServerState) -> Result<(), Reason> {
+        match server.is_voter() {
+            true if self.config.removal.swap && limits::is_replaced(self.state, server) => {
+                self.check_quorum_without(server)
+            }
+            true => self.check_vote_loss(server),
+            false => self.quorum_before(),
+        }
+    }
+
+    /// Checks whether `incoming` may replace the voter `outgoing` in a single step.
+    ///
+    /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
+    /// of each.
+    pub(crate) fn check_swap(&self, incoming: &ServerState, outgoing: &ServerState) -> Result<(), Reason> {
+        self.check_standby(incoming)?;
+        if outgoing.is_leader() {
+            return Err(Reason::IsLeader);
+        }
+        if !outgoing.is_voter() {
+            return Err(Reason::NotVoter);
+        }
+        if !self.capabilities.atomic || !self.capabilities.demotion {
+            return Err(Reason::Unsupported { what: String::from("change two members in one step") });
+        }
+        self.naming_holds(outgoing, |held| {
+            quorum_after(self.voters, self.counted_without(outgoing) + held + 1)
+        })?;
+        self.check_tolerance(Some(incoming), Some(outgoing))
+    }
+
+    pub(crate) fn check_transfer(&self, server: &ServerState) -> Result<(), Reason> {
+        if server.is_leader() {
+            return Err(Reason::IsLeader);
+        }
+        if !server.is_voter() {
+            return Err(Reason::NotVoter);
+        }
+        if !self.capabilities.transfer {
+            return Err(Reason::Unsupported { what: String::from("transfer leadership") });
+        }
+        check_health(server)?;
+        self.quorum_before()
+    }
+
+    /// Checks that the voter has no broken link to a healthy voter, which it would lose as the leader.
+    pub(crate) fn check_links(&self, voter: &ServerState) -> Result<(), Reason> {
+        let broken = self.current.broken_links().find(|(from, to)| *from == voter.id || *to == voter.id);
+        broken.cloned().map_or(Ok(()), |(from, to)| Err(Reason::BrokenLink { from, to }))
+    }
+
+    /// Checks whether the member may be removed because a new server has its address. Later checks assume that it was.
+    pub(crate) fn check_and_apply_eviction(&mut self, server: &ServerState) -> Result<(), Reason> {
+        if !server.is_voter() {
+            return self.quorum_before();
+        }
+        if server.is_down() { self.check_quorum_without(server) } else { self.check_vote_loss(server) }?;
+        self.voters = self.voters.saturating_sub(1);
+        self.replicating_voters -= usize::from(server.health.healthy || server.is_unready_voter());
+        self.unready_voters = self.unready_voters.saturating_sub(usize::from(server.is_unready_voter()));
+        self.reliable_voters = self.reliable_voters.saturating_sub(usize::from(self.is_reliable(server)));
+        Ok(())
+    }
+
+    fn is_reliable(&self, server: &ServerState) -> bool {
+        is_reliable(self.overrides, server, self.now)
+    }
+
+    /// Returns how many voters count for a step that takes this one's vote: with it, and without it.
+    fn counted(&self, outgoing: &ServerState) -> (usize, usize) {
+        let is_held = self.overrides.stop_hold_remaining(&outgoing.id, self.now).is_some();
+        let all = self.reliable_voters + if outgoing.health.healthy { 0 } else { self.unready_voters };
+        let counts = self.is_reliable(outgoing) || (outgoing.is_unready_voter() && !is_held);
+        (all, all.saturating_sub(usize::from(counts)))
+    }
+
+    pub(crate) fn counted_without(&self, outgoing: &ServerState) -> usize {
+        self.counted(outgoing).1
+    }
+
+    fn check_vote_loss(&self, server: &ServerState) -> Result<(), Reason> {
+        self.check_quorum_without(server)?;
+        limits::min_quorum(self.config, self.voters.saturating_sub(1))
+    }
+
+    /// Checks that there is a connected quorum both with this voter and without it.
+    pub(crate) fn check_quorum_without(&self, server: &ServerState) -> Result<(), Reason> {
+        let ((before, after), remaining) = (self.counted(server), self.voters.saturating_sub(1));
+        self.naming_holds(server, |held| {
+            self.quorum(before + held).and(quorum_after(remaining, after + held))
+        })?;
+        self.check_tolerance(None, Some(server))
+    }
+
+    /// Runs a quorum check, whose argument is a number of additional voters. If it fails only because other voters
+    /// were approved to stop, the refusal names one of their holds.
+    fn naming_holds(
+        &self,
+        outgoing: &ServerState,
+        check: impl Fn(usize) -> Result<(), Reason>,
+    ) -> Result<(), Reason> {
+        let Err(reason) = check(0) else { return Ok(()) };
+        let is_other = |id: &&_| {
+            **id != outgoing.id && self.state.server(id).is_some_and(ServerState::is_undoubted_voter)
+        };
+        let mut holds: Vec<_> =
+            self.overrides.stop_holds(self.overrides.leaving.keys().filter(is_other), self.now).collect();
+        Err(if check(holds.len()).is_ok() { holds.swap_remove(0) } else { reason })
+    }
+
+    /// Checks a step against broken links. A new vote must not lower the failure tolerance. The loss of a vote may do
+    /// that on purpose, but must leave a connected quorum.
+    fn check_tolerance(
+        &self,
+        incoming: Option<&ServerState>,
+        outgoing: Option<&ServerState>,
+    ) -> Result<(), Reason> {
+        let after = self.current.after(incoming, outgoing);
+        let involves_incoming =
+            |(from, to): &&(_, _)| incoming.is_some_and(|it| it.id == *from || it.id == *to);
+        let Some((from, to)) = after.broken_links().max_by_key(involves_incoming).cloned() else {
+            return Ok(());
+        };
+        let required = self.current.tolerance().map(|now| if incoming.is_some() { now } else { 0 });
+        if after.tolerance() < required { Err(Reason::BrokenLink { from, to }) } else { Ok(()) }
+    }
+
+    fn quorum_before(&self) -> Result<(), Reason> {
+        self.quorum(self.replicating_voters)
+    }
+
+    /// Checks that `healthy` voters form a quorum of the current configuration.
+    fn quorum(&self, healthy: usize) -> Result<(), Reason> {
+        let quorum = self.voters / 2 + 1;
+        if healthy < quorum { Err(Reason::NoQuorum { healthy, quorum }) } else { Ok(()) }
+    }
+}
+
+/// Returns why, and for how long, the healthy server must still wait before it counts as stable and can be promoted.
+pub(crate) fn stabilization_wait(config: &Config, server: &ServerState, now: Time) -> Reason {
+    if let Some(until) = server.flapping_until.filter(|until| *until > now && server.stable_at >= *until) {
+        return Reason::Flapping { left: until.since(now), count: server.flaps };
+    }
+    Reason::Probation { left: server.stable_at.since(now), required: config.server_stabilization_time }
+}
+
+fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
+    server.is_healthy_voter()
+        && !server.health.is_suspect()
+        && overrides.stop_hold_remaining(&server.id, now).is_none()
+}
+
+fn check_health(server: &ServerState) -> Result<(), Reason> {
+    // A suspect server is neither promoted nor given leadership.
+    match server.health.failed_checks().next() {
+        Some(reason) => Err(Reason::Health(reason.clone())),
+        None => Ok(()),
+    }
+}
+
+fn quorum_after(voters: usize, healthy: usize) -> Result<(), Reason> {
+    let quorum = voters / 2 + 1;
+    if healthy < quorum { Err(Reason::QuorumAfter { healthy, quorum }) } else { Ok(()) }
+}

@@ -1,0 +1,174 @@
+//! Enforces the minimum number of voters, and the rate limits on membership changes.
+//!
+//! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced. The stable size
+//! is a further floor for removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
+//! stable size is unchanged. It drops when an operator, the promotion policy or a graceful leave reduces the number of
+//! voters.
+//!
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs, which
+//! replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
+
+use std::time::Duration;
+
+use raft_types::Time;
+
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::model::{Config, Reason, ServerState, State, Step};
+use crate::promoter::PromoterInput;
+
+/// The fewest voters that tolerate a failure.
+pub(crate) const VOTERS_KEPT: usize = 3;
+/// The rate limit on optional leadership transfers. It allows for one move and its reversal.
+pub(crate) const TRANSFERS_MAX: usize = 2;
+pub(crate) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);
+
+pub(crate) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
+    let min_quorum = config.min_quorum;
+    if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
+}
+
+pub(crate) fn stable_size(inputs: &Inputs, evidence: &Evidence, state: &State) -> Option<usize> {
+    let previous = inputs.history().stable_size;
+    if !inputs.view.is_leader {
+        return previous;
+    }
+    let voters = state.voters.len();
+    // An uncommitted removal may be autopilot's own, which has not been recorded yet.
+    let reduction = match state.configuration_committed {
+        true => inputs.history().voters.saturating_sub(voters),
+        false => 0,
+    };
+    let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
+    let limit = evidence.voters_max.map_or(usize::MAX, |max| max.max(state.healthy_voters_count()));
+    let reduced = reduced.map(|size| size.min(limit));
+    let mut all = state.servers.values().filter(|server| server.is_voter());
+    match voters > 0 && all.all(|voter| voter.is_stable(inputs.now)) {
+        true => Some(reduced.unwrap_or_default().max(voters)),
+        false => reduced,
+    }
+}
+
+/// Returns the floor for removals. Without a stable size, it is the current number of voters rounded down to an odd
+/// one, because an even number means that a replacement is in progress.
+const fn voter_floor(stable_size: Option<usize>, voters: usize) -> usize {
+    match stable_size {
+        Some(size) => size,
+        None => voters.saturating_sub(1) | 1,
+    }
+}
+
+/// Checks whether the number of voters allows the automatic removal of a dead voter.
+pub(crate) fn check_voter_floor(config: &Config, state: &State) -> Result<(), Reason> {
+    let voters = state.voters.len();
+    let size = voter_floor(state.stable_size, voters);
+    let remaining = voters.saturating_sub(1);
+    if remaining >= size {
+        return Ok(());
+    }
+    if config.removal.only_when_replaced {
+        return Err(Reason::NotReplaced { voters: remaining, size });
+    }
+    // A configured minimum overrides the observed size.
+    if config.removal.floor_from_size && config.min_quorum == 0 {
+        return Err(Reason::Floor { voters: remaining, size });
+    }
+    Ok(())
+}
+
+/// Returns whether the server is an unhealthy voter whose replacement already votes.
+pub(crate) fn is_replaced(state: &State, server: &ServerState) -> bool {
+    server.is_voter()
+        && !server.health.healthy
+        && state.stable_size.is_some_and(|size| state.voters.len() > size)
+}
+
+/// Returns whether the stable size is even and this is the only unhealthy voter, as when its replacement was promoted
+/// before it stopped. The remaining odd number of voters tolerates as many failures as the even number did.
+fn is_surplus(state: &State, server: &ServerState) -> bool {
+    let size = state.healthy_voters_count() + 1;
+    server.is_voter() && !server.health.healthy && size.is_multiple_of(2) && state.stable_size == Some(size)
+}
+
+/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
+pub(crate) fn is_repair(state: &State, step: &Step) -> bool {
+    let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
+    match step {
+        Step::Swap { out, .. } => unhealthy(out),
+        Step::Promote { .. } => {
+            state.healthy_voters_count() < state.voters.len().max(state.stable_size.unwrap_or(0))
+        }
+        Step::Demote { id } | Step::Remove { id, .. } => {
+            state.server(id).is_some_and(|it| is_replaced(state, it))
+        }
+        Step::Transfer { .. } => state.leader.as_ref().is_some_and(unhealthy),
+    }
+}
+
+/// How long until fewer than `max` of these times lie within the last `window`; `None` if that is so now.
+fn wait_time(times: &[Time], max: usize, window: Duration, now: Time) -> Option<Duration> {
+    if max == 0 {
+        return None;
+    }
+    // The entry that must leave the window before another fits.
+    let pivot = times.len().checked_sub(max).and_then(|at| times.get(at))?;
+    let left = (*pivot + window).since(now);
+    (!left.is_zero()).then_some(left)
+}
+
+/// Returns the reason if the rate limit blocks all steps.
+pub(crate) fn rate_limit_reason(inputs: &Inputs, config: &Config) -> Option<Reason> {
+    let policy = &config.changes;
+    let left = wait_time(&inputs.history().changes, policy.max, policy.window, inputs.now)?;
+    Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
+}
+
+/// Checks the rate limit on optional leadership transfers. It is off if the limit on all steps is.
+pub(crate) fn check_transfer_rate(input: &PromoterInput<'_>, evidence: &Evidence) -> Result<(), Reason> {
+    let (max, window) = (TRANSFERS_MAX, TRANSFERS_WINDOW);
+    let left =
+        wait_time(&evidence.transfers, max, window, input.now).filter(|_| input.config.changes.max > 0);
+    left.map_or(Ok(()), |left| Err(Reason::RateLimit { left, max, window }))
+}
+
+/// Checks the budget and cool-down for removing a server or demoting it as unhealthy.
+pub(crate) fn check_removal_rate(
+    inputs: &Inputs,
+    config: &Config,
+    state: &State,
+    server: &ServerState,
+) -> Result<(), Reason> {
+    if is_replaced(state, server) {
+        return Ok(());
+    }
+    let is_voter = server.is_voter();
+    let (policy, history, now) = (&config.removal, inputs.history(), inputs.now);
+    if let Some(left) = wait_time(&history.removals, policy.budget, policy.window, now)
+        && !is_surplus(state, server)
+    {
+        return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
+    }
+    let left = history.voter_removed_at.map_or(Duration::ZERO, |at| (at + policy.cool_down).since(now));
+    if is_voter && !left.is_zero() {
+        return Err(Reason::RemovalCoolDown { left, required: policy.cool_down });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_ends_when_oldest_entry_leaves_window() {
+        let at = |seconds: u64| Time::from_millis(seconds * 1_000);
+        let times = [at(0), at(10), at(20)];
+        let window = Duration::from_secs(60);
+        assert_eq!(wait_time(&times, 0, window, at(20)), None);
+        assert_eq!(wait_time(&times, 4, window, at(20)), None);
+        assert_eq!(wait_time(&times, 3, window, at(20)), Some(Duration::from_secs(40)));
+        assert_eq!(wait_time(&times, 3, window, at(60)), None);
+        assert_eq!(wait_time(&times, 1, window, at(60)), Some(Duration::from_secs(20)));
+        assert_eq!(wait_time(&[], 1, window, at(60)), None);
+    }
+}

@@ -1,0 +1,11 @@
+//! Stage 2: what may never happen, whoever proposes it.
+//!
+//! A step must pass the quorum `checks` and the `limits` when it is planned, and the `gate` just before it is taken.
+
+pub(crate) mod checks;
+pub(crate) mod gate;
+pub(crate) mod limits;
+pub(crate) mod probe;
+pub(crate) mod probing;
+pub(crate) mod safe_to_stop;
+pub(crate) mod tolerance;

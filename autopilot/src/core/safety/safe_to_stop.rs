@@ -1,0 +1,61 @@
+//! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
+
+use raft_types::{ServerId, Time};
+
+use crate::model::{Overrides, Reason, ServerState, State, StopResponse};
+
+/// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the remaining
+/// voters must form a quorum of the current configuration. Only undoubted voters count, and none with a stop hold.
+///
+/// After an approval the caller must add the server to [`Overrides::leaving`]. An approval guarantees that the map has
+/// room for it.
+#[must_use]
+pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
+    let leaving = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
+    let is_stopping = |id: &ServerId| id == server || leaving(id);
+    let healthy = dependable_voters(state, server).filter(|voter| !is_stopping(&voter.id)).count();
+    let mut reasons = Vec::new();
+    let member = state.server(server);
+    if state.is_empty() {
+        reasons.push(Reason::NoState);
+    } else if let Some(member) = member {
+        if member.is_leader() {
+            reasons.push(Reason::IsLeader);
+        }
+        if member.is_voter() && overrides.drained.contains_key(server) {
+            reasons.push(Reason::Draining);
+        }
+        // Stopping a non-voter is harmless, even if the cluster has no quorum.
+        if member.is_voter() && healthy < state.quorum {
+            reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
+            reasons.extend(overrides.stop_holds(state.voters.iter().filter(|id| *id != server), now));
+        }
+    }
+    // A server that an unfinished change removes is no member of the state, but the cluster may still depend on it.
+    if !state.is_empty() && !state.configuration_committed {
+        reasons.push(Reason::ChangeInProgress { index: state.configuration_index });
+    }
+    let others = overrides.leaving.keys().filter(|id| *id != server && leaving(id)).count();
+    if others >= Overrides::OVERRIDES_MAX {
+        reasons.push(Reason::TooManyLeaving { leaving: others });
+    }
+    StopResponse {
+        server: server.clone(),
+        safe: reasons.is_empty(),
+        failure_tolerance: healthy.saturating_sub(state.quorum).min(state.failure_tolerance),
+        reasons,
+    }
+}
+
+/// Returns the voters that count for the stop of this server. If it is unhealthy, its stop takes nothing from clients,
+/// so voters that only replicate count too. Otherwise two servers that cannot serve could not be restarted.
+pub(crate) fn dependable_voters<'a>(
+    state: &'a State,
+    server: &ServerId,
+) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+    let is_unhealthy = state.server(server).is_some_and(|it| !it.health.healthy);
+    state
+        .servers
+        .values()
+        .filter(move |it| it.is_undoubted_voter() || (is_unhealthy && it.is_unready_voter()))
+}

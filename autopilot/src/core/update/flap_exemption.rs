@@ -1,0 +1,89 @@
+//! Exempts a flapping standby from flap damping if its vote is needed. Damping delays the promotion of a server that
+//! fails often, but such a server is still better than a dead voter.
+
+use std::collections::BTreeMap;
+
+use raft_types::ServerId;
+
+use crate::core::input::inputs::Inputs;
+use crate::core::input::promoter::Policy;
+use crate::model::{Config, History, ServerState, State};
+
+/// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
+pub(crate) fn exempt_needed_standbys(
+    inputs: &Inputs,
+    config: &Config,
+    histories: &History,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+) {
+    let flapping = || standbys(state).filter(|server| server.flapping_until.is_some());
+    if flapping().next().is_none() {
+        return;
+    }
+    let needed: Vec<ServerId> =
+        if needs_another_voter(state) && promotions(inputs, config, state, policy).is_empty() {
+            flapping().map(|server| server.id.clone()).collect()
+        } else {
+            needed_to_balance_domains(state, policy)
+        };
+    let mut exempted = Vec::new();
+    for id in needed {
+        if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
+            let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
+            let before = std::mem::replace(&mut server.stable_at, stable_at);
+            exempted.extend((stable_at <= inputs.now).then_some((id, before)));
+        }
+    }
+    if exempted.is_empty() {
+        return;
+    }
+    // Undo the exemption unless an exempted server is promoted. Otherwise the promoter's choices could oscillate.
+    let promotions = promotions(inputs, config, state, policy);
+    if exempted.iter().all(|(id, _)| !promotions.contains(id)) {
+        for (id, stable_at) in exempted {
+            state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
+        }
+    }
+}
+
+/// Returns the standbys that nothing blocks.
+fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
+    state
+        .servers
+        .values()
+        .filter(|server| !server.is_voter() && server.health.healthy && server.blocked_by.is_none())
+}
+
+/// Returns whether a voter is unhealthy or missing, or their number is even: one more voter then raises the failure
+/// tolerance, and if it fails again the cluster is no worse off than before.
+fn needs_another_voter(state: &State) -> bool {
+    let voters = state.voters.len();
+    state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
+}
+
+/// Returns the promotable servers that the promoter proposes.
+fn promotions(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
+    let changes = policy.changes(&inputs.promoter_input(config, state));
+    let proposed = changes.promotions.into_iter().map(|change| change.server);
+    proposed.filter(|id| state.server(id).is_some_and(|server| server.is_promotable(inputs.now))).collect()
+}
+
+/// Returns the flapping standbys in failure domains that have no other standby and at least two voters fewer than
+/// another domain.
+fn needed_to_balance_domains(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
+    let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+    for voter in state.servers.values().filter(|server| server.is_voter()) {
+        if let Some(domain) = policy.failure_domain(voter) {
+            *votes.entry(domain).or_default() += 1;
+        }
+    }
+    let votes_max = votes.values().copied().max().unwrap_or(0);
+    let with_domain = standbys(state).filter_map(|server| Some((policy.failure_domain(server)?, server)));
+    let underrepresented = with_domain.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= votes_max);
+    let (flapping, steady): (Vec<_>, Vec<_>) =
+        underrepresented.partition(|(_, server)| server.flapping_until.is_some());
+    let irreplaceable =
+        flapping.into_iter().filter(|(domain, _)| steady.iter().all(|(other, _)| other != domain));
+    irreplaceable.map(|(_, server)| server.id.clone()).collect()
+}

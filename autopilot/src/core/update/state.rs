@@ -1,0 +1,303 @@
+//! Builds the cluster state from the data of the engine, the application and the promoter, and the history for the next
+//! round.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
+
+use raft_types::{Server, ServerId, Suffrage, Time};
+
+use super::health::{self, Thresholds};
+use super::progress::Progress;
+use super::{flaps, returning};
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::core::input::promoter::Policy;
+use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
+use crate::core::safety::limits;
+use crate::core::safety::tolerance::{VoterSet, is_standby};
+use crate::model::{
+    BlockedBy, Config, CopyOnWrite, History, KnownServer, LatencyStats, NodeStatus, NodeType, RaftState,
+    Reason, ServerHistory, ServerState, ServerStats, Severity, State, server_order,
+};
+use crate::promoter::Description;
+
+/// Returns the state and each server's history. `blocked_by` is not final yet, because it depends on this round's
+/// decisions.
+pub(crate) fn build_state(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    config: &Config,
+    policy: &mut Policy<'_>,
+    buffers: &mut RoundBuffers,
+) -> (State, BTreeMap<ServerId, ServerHistory>) {
+    let view = &inputs.view;
+    let members = reuse::by_id(view.configuration.servers());
+    let mut sources = Sources {
+        inputs,
+        evidence,
+        config,
+        first_state_at: inputs.history().first_state_at.unwrap_or(inputs.now),
+        thresholds: Thresholds::new(inputs, evidence, config),
+        known: Cursor::new(&inputs.known.servers),
+        engine: Cursor::new(&view.stats),
+        fetched: inputs.fetched.as_ref().map(Cursor::new),
+        previous: Cursor::new(&inputs.history().servers),
+    };
+    let RoundBuffers { state: reusable_state, memory: reusable_history } = buffers;
+    let mut servers = reuse::refill(&mut reusable_state.servers, &members, reuse::initial_state);
+    let mut histories = reuse::refill(&mut reusable_history.servers, &members, |_| ServerHistory::default());
+    for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
+        evaluate_member(member, &mut sources, server, history);
+    }
+    let mut descriptions = reset_details(evidence, &mut servers);
+    let mut state = State {
+        at: inputs.now,
+        first_state_at: sources.first_state_at,
+        term: view.term,
+        leader: view.leader.clone().filter(|leader| servers.contains_key(leader)),
+        last: sources.thresholds.leader.unwrap_or_default(),
+        configuration_index: view.configuration_index,
+        configuration_committed: view.configuration_committed,
+        server_stabilization_time: config.server_stabilization_time,
+        promoter: policy.name().to_string(),
+        servers,
+        ..State::default()
+    };
+    summarise(&mut state, evidence);
+    let observed = limits::stable_size(inputs, evidence, &state);
+    state.stable_size = inputs.history().stable_size;
+    state.set_promoter_memory(&evidence.promoter_memory);
+    let eligible = mark_blocked(inputs, config, &mut state, policy);
+    returning::mark_stable(inputs, config, policy, &mut state);
+    describe(inputs, evidence, &mut state, policy, &mut descriptions);
+    // The promoter may set the stable size itself.
+    let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
+    // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
+    // Otherwise the rolling-upgrade policy would mistake its six voters for three old and three new servers.
+    let eligible = if eligible > 5 { eligible | 1 } else { eligible };
+    let possible = eligible.max(observed.unwrap_or_default());
+    state.stable_size = target.map(|target| target.min(possible)).or(observed);
+    (state, histories)
+}
+
+/// Resets each server's `details` to this round's latency measurements. Returns the entries that the promoter set
+/// earlier, for reuse.
+fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
+    let mut latencies = Cursor::new(&evidence.latencies);
+    let reset = |server: &mut ServerState| {
+        let mut details = take(&mut server.details);
+        details.retain(|key, _| !LatencyStats::is_key(key));
+        if let Some(stats) = latencies.find(&server.id) {
+            stats.write(&mut server.details);
+        }
+        Description { details, ..Description::default() }
+    };
+    servers.values_mut().map(reset).collect()
+}
+
+/// Marks the servers that the promoter or an operator override bars from voting or leading, so that a policy wrapped
+/// in another one can choose among the rest. Returns how many servers may vote.
+pub(crate) fn mark_blocked(
+    inputs: &Inputs,
+    config: &Config,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+) -> usize {
+    let mut eligible = 0;
+    for server in state.servers.values_mut() {
+        let reason = if policy.may_vote(server) {
+            eligible += 1;
+            inputs.overrides().blocked_by(&server.id, inputs.now)
+        } else {
+            Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
+        };
+        server.blocked_by = reason.map(|reason| BlockedBy { reason, earliest: None });
+    }
+    let input = inputs.promoter_input(config, state);
+    let unmarked = state.servers.values().filter(|server| server.blocked_by.is_none());
+    let ineligible: Vec<_> =
+        unmarked.filter_map(|it| Some((it.id.clone(), policy.ineligibility(&input, it)?))).collect();
+    for (id, reason) in ineligible {
+        state.servers.entry(id).and_modify(|it| it.blocked_by = Some(BlockedBy { reason, earliest: None }));
+    }
+    eligible
+}
+
+/// The data from which members are evaluated. Lookups must be in id order.
+struct Sources<'a> {
+    inputs: &'a Inputs,
+    evidence: &'a Evidence,
+    config: &'a Config,
+    first_state_at: Time,
+    thresholds: Thresholds<'a>,
+    /// What the application reports about each server.
+    known: Cursor<'a, KnownServer>,
+    /// The statistics from the engine.
+    engine: Cursor<'a, ServerStats>,
+    /// The statistics from the application, if it supplies any.
+    fetched: Option<Cursor<'a, ServerStats>>,
+    previous: Cursor<'a, ServerHistory>,
+}
+
+/// Updates one member's state and history.
+fn evaluate_member(
+    member: &Server,
+    sources: &mut Sources<'_>,
+    server: &mut ServerState,
+    history: &mut ServerHistory,
+) {
+    let id = &member.id;
+    let (known, engine) = (sources.known.find(id), sources.engine.find(id));
+    let stats = match &mut sources.fetched {
+        Some(fetched) => health::combined(sources.config, engine, fetched.find(id)),
+        None => engine.copied(),
+    };
+    let previous = sources.previous.find(id);
+    let Sources { inputs, evidence, config, first_state_at, thresholds, .. } = sources;
+    let (view, policy) = (&inputs.view, &config.health);
+    match previous {
+        Some(previous) => reuse::copy_history(history, previous),
+        None => *history = ServerHistory::default(),
+    }
+    // A member counts as left if the application omits it, but not if the application failed to respond.
+    let omitted = if inputs.known.error.is_some() { NodeStatus::Unknown } else { NodeStatus::Left };
+    let node_status = match evidence.progressing.contains(id) {
+        true => NodeStatus::Alive,
+        false => known.map_or(omitted, |server| server.node_status),
+    };
+    let sample = health::sample(thresholds, config, id, stats, previous);
+    let progress = Progress::measure(
+        inputs,
+        config.contact_limit(evidence.latency(id)),
+        thresholds.leader,
+        id,
+        &sample.stats,
+    );
+    let fault = progress
+        .stall(config, sample.at, history)
+        .or_else(|| health::unreachable(inputs, evidence, id, node_status));
+    let has_history = previous.is_some();
+    health::evaluate(thresholds, node_status, &sample, fault, history, has_history, &mut server.health);
+    history.stats = ServerStats { last_index: progress.durable, ..sample.stats };
+    history.stats_at = sample.at;
+    if let Some(known) = known {
+        remember_identity(known, history);
+    }
+    share_arc(&mut server.name, &history.name);
+    share_arc(&mut server.version, &history.version);
+    share_arc(&mut server.meta, &history.meta);
+    if server.address != member.address {
+        server.address = member.address.clone();
+    }
+    let is_voter = member.suffrage == Suffrage::Voter;
+    server.raft_state = match (view.leader.as_ref() == Some(id), is_voter) {
+        (true, _) => RaftState::Leader,
+        (false, true) => RaftState::Voter,
+        (false, false) => RaftState::Nonvoter,
+    };
+    let previous_index = previous.map(|previous| previous.stats.last_index);
+    server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
+    let was_ever_healthy = history.proven;
+    progress.finish(!is_voter && !was_ever_healthy, history);
+    (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
+    (server.stats, server.stats_at) = (sample.stats, sample.at);
+    let required = config.server_stabilization_time;
+    server.stable_at = health::stable_at(history, policy, is_voter, *first_state_at, required);
+    (server.flapping_until, server.flaps) = (flaps::flapping_until(history, policy), history.flaps);
+    // The promoter and the plan fill these in later.
+    (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
+}
+
+/// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.
+fn remember_identity(known: &KnownServer, history: &mut ServerHistory) {
+    share_arc(&mut history.name, &known.name);
+    share_arc(&mut history.version, &known.version);
+    let application_meta = known.meta.iter().filter(|(key, _)| !LatencyStats::is_key(key));
+    // Only the inputs of the functions in `released` have reserved keys.
+    if !known.meta.keys().any(|key| LatencyStats::is_key(key)) {
+        share_arc(&mut history.meta, &known.meta);
+    } else if !application_meta.clone().eq(history.meta.iter()) {
+        history.meta = Arc::new(application_meta.map(|(key, value)| (key.clone(), value.clone())).collect());
+    }
+}
+
+pub(crate) fn summarise(state: &mut State, evidence: &Evidence) {
+    let mut voters = Vec::with_capacity(state.servers.len());
+    voters.extend(state.servers.values().filter(|server| server.is_voter()));
+    voters.sort_unstable_by(|a, b| server_order(a, b));
+    let healthy = voters.iter().filter(|voter| voter.health.healthy).count();
+    // For the severity, voters of unknown health are presumed healthy.
+    let presumed = healthy + voters.iter().filter(|voter| voter.health.is_unknown()).count();
+    let all_voters_healthy = !voters.is_empty() && presumed == voters.len();
+    state.voters = voters.into_iter().map(|voter| voter.id.clone()).collect();
+    state.quorum = state.voters.len() / 2 + 1;
+    state.failure_tolerance = VoterSet::current(state, evidence).tolerance().unwrap_or(0);
+    // Healthy voters that do not count because of a broken link.
+    let uncounted = healthy.saturating_sub(state.quorum + state.failure_tolerance);
+    state.healthy = !state.is_empty() && state.servers.values().all(|server| server.health.healthy);
+    state.severity = match (state.healthy, all_voters_healthy) {
+        (true, _) => Severity::Healthy,
+        (false, true) => Severity::Informational,
+        (false, false) if presumed > state.quorum + uncounted => Severity::Degraded,
+        (false, false) => Severity::QuorumAtRisk,
+    };
+}
+
+/// Adds the promoter's descriptions. It sees the state without them, so the order of servers does not matter. Also
+/// computes the optimistic failure tolerance.
+fn describe(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &mut State,
+    policy: &mut Policy<'_>,
+    descriptions: &mut [Description],
+) {
+    policy.describe(state, descriptions);
+    for (server, description) in state.servers.values_mut().zip(descriptions) {
+        let measurements = std::mem::replace(&mut server.details, take(&mut description.details));
+        server.details.extend(measurements);
+        server.node_type = take(&mut description.node_type);
+    }
+    let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
+    state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
+    let mut details = policy.state_details(state);
+    if details.contains_key(State::VOTERS_WANTED) {
+        details.append(&mut state.details);
+    }
+    state.details = details;
+    state.set_promoter_memory(&evidence.promoter_memory);
+    let promotable = state.servers.values().filter(|server| is_standby(server)).count();
+    state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(policy);
+    state.optimistic_failure_tolerance = match state.failure_tolerance {
+        // The next failure ends the quorum, without which no standby can be promoted.
+        0 => 0,
+        tolerance => policy.optimistic_failure_tolerance(state).unwrap_or(tolerance + promotable),
+    };
+}
+
+/// Returns the history for the next round. Former members are dropped, except those removed as unresponsive.
+pub(crate) fn next_history(
+    inputs: &Inputs,
+    state: &State,
+    mut servers: BTreeMap<ServerId, ServerHistory>,
+) -> History {
+    let previous = inputs.history();
+    returning::keep_flap_counts(inputs, state, &mut servers);
+    let committed = state.configuration_committed;
+    History {
+        first_state_at: Some(state.first_state_at),
+        last_state_at: Some(inputs.now),
+        servers,
+        voters: if committed { state.voters.len() } else { previous.voters },
+        stable_size: state.stable_size,
+        suspended: None,
+        changes: previous.changes.clone(),
+        removals: previous.removals.clone(),
+        voter_removed_at: previous.voter_removed_at,
+        tombstones: returning::tombstones(previous, state),
+        // The refusals and completed drains that were reported as events are filled in later.
+        refused: Vec::new(),
+        drained: CopyOnWrite::default(),
+    }
+}
