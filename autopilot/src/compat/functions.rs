@@ -12,9 +12,10 @@ use raft_types::{ServerId, Time};
 
 use super::refusal;
 use crate::core::control::ledger::Takeover;
+use crate::core::control::round::Round;
 use crate::core::control::run::{Gathered, Run};
 use crate::core::input::evidence::Evidence;
-use crate::core::input::inputs::{Inputs, Mode, Round};
+use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::promoter::Policy;
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::reconcile::add::check_evictions;

@@ -248,7 +248,7 @@ impl Situation {
 
     /// Calls `inspect` with the input that the promoter would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, inspect: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
-        let state = Round::promoter_view(&self.inputs, promoter);
+        let state = Round::promoter_view(&self.inputs, &Evidence::embedded_in(&self.inputs), promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
         inspect(&self.inputs.promoter_input(&config, &state))
     }

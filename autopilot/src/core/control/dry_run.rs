@@ -7,8 +7,9 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
+use super::round::Round;
 use crate::core::input::evidence::Evidence;
-use crate::core::input::inputs::{Inputs, Mode, Round};
+use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::update::progress;
 use crate::model::{

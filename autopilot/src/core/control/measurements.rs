@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
-use crate::core::input::evidence::{Evidence, Reports, witnesses};
+use crate::core::input::evidence::{Evidence, NOTICEABLE, Reports, witnesses};
 use crate::core::input::inputs::KnownServers;
 use crate::core::safety::probe::Probe;
 use crate::model::duration_text::short;
@@ -14,17 +14,15 @@ use crate::model::{ClusterView, Config, Latency, LatencyStats, NodeStatus};
 
 /// An outlier's commit time exceeds this multiple of the typical one, plus [`NOTICEABLE`].
 const OUTLIER_FACTOR: u32 = 4;
-/// The smallest difference in the time of a write that is worth a step.
-pub(crate) const NOTICEABLE: Duration = Duration::from_millis(50);
 /// The write rate is measured over at least this long.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// The measurements of one leader.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Measurements {
+pub(super) struct Measurements {
     /// The latencies that the engine reports.
-    pub(crate) engine: BTreeMap<ServerId, Latency>,
-    pub(crate) reports: Reports,
+    pub(super) engine: BTreeMap<ServerId, Latency>,
+    pub(super) reports: Reports,
     /// How long each server needed for its last probe.
     probed: BTreeMap<ServerId, Duration>,
     outlier_since: BTreeMap<ServerId, Time>,
@@ -38,11 +36,11 @@ pub(crate) struct Measurements {
 }
 
 impl Measurements {
-    pub(crate) fn probed(&mut self, probe: &Probe) {
+    pub(super) fn probed(&mut self, probe: &Probe) {
         self.probed.extend(probe.durations().map(|(id, duration)| (id.clone(), duration)));
     }
 
-    pub(crate) fn evidence(
+    pub(super) fn evidence(
         &mut self,
         now: Time,
         config: &Config,

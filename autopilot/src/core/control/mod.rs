@@ -5,12 +5,14 @@
 //! steps are not taken.
 
 mod capacity;
+pub(crate) mod clock;
 pub(crate) mod dry_run;
 mod fast_repair;
 pub(crate) mod ledger;
 mod life_cycle;
 pub(crate) mod loops;
-pub(crate) mod measurements;
+mod measurements;
 pub(crate) mod replay;
+pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use raft_types::Time;
 use serde::{Deserialize, Serialize};
 
+use super::round::Round;
 use crate::core::input::evidence::Evidence;
-use crate::core::input::inputs::{Inputs, Mode, Round};
+use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
 use crate::model::{BlockedBy, Config, Decision, History, InputsHash, MemoryEntries, PlannedStep};
 use crate::promoter::Promoter;

@@ -11,9 +11,10 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::fast_repair::{Latest, Repair};
 use super::measurements::Measurements;
+use super::round::Round;
 use super::stop_holds::StopHolds;
 use crate::core::input::evidence::{Evidence, witnesses};
-use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode, Round};
+use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use crate::core::reconcile::faulty_leader;
 use crate::core::safety::limits;
 use crate::core::safety::probe::Probe;

@@ -2,12 +2,23 @@
 //! start of a suspension.
 
 use raft_types::ServerId;
+use serde::{Deserialize, Serialize};
 
-use crate::core::input::inputs::{Inputs, RoundEvent};
+use crate::core::input::inputs::Inputs;
 use crate::core::input::reuse::Cursor;
 use crate::core::reconcile::drain;
 use crate::core::update::suspension;
 use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
+
+/// An event detected by a round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
+pub struct RoundEvent {
+    pub what: EventKind,
+    /// The affected server.
+    pub server: ServerId,
+    pub reason: Reason,
+}
 
 /// Compares this round with the previous one, and records in `history` which events were reported.
 pub(crate) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut History) -> Vec<RoundEvent> {

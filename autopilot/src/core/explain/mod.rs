@@ -2,6 +2,7 @@
 //!
 //! The reasons themselves, with their codes and sentences, are in `model::reason`.
 
+pub(crate) mod blocked_by;
 pub(crate) mod conditions;
 pub(crate) mod events;
 mod low_tolerance;

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a round. The inputs are complete, so a recorded round can be replayed.
+//! The inputs of a round. They are complete, so a recorded round can be replayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,8 +7,7 @@ use raft_types::{ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Capabilities, ClusterView, Config, EventKind, History, KnownServer, Overrides, Plan, Reason, ServerStats,
-    State, Step, Witnesses, duration_text,
+    Capabilities, ClusterView, Config, History, KnownServer, Overrides, ServerStats, State, Step, Witnesses,
 };
 use crate::promoter::PromoterInput;
 
@@ -161,42 +160,4 @@ impl CoolDown {
     pub(crate) fn server_found_alive(&self) -> Option<&ServerId> {
         self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_RESPONDS)
     }
-}
-
-/// The result of a round. A round is one iteration of the control loop: it computes the cluster state, and plans at
-/// most one step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Round {
-    /// The cluster state.
-    pub state: State,
-    /// The decisions and the chosen step.
-    pub plan: Plan,
-    /// The events since the previous round.
-    pub events: Vec<RoundEvent>,
-    /// The history to pass to the next round.
-    pub memory: History,
-    /// The earliest time at which a timer may change the result.
-    pub next_wake: Option<Time>,
-}
-
-impl Round {
-    /// Returns the history to pass to the next round.
-    #[must_use]
-    pub const fn history(&self) -> &History {
-        &self.memory
-    }
-
-    pub(crate) fn take_history(&mut self) -> History {
-        std::mem::take(&mut self.memory)
-    }
-}
-
-/// An event detected by a round.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
-pub struct RoundEvent {
-    pub what: EventKind,
-    /// The affected server.
-    pub server: ServerId,
-    pub reason: Reason,
 }

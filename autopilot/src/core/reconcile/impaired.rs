@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::plan::Candidate;
 use super::successor::Succession;
 use super::{removal, what_if};
-use crate::core::control::measurements::NOTICEABLE;
+use crate::core::input::evidence::NOTICEABLE;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::Policy;
 use crate::core::safety::checks::Safety;

@@ -3,8 +3,9 @@
 use raft_types::{Configuration, ServerId, Time};
 
 use super::Run;
+use crate::core::control::round::Round;
 use crate::core::input::evidence::Evidence;
-use crate::core::input::inputs::{Inputs, Round};
+use crate::core::input::inputs::Inputs;
 use crate::model::{Actor, Capacity, Finding, Machine, NodeStatus, Overrides, RosterEntry};
 use crate::notes;
 use crate::promoter::Requirements;

@@ -1,0 +1,127 @@
+//! One round: update the state, reconcile it with what is wanted, and explain the result.
+
+use raft_types::Time;
+use serde::{Deserialize, Serialize};
+
+use crate::core::explain::blocked_by;
+use crate::core::explain::events::{self, RoundEvent};
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::core::input::promoter::Policy;
+use crate::core::input::reuse::RoundBuffers;
+use crate::core::reconcile::impaired::ImpairedRules;
+use crate::core::reconcile::{drain, faulty_leader, plan, proposed_changes, removal, swap};
+use crate::core::safety::checks::Safety;
+use crate::core::update::{flap_exemption, state, suspension};
+use crate::model::{Config, History, Plan, State};
+use crate::promoter::Promoter;
+
+/// The result of a round. A round is one iteration of the control loop: it computes the cluster state, and plans at
+/// most one step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Round {
+    /// The cluster state.
+    pub state: State,
+    /// The decisions and the chosen step.
+    pub plan: Plan,
+    /// The events since the previous round.
+    pub events: Vec<RoundEvent>,
+    /// The history to pass to the next round.
+    pub memory: History,
+    /// The earliest time at which a timer may change the result.
+    pub next_wake: Option<Time>,
+}
+
+impl Round {
+    /// Runs one round. The same inputs and evidence always give the same round. It reuses the allocations in
+    /// `buffers`.
+    ///
+    /// A promoter panic is reported in the plan, and its proposals are treated as empty. An unresponsive promoter
+    /// ([`Inputs::silent_promoter`]) is not called.
+    #[must_use]
+    pub fn decide(
+        inputs: &Inputs,
+        evidence: &Evidence,
+        promoter: &dyn Promoter,
+        buffers: &mut RoundBuffers,
+    ) -> Self {
+        let mut policy = Policy::of(inputs, promoter);
+        let config = inputs.config.clone().unwrap_or_default();
+        let (mut state, mut history) = update(inputs, evidence, &config, &mut policy, buffers);
+        let plan = reconcile(inputs, evidence, &config, &state, &history, &mut policy);
+        let promotion_at =
+            blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut policy);
+        let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
+        let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
+        let events = events::events(inputs, &state, &plan, &mut history);
+        Self { state, plan, events, memory: history, next_wake }
+    }
+
+    /// Returns the state as the promoter sees it, before any decision.
+    pub(crate) fn promoter_view(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> State {
+        let config = inputs.config.clone().unwrap_or_default();
+        let mut policy = Policy::of(inputs, promoter);
+        update(inputs, evidence, &config, &mut policy, &mut RoundBuffers::default()).0
+    }
+
+    /// Returns the history to pass to the next round.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.memory
+    }
+
+    pub(crate) fn take_history(&mut self) -> History {
+        std::mem::take(&mut self.memory)
+    }
+}
+
+/// Evaluates each server's health. Returns the state on which the round decides, and the history for the next round.
+fn update(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    config: &Config,
+    policy: &mut Policy<'_>,
+    buffers: &mut RoundBuffers,
+) -> (State, History) {
+    let (mut state, servers) = state::build_state(inputs, evidence, config, policy, buffers);
+    let mut history = state::next_history(inputs, &state, servers);
+    // Until the previous leader's state is loaded, the promoter's memory is unknown.
+    if inputs.overrides_load_error().is_none() {
+        let input = inputs.promoter_input(config, &state);
+        if let Some(memory) = policy.remember(&input).filter(|it| *it != evidence.promoter_memory) {
+            state.set_promoter_memory(&memory);
+            // Eligibility may depend on the memory.
+            state::mark_blocked(inputs, config, &mut state, policy);
+        }
+    }
+    flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, policy);
+    history.suspended = suspension::evaluate(inputs, config, &state);
+    (state, history)
+}
+
+/// Collects the candidate steps, most urgent first, and chooses at most one.
+fn reconcile(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    config: &Config,
+    state: &State,
+    history: &History,
+    policy: &mut Policy<'_>,
+) -> Plan {
+    let safety = &Safety::new(inputs, evidence, config, state);
+    let input = &inputs.promoter_input(config, state);
+    let proposed = proposed_changes::candidates(inputs, input, safety, policy);
+    let removals = removal::removals(inputs, input, safety, policy);
+    let swap = swap::swap(inputs, config, state, safety, &proposed, &removals);
+
+    let mut candidates = faulty_leader::transfer(input, safety, policy);
+    candidates.extend(swap);
+    candidates.extend(drain::drains(input, safety, policy));
+    let impaired = ImpairedRules { inputs, input, safety, policy }.candidates(&proposed);
+    candidates.extend(proposed);
+    candidates.extend(impaired);
+    candidates.extend(removals.into_iter().map(|removal| removal.candidate));
+
+    let suspended = suspension::reason(history.suspended, inputs.now);
+    plan::plan(inputs, config, state, candidates, suspended.as_ref(), policy)
+}
