@@ -1,8 +1,11 @@
-//! The order of operations in an update, which is one tick of the control loop.
+//! The update loop and the reconcile loop.
 //!
-//! An update runs a round, confirms its step with a probe, performs the step, and stores the ledger.
+//! The update loop publishes the state at every update interval. The reconcile loop takes at most one step at every
+//! reconcile interval. They share one task and one timer: a reconciliation that is due runs inside an update, right
+//! after its round, so a step never rests on an older state. No update runs while a step is under way.
 //!
-//! The tokio driver and the simulator only carry the operations out, so both run the same logic.
+//! Each loop is a list of stages that return operations. The tokio driver and the simulator only carry those out, so
+//! both run the same logic.
 
 use raft_types::{LogIndex, Time};
 
@@ -78,10 +81,12 @@ impl<'a> Published<'a> {
     }
 }
 
-/// One update, or the execution of one step. Call [`Sequence::next`] until it returns `None`.
+/// One pass of the update loop, with one of the reconcile loop if that is due; or the execution of one requested step.
+/// Call [`Sequence::next`] until it returns `None`.
 #[derive(Clone, Debug)]
 pub struct Sequence {
-    stage: Stage,
+    update: Update,
+    reconcile: Reconcile,
     /// `None` if the sequence only executes a step.
     trigger: Option<Trigger>,
     mode: Mode,
@@ -89,11 +94,28 @@ pub struct Sequence {
     result: Option<Result<(), Reason>>,
 }
 
-/// What happens at the next call.
-#[derive(Clone, Debug)]
-enum Stage {
+/// The next stage of the update loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Update {
     /// Run a round.
     Observe,
+    /// Enter the reconcile loop if it is due.
+    Reconcile,
+    Notify,
+    /// Run another round, to publish the state after the step.
+    Refresh,
+    NotifyAgain,
+    /// Store the ledger if that is due.
+    Store,
+    FinishJointChange,
+    PeriodicProbe,
+    End,
+}
+
+/// The next stage of the reconcile loop. The update loop waits until it is idle.
+#[derive(Clone, Debug)]
+enum Reconcile {
+    Idle,
     /// Take the step that the round chose, if any.
     Choose,
     /// Check that the plan is recent and that there is no alarm, and request a probe.
@@ -106,15 +128,6 @@ enum Stage {
     Perform(PlannedStep),
     /// Record the outcome of the step.
     Record,
-    Notify,
-    /// Run another round, to publish the state after the step.
-    Refresh,
-    NotifyAgain,
-    /// Store the ledger if that is due.
-    Store,
-    FinishJointChange,
-    PeriodicProbe,
-    End,
 }
 
 impl Sequence {
@@ -130,13 +143,19 @@ impl Sequence {
             run.check_leader(state);
             run.mode(now)
         };
-        Self { stage: Stage::Observe, trigger: Some(trigger), mode, result: None }
+        Self {
+            update: Update::Observe,
+            reconcile: Reconcile::Idle,
+            trigger: Some(trigger),
+            mode,
+            result: None,
+        }
     }
 
     /// Begins the execution of a step that the latest round chose in this mode.
     #[must_use]
     pub const fn step(planned: PlannedStep, mode: Mode) -> Self {
-        Self { stage: Stage::Check(planned), trigger: None, mode, result: None }
+        Self { update: Update::End, reconcile: Reconcile::Check(planned), trigger: None, mode, result: None }
     }
 
     /// Returns why the step was deferred or failed, if it was.
@@ -148,71 +167,89 @@ impl Sequence {
     /// Returns the leadership transfer that the next operation performs, if it performs one.
     #[must_use]
     pub fn next_transfer(&self) -> Option<&PlannedStep> {
-        let Stage::Perform(planned) = &self.stage else { return None };
+        let Reconcile::Perform(planned) = &self.reconcile else { return None };
         matches!(planned.step, Step::Transfer { .. }).then_some(planned)
     }
 
     /// Returns the next operation, given the outcome of the previous one.
     pub fn next(&mut self, run: &mut Run, latest: Published<'_>, outcome: &Outcome) -> Option<Operation> {
-        while !matches!(self.stage, Stage::End) {
-            let stage = std::mem::replace(&mut self.stage, Stage::End);
-            let (stage, operation) = self.advance(stage, run, latest, outcome);
-            self.stage = stage;
-            if operation.is_some() {
-                return operation;
+        let mut operation = None;
+        while operation.is_none() {
+            match std::mem::replace(&mut self.reconcile, Reconcile::Idle) {
+                Reconcile::Idle if self.update == Update::End => break,
+                Reconcile::Idle => operation = self.update_loop(run, latest, outcome),
+                stage => operation = self.reconcile_loop(stage, run, latest, outcome),
             }
         }
-        None
+        operation
     }
 
-    fn advance(
+    /// Advances the update loop by one stage. A pass runs through the arms from top to bottom.
+    fn update_loop(&mut self, run: &mut Run, latest: Published<'_>, outcome: &Outcome) -> Option<Operation> {
+        let Published { now, state, conditions, .. } = latest;
+        let performed = self.result == Some(Ok(()));
+        let (next, operation) = match self.update {
+            Update::Observe => (Update::Reconcile, Some(Operation::Round(self.mode))),
+            Update::Reconcile if matches!(outcome, Outcome::Failed(_)) => (Update::End, None),
+            Update::Reconcile => {
+                if self.mode != Mode::Watch {
+                    self.reconcile = Reconcile::Choose;
+                }
+                (Update::Notify, None)
+            }
+            // The application is notified after the step, so that a slow application cannot make the plan stale.
+            Update::Notify if performed => (Update::Refresh, Some(Operation::Notify)),
+            Update::Notify => (Update::Store, Some(Operation::Notify)),
+            Update::Refresh => {
+                run.reconcile_soon(now);
+                (Update::NotifyAgain, Some(Operation::Round(Mode::Watch)))
+            }
+            Update::NotifyAgain => (Update::Store, Some(Operation::Notify)),
+            Update::Store if self.trigger == Some(Trigger::Return) => {
+                (Update::End, performed.then_some(Operation::StoreLedger))
+            }
+            Update::Store => {
+                let due = self.mode != Mode::Watch || run.is_ledger_outdated(state);
+                (Update::FinishJointChange, due.then_some(Operation::StoreLedger))
+            }
+            Update::FinishJointChange => {
+                let abandoned = conditions.joint_for(state.at) > run.update_interval() / 2;
+                let due = abandoned && state.configuration_committed && run.may_write();
+                (Update::PeriodicProbe, due.then_some(Operation::FinishJointChange))
+            }
+            Update::PeriodicProbe => (Update::End, run.may_write().then_some(Operation::BeginPeriodicProbe)),
+            Update::End => (Update::End, None),
+        };
+        self.update = next;
+        operation
+    }
+
+    /// Advances the reconcile loop by one stage. A pass runs through the arms from top to bottom, unless a check defers
+    /// the step.
+    fn reconcile_loop(
         &mut self,
-        stage: Stage,
+        stage: Reconcile,
         run: &mut Run,
         latest: Published<'_>,
         outcome: &Outcome,
-    ) -> Transition {
-        let Published { now, state, plan, conditions, .. } = latest;
-        let performed = self.result == Some(Ok(()));
-        match stage {
-            Stage::Observe => (Stage::Choose, Some(Operation::Round(self.mode))),
-            Stage::Choose if matches!(outcome, Outcome::Failed(_)) => (Stage::End, None),
-            Stage::Choose if self.mode == Mode::Watch => (Stage::Notify, None),
-            Stage::Choose => {
-                run.reconciled(now);
-                (plan.step.clone().map_or(Stage::Notify, Stage::Check), None)
+    ) -> Option<Operation> {
+        let (next, operation) = match stage {
+            Reconcile::Choose => {
+                run.reconciled(latest.now);
+                (latest.plan.step.clone().map_or(Reconcile::Idle, Reconcile::Check), None)
             }
-            Stage::Check(planned) => self.check(planned, run, latest),
-            Stage::Confirm(planned) => self.confirm(planned, run, latest, outcome),
-            Stage::Compare(planned, index) => self.compare(planned, index, run, latest, outcome),
-            Stage::Perform(planned) => (Stage::Record, Some(Operation::Perform(planned))),
-            Stage::Record => {
+            Reconcile::Check(planned) => self.check(planned, run, latest),
+            Reconcile::Confirm(planned) => self.confirm(planned, run, latest, outcome),
+            Reconcile::Compare(planned, index) => self.compare(planned, index, run, latest, outcome),
+            Reconcile::Perform(planned) => (Reconcile::Record, Some(Operation::Perform(planned))),
+            Reconcile::Record => {
                 self.result = Some(failure(outcome).map_or(Ok(()), Err));
-                (Stage::Notify, None)
+                (Reconcile::Idle, None)
             }
-            Stage::Notify if self.trigger.is_none() => (Stage::End, None),
-            // The application is notified after the step, so that a slow application cannot make the plan stale.
-            Stage::Notify => (if performed { Stage::Refresh } else { Stage::Store }, Some(Operation::Notify)),
-            Stage::Refresh => {
-                run.reconcile_soon(now);
-                (Stage::NotifyAgain, Some(Operation::Round(Mode::Watch)))
-            }
-            Stage::NotifyAgain => (Stage::Store, Some(Operation::Notify)),
-            Stage::Store if self.trigger == Some(Trigger::Return) => {
-                (Stage::End, performed.then_some(Operation::StoreLedger))
-            }
-            Stage::Store => {
-                let due = self.mode != Mode::Watch || run.is_ledger_outdated(state);
-                (Stage::FinishJointChange, due.then_some(Operation::StoreLedger))
-            }
-            Stage::FinishJointChange => {
-                let abandoned = conditions.joint_for(state.at) > run.update_interval() / 2;
-                let due = abandoned && state.configuration_committed && run.may_write();
-                (Stage::PeriodicProbe, due.then_some(Operation::FinishJointChange))
-            }
-            Stage::PeriodicProbe => (Stage::End, run.may_write().then_some(Operation::BeginPeriodicProbe)),
-            Stage::End => (Stage::End, None),
-        }
+            Reconcile::Idle => (Reconcile::Idle, None),
+        };
+        self.reconcile = next;
+        operation
     }
 
     fn check(&mut self, planned: PlannedStep, run: &Run, latest: Published<'_>) -> Transition {
@@ -221,7 +258,7 @@ impl Sequence {
         }
         let purpose = Purpose::Step(planned.step.clone());
         let probe = purpose.needs_probe(latest.state).then_some(Operation::Probe(purpose));
-        (Stage::Confirm(planned), probe)
+        (Reconcile::Confirm(planned), probe)
     }
 
     fn confirm(
@@ -246,7 +283,10 @@ impl Sequence {
         }
         if run.is_outdated(plan, now) {
             // A slow disk held the probe up, so a new round must choose the same step.
-            return (Stage::Compare(planned, plan.configuration_index), Some(Operation::Round(self.mode)));
+            return (
+                Reconcile::Compare(planned, plan.configuration_index),
+                Some(Operation::Round(self.mode)),
+            );
         }
         proceed(planned, run, latest)
     }
@@ -270,12 +310,12 @@ impl Sequence {
 
     fn defer(&mut self, planned: PlannedStep, reason: Reason, refused: bool) -> Transition {
         self.result = Some(Err(reason.clone()));
-        (Stage::Notify, Some(Operation::Defer { planned, reason, refused }))
+        (Reconcile::Idle, Some(Operation::Defer { planned, reason, refused }))
     }
 }
 
-/// The next stage, and the operation that precedes it.
-type Transition = (Stage, Option<Operation>);
+/// The next stage of the reconcile loop, and the operation that precedes it.
+type Transition = (Reconcile, Option<Operation>);
 
 /// Continues with a step that has passed every check.
 fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transition {
@@ -285,7 +325,7 @@ fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transi
     }
     // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
     // audit log, and of this server's health, or a policy may move leadership straight back.
-    (Stage::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
+    (Reconcile::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
 }
 
 /// Checks that the plan is recent and that there is no alarm.
