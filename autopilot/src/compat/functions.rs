@@ -1,60 +1,28 @@
-//! The functions of releases up to 0.1.1, which take [`Inputs`] alone.
-//!
-//! That struct cannot gain a field. So that those functions still decide as autopilot does, the inputs that they
-//! receive and return hold the [`Evidence`] under a reserved metadata key. Rounds that 0.1.1 recorded hold each
-//! server's latency there instead. The promoter's memory is [in the history](super::refusal).
+//! The functions of releases up to 0.1.1, which take no [`Evidence`]. Each finds it [in its inputs](super::evidence) and
+//! calls the core, so that it still decides as autopilot does.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
 use super::refusal;
+use crate::core::control::dry_run::{DryRunPlan, Preview};
 use crate::core::control::ledger::Takeover;
+use crate::core::control::replay::{Record, Replay, ReplayedRound};
 use crate::core::control::round::Round;
 use crate::core::control::run::{Gathered, Run};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
-use crate::core::input::promoter::Policy;
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::reconcile::add::check_evictions;
 use crate::core::reconcile::leave::{Leave, plan_leave};
-use crate::core::reconcile::successor::Succession;
-use crate::core::safety::checks::Safety;
-use crate::model::{Latency, LatencyStats, Ledger, LedgerError, Links, MemberReport, Reason, State};
+use crate::core::reconcile::successor::successors;
+use crate::model::{
+    ClusterView, Config, History, Latency, Ledger, LedgerError, Links, MemberReport, Overrides, Reason, State,
+};
 use crate::promoter::{Promoter, StablePromoter};
-
-const KEY: &str = "autopilot.latency.evidence";
-
-impl Evidence {
-    /// Returns the evidence that the inputs hold.
-    pub(crate) fn embedded_in(inputs: &Inputs) -> Self {
-        let servers = || inputs.known.servers.values().filter(|server| !server.meta.is_empty());
-        let json = servers().find_map(|server| server.meta.get(KEY));
-        let mut evidence: Self = json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
-        let latencies = servers().map(|server| (&server.id, LatencyStats::read(&server.meta)));
-        let latencies = latencies.filter(|(_, stats)| *stats != LatencyStats::default());
-        evidence.latencies.extend(latencies.map(|(id, stats)| (id.clone(), stats)));
-        Self { promoter_memory: refusal::read(inputs.history()), ..evidence }
-    }
-
-    /// Without a known server the evidence is dropped. No step is possible then.
-    pub(crate) fn embed_in(&self, inputs: &mut Inputs) {
-        let mut rest = self.clone();
-        refusal::write(inputs.history_mut(), &std::mem::take(&mut rest.promoter_memory));
-        let servers = &mut inputs.known.servers;
-        for server in servers.values_mut().filter(|server| server.meta.contains_key(KEY)) {
-            Arc::make_mut(&mut server.meta).remove(KEY);
-        }
-        let leader = Some(&inputs.view.id).filter(|id| servers.contains_key(*id));
-        let holder = leader.or(servers.keys().next()).cloned().filter(|_| rest != Self::default());
-        if let Some(server) = holder.and_then(|id| servers.get_mut(&id)) {
-            let json = serde_json::to_string(&rest).expect("evidence has a JSON form");
-            Arc::make_mut(&mut server.meta).insert(KEY.to_owned(), json);
-        }
-    }
-}
 
 impl Round {
     /// Like [`Round::decide`], for the inputs of [`Run::inputs`] or of a [`Record`](crate::core::Record).
@@ -91,6 +59,18 @@ impl Run {
 }
 
 impl Ledger {
+    /// Creates a ledger from the leader's current state.
+    #[must_use]
+    pub fn export(
+        state: &State,
+        history: &History,
+        overrides: &Overrides,
+        config: &Config,
+        now: Time,
+    ) -> Self {
+        Self::new(state, history, overrides, config, now).with_promoter_memory(&refusal::read(history))
+    }
+
     /// Like [`Ledger::import_between`], for a known age.
     ///
     /// # Errors
@@ -115,13 +95,78 @@ impl Ledger {
     }
 }
 
+impl DryRunPlan {
+    /// Simulates rounds from these inputs. It does so even if automatic changes are paused or disabled, because an
+    /// operator decides whether to apply the plan.
+    #[must_use]
+    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
+    }
+}
+
+impl Preview {
+    /// Simulates rounds from these inputs, as [`DryRunPlan::compute`] does.
+    #[must_use]
+    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
+        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
+    }
+
+    /// Brings the health in `inputs` to its steady state, for a preview of different health thresholds.
+    ///
+    /// The recorded health checks used the old thresholds, so they are discarded. Each server gets the upper quartile
+    /// of its last contact and lag in `views`, and a history in which all checks had the same result.
+    pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
+        Self::settle_health_with(inputs, &Evidence::embedded_in(inputs), views);
+    }
+}
+
+impl Replay {
+    /// Replays the next record, with its configuration mapped by `map_config`.
+    #[must_use]
+    pub fn decide(
+        &mut self,
+        record: &Record,
+        map_config: impl FnOnce(&Config) -> Config,
+        promoter: &dyn Promoter,
+    ) -> ReplayedRound {
+        self.decide_with(record, None, map_config, promoter)
+    }
+
+    /// Like [`Replay::decide`], for a record whose evidence is separate, if it is given.
+    #[must_use]
+    pub fn decide_with(
+        &mut self,
+        record: &Record,
+        evidence: Option<&Evidence>,
+        map_config: impl FnOnce(&Config) -> Config,
+        promoter: &dyn Promoter,
+    ) -> ReplayedRound {
+        let evidence = evidence.cloned().unwrap_or_else(|| Evidence::embedded_in(&record.inputs));
+        self.next_round(record, evidence, map_config, promoter)
+    }
+}
+
+/// Replays the records in order. `map_config` maps each recorded configuration to the one to use: `Config::clone` for
+/// the same, `|_| config.clone()` for another. Use [`Replay`] for rounds that were decided by different promoters.
+///
+/// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
+/// that step is unknown. The original steps therefore count, including against the rate limits. The replay computes
+/// its own health history, so records must be consecutive. The history restarts where autopilot restarted or
+/// imported the previous leader's state.
+#[must_use]
+pub fn replay<R: Borrow<Record>>(
+    records: impl IntoIterator<Item = R>,
+    map_config: impl Fn(&Config) -> Config,
+    promoter: &dyn Promoter,
+) -> Vec<ReplayedRound> {
+    let mut replay = Replay::default();
+    records.into_iter().map(|record| replay.decide(record.borrow(), &map_config, promoter)).collect()
+}
+
 /// Returns the best target for a leadership transfer, without regard to a promoter.
 #[must_use]
 pub fn successor(inputs: &Inputs, state: &State) -> Option<ServerId> {
-    let (config, evidence) = (inputs.config.clone().unwrap_or_default(), Evidence::embedded_in(inputs));
-    let (input, safety) =
-        (inputs.promoter_input(&config, state), Safety::new(inputs, &evidence, &config, state));
-    Succession::new(&input, &safety, &mut Policy::of(inputs, &StablePromoter)).best().map(|it| it.id.clone())
+    successors(inputs, &Evidence::embedded_in(inputs), state, &StablePromoter).ok()?.into_iter().next()
 }
 
 /// Like [`plan_leave`], for inputs that hold the evidence.

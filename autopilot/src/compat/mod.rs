@@ -1,5 +1,13 @@
-//! The names, functions and data forms of earlier releases.
+//! The names, functions and data forms of earlier releases. No other module knows how those forms are encoded.
+//!
+//! * `codes`, `keys`, `refusal` and `ledger` translate plain values. The model and the core call them where they read or
+//!   write such a value.
+//! * `evidence`, `functions` and `deprecated` wrap the current API. The core never calls them.
 
+pub(crate) mod codes;
 pub(crate) mod deprecated;
+mod evidence;
 pub(crate) mod functions;
-pub(crate) mod refusal;
+pub(crate) mod keys;
+pub(crate) mod ledger;
+mod refusal;

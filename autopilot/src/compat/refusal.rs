@@ -7,12 +7,12 @@ use raft_types::ServerId;
 
 use crate::model::{Action, History, MemoryEntries, Refusal};
 
-pub(crate) fn read(history: &History) -> MemoryEntries {
+pub(super) fn read(history: &History) -> MemoryEntries {
     let entry = history.refused.first().filter(|it| it.server.as_str().is_empty());
     entry.map(|it| MemoryEntries::decode(&it.code)).unwrap_or_default()
 }
 
-pub(crate) fn write(history: &mut History, memory: &MemoryEntries) {
+pub(super) fn write(history: &mut History, memory: &MemoryEntries) {
     history.refused.retain(|it| !it.server.as_str().is_empty());
     if let Some(code) = memory.encode() {
         history.refused.insert(0, Refusal { server: ServerId::from(""), action: Action::Promote, code });

@@ -20,11 +20,11 @@ pub(crate) mod reconcile;
 pub(crate) mod safety;
 pub(crate) mod update;
 
-pub use crate::compat::functions::{leave, may_evict, successor};
+pub use crate::compat::functions::{leave, may_evict, replay, successor};
 pub use control::dry_run::{DryRunPlan, Preview, ProposedStep};
 pub use control::ledger::Takeover;
 pub use control::loops::{Operation, Outcome, Published, Sequence};
-pub use control::replay::{Record, RecordedRound, Replay, ReplayedRound, replay};
+pub use control::replay::{Record, RecordedRound, Replay, ReplayedRound};
 pub use control::round::Round;
 pub use control::run::{Gathered, Run, Trigger, all_responded, expected};
 pub use explain::conditions::Conditions;

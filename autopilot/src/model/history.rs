@@ -11,6 +11,7 @@ use super::{
     Action, Actor, CHANGES_REMEMBERED_MAX, CopyOnWrite, Metadata, Reason, ServerStats, Step, SuspensionCause,
     Tombstone, duration_text,
 };
+use crate::compat::codes;
 
 /// State carried from one round to the next, until autopilot stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -200,8 +201,7 @@ impl History {
             id: id.clone(),
             incarnation: details.incarnation,
             by: details.by.clone(),
-            // Tombstones are stored, and release 0.1.1 cannot decode `Forced`.
-            why: if *details.why == Reason::Forced { Reason::Requested } else { details.why.clone() },
+            why: codes::storable(details.why),
             at: details.at,
             term: details.term,
             index: details.index,

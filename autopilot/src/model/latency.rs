@@ -6,17 +6,6 @@ use std::time::Duration;
 use raft_types::ServerId;
 use serde::{Deserialize, Serialize};
 
-/// The prefix of the keys under which [`ServerState::details`](super::ServerState::details) shows the measurements.
-/// That struct cannot gain a field.
-const PREFIX: &str = "autopilot.latency.";
-const SYNC_TIME: &str = "autopilot.latency.sync-time";
-const ROUND_TRIP: &str = "autopilot.latency.round-trip";
-const COMMIT_TIME: &str = "autopilot.latency.commit-time";
-const IN_FLIGHT: &str = "autopilot.latency.in-flight";
-const UNREACHABLE: &str = "autopilot.latency.unreachable";
-const OUTLIER_FOR: &str = "autopilot.latency.outlier-for";
-const OUTLIER_CAUSE: &str = "autopilot.latency.outlier-cause";
-
 /// A server's disk and network latency, as the leader measures them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -55,47 +44,4 @@ pub(crate) struct LatencyStats {
     /// For how long it has been an outlier.
     pub(crate) outlier_for: Option<Duration>,
     pub(crate) outlier_cause: Option<String>,
-}
-
-impl LatencyStats {
-    /// Returns whether the key is reserved for measurements.
-    pub(crate) fn is_key(key: &str) -> bool {
-        key.starts_with(PREFIX)
-    }
-
-    pub(crate) fn read(from: &BTreeMap<String, String>) -> Self {
-        if !from.keys().any(|key| Self::is_key(key)) {
-            return Self::default();
-        }
-        let time = |key| humantime::parse_duration(from.get(key)?).ok();
-        let count = |key| from.get(key)?.parse().ok();
-        Self {
-            latency: Latency::new(time(SYNC_TIME), time(ROUND_TRIP)),
-            commit_time: time(COMMIT_TIME),
-            // It is not shown. Release 0.1.1 decided on the commit time instead.
-            write_time: time(COMMIT_TIME),
-            outlier_cause: from.get(OUTLIER_CAUSE).cloned(),
-            in_flight: count(IN_FLIGHT).unwrap_or(0),
-            unreachable: count(UNREACHABLE),
-            outlier_for: time(OUTLIER_FOR),
-        }
-    }
-
-    /// Adds the reserved keys. Times are rounded down to microseconds.
-    pub(crate) fn write(&self, into: &mut BTreeMap<String, String>) {
-        let time = |time: Duration| {
-            humantime::format_duration(Duration::new(time.as_secs(), time.subsec_micros() * 1_000))
-                .to_string()
-        };
-        let values = [
-            (SYNC_TIME, self.latency.sync_time.map(time)),
-            (ROUND_TRIP, self.latency.round_trip.map(time)),
-            (COMMIT_TIME, self.commit_time.map(time)),
-            (IN_FLIGHT, (self.in_flight > 0).then(|| self.in_flight.to_string())),
-            (UNREACHABLE, self.unreachable.map(|count| count.to_string())),
-            (OUTLIER_FOR, self.outlier_for.map(time)),
-            (OUTLIER_CAUSE, self.outlier_cause.clone()),
-        ];
-        into.extend(values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
-    }
 }

@@ -8,9 +8,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::State;
-use super::state::MEMORY_KEY;
-
 /// Typed values that a promoter keeps between rounds, by key. It changes them in
 /// [`Promoter::remember`](crate::Promoter::remember).
 ///
@@ -18,7 +15,7 @@ use super::state::MEMORY_KEY;
 /// Leaders share no clock: measure time with [`PromoterMemory::age`], which continues on the next leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PromoterMemory {
-    now: Time,
+    pub(super) now: Time,
     pub(crate) entries: MemoryEntries,
 }
 
@@ -90,21 +87,5 @@ impl MemoryEntries {
 
     pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
         self.0.values_mut().map(|entry| &mut entry.set_at)
-    }
-}
-
-impl State {
-    /// Returns what the promoter remembers as of this round.
-    #[must_use]
-    pub fn promoter_memory(&self) -> PromoterMemory {
-        let entries = self.details.get(MEMORY_KEY).map(|json| MemoryEntries::decode(json));
-        PromoterMemory { now: self.at, entries: entries.unwrap_or_default() }
-    }
-
-    pub(crate) fn set_promoter_memory(&mut self, entries: &MemoryEntries) {
-        match entries.encode() {
-            Some(json) => self.details.insert(MEMORY_KEY.to_owned(), json),
-            None => self.details.remove(MEMORY_KEY),
-        };
     }
 }

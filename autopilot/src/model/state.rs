@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Suffrage, Term, Time};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedBy, DomainTolerance, HealthReason, Latency, LatencyStats, Metadata, NodeStatus, NodeType,
-    RaftState, Reason, ServerHealth, ServerStats, Severity,
+    BlockedBy, DomainTolerance, HealthReason, Latency, LatencyStats, MemoryEntries, Metadata, NodeStatus,
+    NodeType, PromoterMemory, RaftState, Reason, ServerHealth, ServerStats, Severity,
 };
+use crate::compat::keys;
 
 /// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +57,7 @@ pub struct State {
     /// The name of the promoter.
     pub promoter: String,
     /// Cluster details from the promoter. Keys that begin with `autopilot.` are reserved.
-    #[serde(default, serialize_with = "without_memory")]
+    #[serde(default, serialize_with = "keys::serialize_details")]
     pub details: BTreeMap<String, String>,
     /// Every member of the configuration.
     pub servers: BTreeMap<ServerId, ServerState>,
@@ -92,6 +93,16 @@ impl State {
         read_details(&self.details)
     }
 
+    /// Returns what the promoter remembers as of this round.
+    #[must_use]
+    pub fn promoter_memory(&self) -> PromoterMemory {
+        PromoterMemory { now: self.at, entries: keys::read_promoter_memory(&self.details) }
+    }
+
+    pub(crate) fn set_promoter_memory(&mut self, entries: &MemoryEntries) {
+        keys::write_promoter_memory(entries, &mut self.details);
+    }
+
     /// The member with this id.
     #[must_use]
     pub fn server(&self, id: &ServerId) -> Option<&ServerState> {
@@ -120,20 +131,10 @@ impl State {
     }
 }
 
-/// Where [`State::details`] holds the promoter's memory. A field of its own would break programs that build a `State`.
-pub(super) const MEMORY_KEY: &str = "autopilot.promoter-memory";
-
-fn without_memory<S: Serializer>(
-    details: &BTreeMap<String, String>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    details.iter().filter(|(key, _)| *key != MEMORY_KEY).collect::<BTreeMap<_, _>>().serialize(serializer)
-}
-
 /// Leaves out what autopilot added. A detail that is not JSON counts as a string.
 fn read_details<T: DeserializeOwned>(details: &BTreeMap<String, String>) -> Result<T, serde_json::Error> {
     let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::from(text));
-    let own = details.iter().filter(|(key, _)| *key != MEMORY_KEY && !LatencyStats::is_key(key));
+    let own = details.iter().filter(|(key, _)| !keys::is_reserved(key));
     serde_json::from_value(own.map(|(key, text)| (key.clone(), value(text))).collect())
 }
 
@@ -302,7 +303,7 @@ impl ServerState {
     }
 
     fn latency_stats(&self) -> LatencyStats {
-        LatencyStats::read(&self.details)
+        keys::read_latency(&self.details)
     }
 
     /// Returns how much longer it counts as joining, if it does.

@@ -54,7 +54,7 @@ impl Record {
         self.tags.drain(..self.tags.len().saturating_sub(TAGGED_MAX));
     }
 
-    /// Without tags, the result is what release 0.1.2 reads.
+    /// Omits an empty list of tags, so that servers without support for tags can read the record.
     pub(super) fn encode(&self) -> Bytes {
         if self.tags.is_empty() && is_ledger(&self.ledger) {
             return self.ledger.clone();

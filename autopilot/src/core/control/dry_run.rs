@@ -66,24 +66,11 @@ pub struct Preview {
 }
 
 impl Preview {
-    /// Simulates rounds from these inputs, as [`DryRunPlan::compute`] does.
-    #[must_use]
-    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
-    }
-
     pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
         DryRunPlan::simulate(inputs, evidence, promoter, true)
     }
 
-    /// Brings the health in `inputs` to its steady state, for a preview of different health thresholds.
-    ///
-    /// The recorded health checks used the old thresholds, so they are discarded. Each server gets the upper quartile
-    /// of its last contact and lag in `views`, and a history in which all checks had the same result.
-    pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
-        Self::settle_health_with(inputs, &Evidence::embedded_in(inputs), views);
-    }
-
+    /// See [`Preview::settle_health`].
     pub(crate) fn settle_health_with(inputs: &mut Inputs, evidence: &Evidence, views: &[ClusterView]) {
         let last = inputs.view.last.index;
         for (id, stats) in &mut inputs.view.stats {
@@ -120,13 +107,6 @@ fn upper_quartile<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
 impl DryRunPlan {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
-
-    /// Simulates rounds from these inputs. It does so even if automatic changes are paused or disabled, because an
-    /// operator decides whether to apply the plan.
-    #[must_use]
-    pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
-        Self::decide(inputs, &Evidence::embedded_in(inputs), promoter)
-    }
 
     pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
         Self::simulate(inputs, evidence, promoter, false).proposal

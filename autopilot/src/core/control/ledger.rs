@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 
 use super::clock::{shift, shift_history, shift_overrides, shifted_memory};
-use crate::compat::refusal;
+use crate::compat;
 use crate::core::input::hash::fnv;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::limits;
@@ -53,8 +53,7 @@ impl Takeover {
 
 impl Ledger {
     /// Creates a ledger from the leader's current state.
-    #[must_use]
-    pub fn export(
+    pub(crate) fn new(
         state: &State,
         history: &History,
         overrides: &Overrides,
@@ -67,7 +66,6 @@ impl Ledger {
             flaps::apply_decay(server, &config.health, now);
         }
         expire_limits(&mut history, config, now);
-        let promoter = shifted_memory(&refusal::read(&history), now, ORIGIN);
         // The next leader finds out for itself what has been reported.
         history.refused.clear();
         history.drained = CopyOnWrite::default();
@@ -83,7 +81,7 @@ impl Ledger {
                 history,
                 audit: Vec::new(),
                 transfers: Vec::new(),
-                promoter,
+                promoter: MemoryEntries::default(),
                 roster: Roster::default(),
                 held: BTreeMap::new(),
             },
@@ -113,14 +111,6 @@ impl Ledger {
     pub(crate) fn with_promoter_memory(mut self, memory: &MemoryEntries) -> Self {
         self.stored.promoter = shifted_memory(memory, self.local.exported_at, ORIGIN);
         self
-    }
-
-    /// A ledger of release 0.1.1 has no field for it.
-    fn promoter_memory(&self) -> MemoryEntries {
-        match self.stored.promoter.is_empty() {
-            true => refusal::read(&self.stored.history),
-            false => self.stored.promoter.clone(),
-        }
     }
 
     pub(crate) fn with_roster(mut self, roster: &Roster) -> Self {
@@ -182,9 +172,7 @@ impl Ledger {
     /// Never: every field serializes to JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // A server of release 0.1.1 can become the leader during an upgrade, and would otherwise lose the memory.
-        let mut stored = self.clone();
-        refusal::write(&mut stored.stored.history, &self.promoter_memory());
+        let stored = compat::ledger::for_encoding(self);
         let body = serde_json::to_vec(&stored).expect("a ledger always serializes to JSON");
         let mut bytes = format!("{HEADER}{:016x}\n", fnv(&body)).into_bytes();
         bytes.extend(body);
@@ -207,8 +195,7 @@ impl Ledger {
             return Err(LedgerError::Corrupt { what: "checksum mismatch" });
         }
         let mut ledger: Self = serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))?;
-        ledger.stored.promoter = ledger.promoter_memory();
-        ledger.stored.history.refused.clear();
+        compat::ledger::after_decoding(&mut ledger);
         Ok(ledger)
     }
 
@@ -237,8 +224,8 @@ impl Ledger {
         // An earlier leader already reported the drains of servers that are no longer members.
         let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
         history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
-        let memory =
-            shifted_memory(&self.promoter_memory(), if refused.is_some() { present } else { ORIGIN }, now);
+        let from = if refused.is_some() { present } else { ORIGIN };
+        let memory = shifted_memory(&compat::ledger::promoter_memory(self), from, now);
         Ok((Takeover { memory: history, hand: overrides, refused }, memory))
     }
 
@@ -385,16 +372,4 @@ fn merge_history(inputs: &Inputs, imported: History) -> History {
         }
     }
     history
-}
-
-impl Inputs {
-    /// Moves the inputs to another clock, on which the present is `now`.
-    pub(crate) fn change_clock(&mut self, now: Time) {
-        let before = self.now;
-        shift_history(self.history_mut(), before, now);
-        shift_overrides(self.overrides_mut(), before, now);
-        let memory = shifted_memory(&refusal::read(self.history()), before, now);
-        refusal::write(self.history_mut(), &memory);
-        self.now = now;
-    }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
+use crate::compat;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{
@@ -77,14 +78,10 @@ impl Roster {
         }
     }
 
-    /// A ledger of release 0.1.2 or earlier has no roster, and shows lost voters only in its stable size and tombstones.
     fn add_lost_voters(&mut self, inputs: &Inputs, state: &State) {
-        let tombstones = inputs.history().tombstones.values();
-        let mut lost: Vec<_> =
-            tombstones.filter(|it| it.is_for_unresponsive() && state.server(&it.id).is_none()).collect();
-        lost.sort_by_key(|tombstone| tombstone.at);
-        let count = state.stable_size.unwrap_or(0).saturating_sub(self.voter_slots());
-        for Tombstone { id, at, .. } in lost.into_iter().rev().take(count) {
+        for Tombstone { id, at, .. } in
+            compat::ledger::lost_voters(inputs.history(), state, self.voter_slots())
+        {
             let entry =
                 RosterEntry { phase: Phase::Removed, slot: Slot::Assigned, ..RosterEntry::new(id, *at) };
             self.0.insert(id.clone(), entry);

@@ -1,6 +1,5 @@
 //! Replays recorded rounds, to show whether another configuration or promotion policy would have decided differently.
 
-use std::borrow::Borrow;
 use std::sync::Arc;
 
 use raft_types::Time;
@@ -10,7 +9,7 @@ use super::round::Round;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
-use crate::model::{BlockedBy, Config, Decision, History, InputsHash, MemoryEntries, PlannedStep};
+use crate::model::{BlockedBy, Config, Decision, History, MemoryEntries, PlannedStep};
 use crate::promoter::Promoter;
 
 /// A recorded round.
@@ -32,21 +31,6 @@ pub struct RecordedRound {
     pub settings: Option<Arc<str>>,
     /// The members' reports and the leader's measurements.
     pub evidence: Arc<Evidence>,
-}
-
-impl RecordedRound {
-    /// Returns the hash with which events refer to this round.
-    #[must_use]
-    pub fn inputs_hash(&self) -> InputsHash {
-        self.self_contained().record.inputs.hash_of_all()
-    }
-
-    /// Returns the round with a record that holds the evidence too.
-    pub(crate) fn self_contained(&self) -> Self {
-        let mut record = Record::clone(&self.record);
-        self.evidence.embed_in(&mut record.inputs);
-        Self { record: Arc::new(record), ..self.clone() }
-    }
 }
 
 /// The result of replaying one round.
@@ -76,24 +60,8 @@ impl ReplayedRound {
     }
 }
 
-/// Replays the records in order. `map_config` maps each recorded configuration to the one to use: `Config::clone` for
-/// the same, `|_| config.clone()` for another. Use [`Replay`] for rounds that were decided by different promoters.
-///
-/// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
-/// that step is unknown. The original steps therefore count, including against the rate limits. The replay computes
-/// its own health history, so records must be consecutive. The history restarts where autopilot restarted or
-/// imported the previous leader's state.
-#[must_use]
-pub fn replay<R: Borrow<Record>>(
-    records: impl IntoIterator<Item = R>,
-    map_config: impl Fn(&Config) -> Config,
-    promoter: &dyn Promoter,
-) -> Vec<ReplayedRound> {
-    let mut replay = Replay::default();
-    records.into_iter().map(|record| replay.decide(record.borrow(), &map_config, promoter)).collect()
-}
-
-/// Replays rounds one at a time, each with its own configuration and promoter. See [`replay`] for the semantics.
+/// Replays rounds one at a time, each with its own configuration and promoter. See
+/// [`replay`](crate::core::replay) for the semantics.
 #[derive(Debug, Default)]
 pub struct Replay {
     history: Option<PreviousRound>,
@@ -101,26 +69,13 @@ pub struct Replay {
 
 impl Replay {
     /// Replays the next record, with its configuration mapped by `map_config`.
-    #[must_use]
-    pub fn decide(
+    pub(crate) fn next_round(
         &mut self,
         record: &Record,
+        mut evidence: Evidence,
         map_config: impl FnOnce(&Config) -> Config,
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
-        self.decide_with(record, None, map_config, promoter)
-    }
-
-    /// Like [`Replay::decide`], for a record whose evidence is separate, if it is given.
-    #[must_use]
-    pub fn decide_with(
-        &mut self,
-        record: &Record,
-        evidence: Option<&Evidence>,
-        map_config: impl FnOnce(&Config) -> Config,
-        promoter: &dyn Promoter,
-    ) -> ReplayedRound {
-        let mut evidence = evidence.cloned().unwrap_or_else(|| Evidence::embedded_in(&record.inputs));
         let run = |inputs: &Inputs, evidence: &Evidence| {
             Round::decide(inputs, evidence, promoter, &mut RoundBuffers::default())
         };

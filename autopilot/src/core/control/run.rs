@@ -380,7 +380,7 @@ impl Run {
     /// Creates the ledger for the next leader.
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
-        let mut ledger = Ledger::export(state, &self.memory, overrides, config, now)
+        let mut ledger = Ledger::new(state, &self.memory, overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
             .with_roster(&self.roster);
@@ -426,8 +426,7 @@ impl Run {
         if self.cool_downs.len() >= COOL_DOWNS_MAX {
             self.cool_downs.remove(0);
         }
-        let error = CoolDown::STILL_RESPONDS.to_owned();
-        self.cool_downs.push(CoolDown { step: step.clone(), until: Time::NEVER, error });
+        self.cool_downs.push(CoolDown::found_alive(step.clone()));
     }
 
     /// Forgets which servers were found alive, so that each is checked again.

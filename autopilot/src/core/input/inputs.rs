@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_types::{ServerId, Term, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::compat::codes;
 use crate::model::{
     Capabilities, ClusterView, Config, History, KnownServer, Overrides, ServerStats, State, Step, Witnesses,
 };
@@ -152,12 +153,14 @@ pub struct CoolDown {
 }
 
 impl CoolDown {
-    /// The `error` of a removal that was refused because the server still replicates. Such a cool-down lasts for as
-    /// long as the server responds.
-    pub(crate) const STILL_RESPONDS: &str = "still-answers";
+    /// The cool-down of a removal that was refused because the server still replicates. It lasts for as long as the
+    /// server responds.
+    pub(crate) fn found_alive(step: Step) -> Self {
+        Self { step, until: Time::NEVER, error: codes::FOUND_ALIVE.to_owned() }
+    }
 
     /// Returns the server whose removal was refused because it still replicates, if that caused the cool-down.
     pub(crate) fn server_found_alive(&self) -> Option<&ServerId> {
-        self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_RESPONDS)
+        self.step.demoted_or_removed().filter(|_| self.error == codes::FOUND_ALIVE)
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::Arc;
 
 use raft_types::{Server, ServerId, Suffrage, Time};
 
 use super::health::{self, Thresholds};
 use super::progress::Progress;
 use super::{flaps, returning};
+use crate::compat::keys;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::Policy;
@@ -17,8 +17,8 @@ use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::safety::limits;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, History, KnownServer, LatencyStats, NodeStatus, NodeType, RaftState,
-    Reason, ServerHistory, ServerState, ServerStats, Severity, State, server_order,
+    BlockedBy, Config, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, Reason,
+    ServerHistory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
@@ -87,9 +87,9 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
     let mut latencies = Cursor::new(&evidence.latencies);
     let reset = |server: &mut ServerState| {
         let mut details = take(&mut server.details);
-        details.retain(|key, _| !LatencyStats::is_key(key));
+        details.retain(|key, _| !keys::is_latency(key));
         if let Some(stats) = latencies.find(&server.id) {
-            stats.write(&mut server.details);
+            keys::write_latency(stats, &mut server.details);
         }
         Description { details, ..Description::default() }
     };
@@ -213,13 +213,8 @@ fn evaluate_member(
 fn remember_identity(known: &KnownServer, history: &mut ServerHistory) {
     share_arc(&mut history.name, &known.name);
     share_arc(&mut history.version, &known.version);
-    let application_meta = known.meta.iter().filter(|(key, _)| !LatencyStats::is_key(key));
-    // Only the inputs of the functions in `released` have reserved keys.
-    if !known.meta.keys().any(|key| LatencyStats::is_key(key)) {
-        share_arc(&mut history.meta, &known.meta);
-    } else if !application_meta.clone().eq(history.meta.iter()) {
-        history.meta = Arc::new(application_meta.map(|(key, value)| (key.clone(), value.clone())).collect());
-    }
+    let filtered = keys::application_meta(&known.meta, &history.meta);
+    share_arc(&mut history.meta, filtered.as_ref().unwrap_or(&known.meta));
 }
 
 pub(crate) fn summarise(state: &mut State, evidence: &Evidence) {

@@ -1,0 +1,12 @@
+//! Values that stand in for a variant or a field that earlier releases lack.
+
+use crate::model::Reason;
+
+/// Marks a cool-down that was started because the server still replicates, and not by an error. `CoolDown` cannot gain
+/// a field, so this takes the place of its `error`, in recorded rounds too.
+pub(crate) const FOUND_ALIVE: &str = "still-answers";
+
+/// Returns the reason to put in a tombstone. Tombstones are stored, and release 0.1.1 cannot decode `Forced`.
+pub(crate) fn storable(reason: &Reason) -> Reason {
+    if *reason == Reason::Forced { Reason::Requested } else { reason.clone() }
+}

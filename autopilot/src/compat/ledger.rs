@@ -1,0 +1,37 @@
+//! The ledgers that earlier releases read and write. During an upgrade, leadership can pass in either direction.
+
+use super::refusal;
+use crate::model::{History, Ledger, MemoryEntries, State, Tombstone};
+
+/// Returns the ledger with the promoter's memory also where release 0.1.1 reads it.
+pub(crate) fn for_encoding(ledger: &Ledger) -> Ledger {
+    let mut encoded = ledger.clone();
+    refusal::write(&mut encoded.stored.history, &promoter_memory(ledger));
+    encoded
+}
+
+/// Leaves the promoter's memory only in its own field.
+pub(crate) fn after_decoding(ledger: &mut Ledger) {
+    ledger.stored.promoter = promoter_memory(ledger);
+    ledger.stored.history.refused.clear();
+}
+
+/// Reads either form, because a program can deserialize a ledger without [`Ledger::decode`].
+pub(crate) fn promoter_memory(ledger: &Ledger) -> MemoryEntries {
+    match ledger.stored.promoter.is_empty() {
+        true => refusal::read(&ledger.stored.history),
+        false => ledger.stored.promoter.clone(),
+    }
+}
+
+/// Returns the voters that a new roster with this many slots lacks. A ledger of release 0.1.2 or earlier has no roster,
+/// and shows them only in its stable size and tombstones.
+pub(crate) fn lost_voters<'a>(history: &'a History, state: &State, voter_slots: usize) -> Vec<&'a Tombstone> {
+    let tombstones = history.tombstones.values();
+    let mut lost: Vec<_> =
+        tombstones.filter(|it| it.is_for_unresponsive() && state.server(&it.id).is_none()).collect();
+    lost.sort_by_key(|tombstone| tombstone.at);
+    lost.reverse();
+    lost.truncate(state.stable_size.unwrap_or(0).saturating_sub(voter_slots));
+    lost
+}
