@@ -418,7 +418,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
 #[test]
 fn requested_removals_count_against_budget() {
     let alice = Actor::named("alice");
-    let mut memory = History::default();
+    let mut history = History::default();
     let mut performed = Performed {
         at: autopilot::Time::from_millis(5),
         term: autopilot::Term(1),
@@ -427,20 +427,20 @@ fn requested_removals_count_against_budget() {
         index: None,
         incarnation: None,
     };
-    memory.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &performed);
-    assert_eq!((memory.removals.len(), memory.voter_removed_at), (1, Some(performed.at)));
+    history.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &performed);
+    assert_eq!((history.removals.len(), history.voter_removed_at), (1, Some(performed.at)));
     performed.at = autopilot::Time::from_millis(9);
-    memory.removed(&id("n4"), false, &performed);
-    assert_eq!((memory.removals.len(), memory.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
-    memory.removed(&id("n3"), true, &performed);
-    assert_eq!((memory.removals.len(), memory.voter_removed_at), (3, Some(performed.at)));
-    assert_eq!(memory.changes, [], "the rate limit counts only automatic changes");
-    assert_eq!(memory.tombstones.len(), 3);
+    history.removed(&id("n4"), false, &performed);
+    assert_eq!((history.removals.len(), history.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
+    history.removed(&id("n3"), true, &performed);
+    assert_eq!((history.removals.len(), history.voter_removed_at), (3, Some(performed.at)));
+    assert_eq!(history.changes, [], "the rate limit counts only automatic changes");
+    assert_eq!(history.tombstones.len(), 3);
 }
 
 #[test]
 fn tombstones_are_bounded() {
-    let mut memory = History::default();
+    let mut history = History::default();
     for number in 0..History::TOMBSTONES_MAX as u64 + 10 {
         let performed = Performed {
             at: autopilot::Time::from_millis(number),
@@ -450,11 +450,11 @@ fn tombstones_are_bounded() {
             index: None,
             incarnation: None,
         };
-        memory.removed(&id(&format!("n{number}")), true, &performed);
+        history.removed(&id(&format!("n{number}")), true, &performed);
     }
-    assert_eq!(memory.tombstones.len(), History::TOMBSTONES_MAX);
-    assert!(!memory.tombstones.contains_key(&id("n9")), "the oldest should be dropped first");
-    assert!(memory.tombstones.contains_key(&id("n10")));
+    assert_eq!(history.tombstones.len(), History::TOMBSTONES_MAX);
+    assert!(!history.tombstones.contains_key(&id("n9")), "the oldest should be dropped first");
+    assert!(history.tombstones.contains_key(&id("n10")));
 }
 
 /// Five stable voters, in a cluster that cleanup may shrink.

@@ -51,8 +51,8 @@ impl Inputs {
         let before = self.now;
         shift_history(self.history_mut(), before, now);
         shift_overrides(self.overrides_mut(), before, now);
-        let memory = shifted_memory(&refusal::read(self.history()), before, now);
-        refusal::write(self.history_mut(), &memory);
+        let promoter_memory = shifted_memory(&refusal::read(self.history()), before, now);
+        refusal::write(self.history_mut(), &promoter_memory);
         self.now = now;
     }
 }

@@ -89,8 +89,8 @@ impl Ledger {
         age_min: Duration,
         age: Duration,
     ) -> Result<Takeover, LedgerError> {
-        let (mut takeover, memory) = self.take_over(inputs, age_min, age)?;
-        refusal::write(&mut takeover.memory, &memory);
+        let (mut takeover, promoter_memory) = self.take_over(inputs, age_min, age)?;
+        refusal::write(&mut takeover.memory, &promoter_memory);
         Ok(takeover)
     }
 }

@@ -82,7 +82,7 @@ impl Builder {
         }
     }
 
-    /// Sets the promotion policy. Default: [`StablePromoter`].
+    /// Sets the promoter. Default: [`StablePromoter`].
     #[must_use]
     pub fn promoter(mut self, promoter: impl Promoter) -> Self {
         self.promoter = Arc::new(promoter);

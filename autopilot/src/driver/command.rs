@@ -34,7 +34,7 @@ pub(super) enum JoinKind {
 
 pub(super) struct PreviewSettings {
     pub(super) config: Config,
-    /// `None` keeps the current promotion policy.
+    /// `None` keeps the current promoter.
     pub(super) promoter: Option<Arc<dyn Promoter>>,
 }
 

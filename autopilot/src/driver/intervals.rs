@@ -10,7 +10,7 @@ pub struct Intervals {
     /// How often membership may be changed. Default: 10 s. After a successful step, the next may follow at the
     /// next update, so a sequence of steps does not wait this long for each.
     pub reconcile: Duration,
-    /// The timeout for one query to Raft, the application or the promotion policy. Default: half of `update`.
+    /// The timeout for one query to Raft, the application or the promoter. Default: half of `update`.
     pub query: Duration,
     /// The timeout for one membership change, after which its outcome is unknown. Default: 5 s.
     pub change: Duration,

@@ -105,7 +105,7 @@ pub(super) struct Task {
     pub(super) event_log: EventLog,
     /// The configuration used in the last round.
     pub(super) config: Config,
-    /// The promotion policy that the application last returned, or the error if none has been obtained yet.
+    /// The promoter that the application last returned, or the error if none has been obtained yet.
     pub(super) policy: Result<Arc<dyn Promoter>, CallError>,
     /// The policy settings of the last round.
     pub(super) policy_settings: Option<Arc<str>>,

@@ -46,7 +46,7 @@ fn known(step: &Value) -> KnownServers {
     known.collect()
 }
 
-fn inputs(step: &Value, memory: History) -> Inputs {
+fn inputs(step: &Value, history: History) -> Inputs {
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.now = time(&step["now"]);
     inputs.config = Some(config(&step["config"]));
@@ -54,7 +54,7 @@ fn inputs(step: &Value, memory: History) -> Inputs {
     inputs.mode = Mode::Watch;
     // The reference never expires stats.
     inputs.stats_age_max = Duration::from_secs(u64::from(u32::MAX));
-    inputs.memory = memory;
+    inputs.memory = history;
     inputs.memory.first_state_at = Some(time(&step["first_state_time"]));
     let view = &mut inputs.view;
     let leader = text(&step["leader_id"]);
@@ -69,7 +69,7 @@ fn inputs(step: &Value, memory: History) -> Inputs {
 
 fn initial_history(initial: &Value) -> History {
     let servers = initial["servers"].as_object().into_iter().flatten().map(|(id, server)| {
-        let memory = ServerHistory {
+        let history = ServerHistory {
             name: text(&server["name"]).into(),
             version: server["version"].as_str().unwrap_or_default().into(),
             healthy: server["healthy"].as_bool().unwrap(),
@@ -78,7 +78,7 @@ fn initial_history(initial: &Value) -> History {
             stats_at: Some(Time::ZERO + Duration::from_secs(946_684_800)),
             ..ServerHistory::default()
         };
-        (id.as_str().into(), memory)
+        (id.as_str().into(), history)
     });
     History { servers: servers.collect(), ..History::default() }
 }
@@ -87,7 +87,7 @@ fn initial_history(initial: &Value) -> History {
 fn state_matches_documented_reference_behaviour() {
     replay("state", |case| {
         let mut rules = BTreeSet::new();
-        let mut memory = initial_history(&case["initial_state"]);
+        let mut history = initial_history(&case["initial_state"]);
         let mut corrected = CorrectedHealth::new(&case["initial_state"]);
         let mut types = BTreeMap::new();
         for (id, server) in case["initial_state"]["servers"].as_object().into_iter().flatten() {
@@ -96,11 +96,11 @@ fn state_matches_documented_reference_behaviour() {
         for (number, step) in case["chain"].as_array().unwrap().iter().enumerate() {
             let name = format!("{} step {number}", text(&case["case"]));
             update_node_types(step, &mut types);
-            let round = Round::run(&inputs(step, memory), &FixedNodeTypes(types.clone()));
+            let round = Round::run(&inputs(step, history), &FixedNodeTypes(types.clone()));
             corrected.advance(&name, step, &mut rules);
             check_servers(&name, step, &round.state, &corrected, &mut rules);
             check_summary(&name, step, &round.state, &corrected, &mut rules);
-            memory = round.memory;
+            history = round.memory;
         }
         rules
     });

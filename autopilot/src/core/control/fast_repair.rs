@@ -14,7 +14,7 @@ const DOWN_AFTER_MIN: Duration = Duration::from_secs(2);
 
 /// Schedules the extra updates.
 #[derive(Clone, Debug)]
-pub(super) struct Repair {
+pub(super) struct FastRepair {
     /// When autopilot started, from which the downtime of a server that never responded is counted.
     started: Time,
     update_interval: Duration,
@@ -33,7 +33,7 @@ pub(super) struct Latest<'a> {
     pub(super) history: &'a History,
 }
 
-impl Repair {
+impl FastRepair {
     pub(super) const fn new(started: Time, update_interval: Duration) -> Self {
         Self { started, update_interval, checked_at: started, expedited_at: None }
     }

@@ -108,8 +108,8 @@ impl Ledger {
         audit
     }
 
-    pub(crate) fn with_promoter_memory(mut self, memory: &MemoryEntries) -> Self {
-        self.stored.promoter = shifted_memory(memory, self.local.exported_at, ORIGIN);
+    pub(crate) fn with_promoter_memory(mut self, promoter_memory: &MemoryEntries) -> Self {
+        self.stored.promoter = shifted_memory(promoter_memory, self.local.exported_at, ORIGIN);
         self
     }
 
@@ -156,11 +156,12 @@ impl Ledger {
         // The times in a ledger are relative to its export.
         let mut overrides = self.overrides.clone();
         shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
-        let memory = shifted_memory(&self.stored.promoter, earlier.local.exported_at, self.local.exported_at);
+        let promoter_memory =
+            shifted_memory(&self.stored.promoter, earlier.local.exported_at, self.local.exported_at);
         let last_audit_entry =
             |it: &Self| it.stored.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
         summary(self) == summary(earlier)
-            && memory == earlier.stored.promoter
+            && promoter_memory == earlier.stored.promoter
             && last_audit_entry(self) == last_audit_entry(earlier)
             && overrides == earlier.overrides
             && self.stored.history.changes.len() <= earlier.stored.history.changes.len()
@@ -225,8 +226,8 @@ impl Ledger {
         let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
         history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
         let from = if refused.is_some() { present } else { ORIGIN };
-        let memory = shifted_memory(&compat::ledger::promoter_memory(self), from, now);
-        Ok((Takeover { memory: history, hand: overrides, refused }, memory))
+        let promoter_memory = shifted_memory(&compat::ledger::promoter_memory(self), from, now);
+        Ok((Takeover { memory: history, hand: overrides, refused }, promoter_memory))
     }
 
     fn history(&self, now: Time) -> History {

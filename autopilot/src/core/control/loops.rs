@@ -324,7 +324,7 @@ fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transi
         run.record_transfer(latest.now);
     }
     // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
-    // audit log, and of this server's health, or a policy may move leadership straight back.
+    // audit log, and of this server's health, or a promoter may move leadership straight back.
     (Reconcile::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
 }
 

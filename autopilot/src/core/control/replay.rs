@@ -1,4 +1,4 @@
-//! Replays recorded rounds, to show whether another configuration or promotion policy would have decided differently.
+//! Replays recorded rounds, to show whether another configuration or promoter would have decided differently.
 
 use std::sync::Arc;
 
@@ -82,20 +82,20 @@ impl Replay {
         let mut recorded = run(&record.inputs, &evidence);
         let mut inputs = record.inputs.clone();
         if let Some(mut previous) = self.history.take().filter(|it| it.continues_in(inputs.history())) {
-            if let Some(memory) = previous.promoter_memory.take() {
-                evidence.promoter_memory = memory;
+            if let Some(promoter_memory) = previous.promoter_memory.take() {
+                evidence.promoter_memory = promoter_memory;
             }
             *inputs.history_mut() = previous.merge_with(inputs.history());
         }
         inputs.config = inputs.config.as_ref().map(map_config);
         let mut round = run(&inputs, &evidence);
-        let memory = round.state.promoter_memory();
+        let promoter_memory = round.state.promoter_memory();
         let has_own_memory =
-            inputs.overrides_load_error().is_none() && memory != recorded.state.promoter_memory();
+            inputs.overrides_load_error().is_none() && promoter_memory != recorded.state.promoter_memory();
         self.history = Some(PreviousRound {
             recorded: recorded.take_history(),
             replayed: round.take_history(),
-            promoter_memory: has_own_memory.then_some(memory.entries),
+            promoter_memory: has_own_memory.then_some(promoter_memory.entries),
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();

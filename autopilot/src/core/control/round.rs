@@ -7,7 +7,7 @@ use crate::core::explain::blocked_by;
 use crate::core::explain::events::{self, RoundEvent};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::reconcile::impaired::ImpairedRules;
 use crate::core::reconcile::{drain, faulty_leader, plan, proposed_changes, removal, swap};
@@ -45,12 +45,12 @@ impl Round {
         promoter: &dyn Promoter,
         buffers: &mut RoundBuffers,
     ) -> Self {
-        let mut policy = Policy::of(inputs, promoter);
+        let mut promoter = GuardedPromoter::new(inputs, promoter);
         let config = inputs.config.clone().unwrap_or_default();
-        let (mut state, mut history) = update(inputs, evidence, &config, &mut policy, buffers);
-        let plan = reconcile(inputs, evidence, &config, &state, &history, &mut policy);
+        let (mut state, mut history) = update(inputs, evidence, &config, &mut promoter, buffers);
+        let plan = reconcile(inputs, evidence, &config, &state, &history, &mut promoter);
         let promotion_at =
-            blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut policy);
+            blocked_by::set_blocked_by(inputs, &config, &mut state.servers, &plan, &mut promoter);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut history);
@@ -60,8 +60,8 @@ impl Round {
     /// Returns the state as the promoter sees it, before any decision.
     pub(crate) fn promoter_view(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> State {
         let config = inputs.config.clone().unwrap_or_default();
-        let mut policy = Policy::of(inputs, promoter);
-        update(inputs, evidence, &config, &mut policy, &mut RoundBuffers::default()).0
+        let mut promoter = GuardedPromoter::new(inputs, promoter);
+        update(inputs, evidence, &config, &mut promoter, &mut RoundBuffers::default()).0
     }
 
     /// Returns the history to pass to the next round.
@@ -80,21 +80,21 @@ fn update(
     inputs: &Inputs,
     evidence: &Evidence,
     config: &Config,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
-    let (mut state, servers) = state::build_state(inputs, evidence, config, policy, buffers);
+    let (mut state, servers) = state::build_state(inputs, evidence, config, promoter, buffers);
     let mut history = state::next_history(inputs, &state, servers);
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
     if inputs.overrides_load_error().is_none() {
         let input = inputs.promoter_input(config, &state);
-        if let Some(memory) = policy.remember(&input).filter(|it| *it != evidence.promoter_memory) {
+        if let Some(memory) = promoter.remember(&input).filter(|it| *it != evidence.promoter_memory) {
             state.set_promoter_memory(&memory);
             // Eligibility may depend on the memory.
-            state::mark_blocked(inputs, config, &mut state, policy);
+            state::mark_blocked(inputs, config, &mut state, promoter);
         }
     }
-    flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, policy);
+    flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, promoter);
     history.suspended = suspension::evaluate(inputs, config, &state);
     (state, history)
 }
@@ -106,22 +106,22 @@ fn reconcile(
     config: &Config,
     state: &State,
     history: &History,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Plan {
     let safety = &Safety::new(inputs, evidence, config, state);
     let input = &inputs.promoter_input(config, state);
-    let proposed = proposed_changes::candidates(inputs, input, safety, policy);
-    let removals = removal::removals(inputs, input, safety, policy);
+    let proposed = proposed_changes::candidates(inputs, input, safety, promoter);
+    let removals = removal::removals(inputs, input, safety, promoter);
     let swap = swap::swap(inputs, config, state, safety, &proposed, &removals);
 
-    let mut candidates = faulty_leader::transfer(input, safety, policy);
+    let mut candidates = faulty_leader::transfer(input, safety, promoter);
     candidates.extend(swap);
-    candidates.extend(drain::drains(input, safety, policy));
-    let impaired = ImpairedRules { inputs, input, safety, policy }.candidates(&proposed);
+    candidates.extend(drain::drains(input, safety, promoter));
+    let impaired = ImpairedRules { inputs, input, safety, promoter }.candidates(&proposed);
     candidates.extend(proposed);
     candidates.extend(impaired);
     candidates.extend(removals.into_iter().map(|removal| removal.candidate));
 
     let suspended = suspension::reason(history.suspended, inputs.now);
-    plan::plan(inputs, config, state, candidates, suspended.as_ref(), policy)
+    plan::plan(inputs, config, state, candidates, suspended.as_ref(), promoter)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
-use super::fast_repair::{Latest, Repair};
+use super::fast_repair::{FastRepair, Latest};
 use super::measurements::Measurements;
 use super::round::Round;
 use super::stop_holds::StopHolds;
@@ -79,7 +79,7 @@ pub struct Run {
     /// When the demotion of each unhealthy server was counted against the removal budget.
     budget_charges: BTreeMap<ServerId, Time>,
     /// `None` if fast repair is disabled.
-    repair: Option<Repair>,
+    fast_repair: Option<FastRepair>,
     /// Whether the Raft engine and the configuration of the last round allow swaps.
     swaps_allowed: bool,
     /// Whether the last round allows this run to write to the log without a request.
@@ -140,7 +140,7 @@ impl Run {
             last_probe: now,
             stop_holds: StopHolds::default(),
             budget_charges: BTreeMap::new(),
-            repair: None,
+            fast_repair: None,
             swaps_allowed: false,
             may_write: false,
             ledger_stored_at: Time::ZERO,
@@ -157,7 +157,7 @@ impl Run {
     /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
     #[must_use]
     pub fn with_fast_repair(mut self, enabled: bool) -> Self {
-        self.repair = enabled.then(|| Repair::new(self.known_at, self.update_interval));
+        self.fast_repair = enabled.then(|| FastRepair::new(self.known_at, self.update_interval));
         self
     }
 
@@ -177,7 +177,6 @@ impl Run {
         &self.memory
     }
 
-    #[cfg(feature = "tokio")]
     pub(crate) const fn history_mut(&mut self) -> &mut History {
         &mut self.memory
     }
@@ -218,11 +217,11 @@ impl Run {
         let mut decisions = plan.decisions.iter();
         let must_transfer = faulty_leader::cause(state).is_some()
             && decisions.any(|it| it.action == Action::Transfer && it.reason == Reason::NextRound);
-        let repair = (must_transfer.then_some(now))
+        let urgent = (must_transfer.then_some(now))
             .or_else(|| self.extra_update(state, plan, overrides))
             .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
         let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));
-        repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
+        urgent.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
     }
 
     /// Returns the mode of the next round.
@@ -261,20 +260,20 @@ impl Run {
     /// and `plan` are those of the latest round. The time may have passed.
     #[must_use]
     pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
-        let repair = self.repair.as_ref().filter(|_| self.swaps_allowed)?;
-        repair.next_update(Latest { state, plan, overrides, history: &self.memory })
+        let fast_repair = self.fast_repair.as_ref().filter(|_| self.swaps_allowed)?;
+        fast_repair.next_update(Latest { state, plan, overrides, history: &self.memory })
     }
 
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
     /// standby can replace a voter that is down. It postpones a reconcile while a voter that was approved to stop
     /// restarts, until that voter has been unhealthy for one and a half reconcile intervals.
     pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
-        let Some(repair) = &mut self.repair else { return };
+        let Some(fast_repair) = &mut self.fast_repair else { return };
         let latest = Latest { state, plan, overrides, history: &self.memory };
-        if repair.begin_update(latest, now) {
+        if fast_repair.begin_update(latest, now) {
             self.reconcile_soon(now);
         } else if self.swaps_allowed
-            && Repair::awaits_restart(latest, self.reconcile_interval + self.reconcile_interval / 2)
+            && FastRepair::awaits_restart(latest, self.reconcile_interval + self.reconcile_interval / 2)
         {
             self.next_reconcile = self.next_reconcile.max(now + self.update_interval / 2);
         }
@@ -285,7 +284,7 @@ impl Run {
     #[must_use]
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
-        self.repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
+        self.fast_repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
     }
 
     /// Records that the application stored a ledger that was exported at this time.
@@ -315,7 +314,7 @@ impl Run {
     /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout.
     pub fn probed(&mut self, probe: &Probe) {
         self.measurements.probed(probe);
-        for (id, history) in self.memory.servers.iter_mut().filter(|(_, history)| history.healthy) {
+        for (id, history) in self.history_mut().servers.iter_mut().filter(|(_, history)| history.healthy) {
             history.progress_at = history.progress_at.or(probe.lacking_since(id));
         }
     }
@@ -380,7 +379,7 @@ impl Run {
     /// Creates the ledger for the next leader.
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
-        let mut ledger = Ledger::new(state, &self.memory, overrides, config, now)
+        let mut ledger = Ledger::new(state, self.history(), overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
             .with_roster(&self.roster);
@@ -408,9 +407,10 @@ impl Run {
         inputs: &mut Inputs,
         evidence: &mut Evidence,
     ) -> Result<Option<LedgerError>, LedgerError> {
-        let (takeover, memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
+        let (takeover, promoter_memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
         (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
-        (self.transfers, self.promoter_memory) = (ledger.transfers(inputs.now, *age.start()), memory);
+        (self.transfers, self.promoter_memory) =
+            (ledger.transfers(inputs.now, *age.start()), promoter_memory);
         evidence.transfers.clone_from(&self.transfers);
         evidence.promoter_memory.clone_from(&self.promoter_memory);
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
@@ -472,7 +472,7 @@ impl Run {
             promoter_memory: self.promoter_memory.clone(),
             ..evidence
         };
-        self.roster.inform(&mut evidence, self.memory.stable_size);
+        self.roster.inform(&mut evidence, self.history().stable_size);
         let is_alive =
             |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
         let members =
@@ -499,11 +499,11 @@ impl Run {
             reconciliation_enabled,
             cool_downs: self.cool_downs.clone(),
             hand: overrides,
-            // The driver sets these two if the overrides are not loaded or the promotion policy does not respond.
+            // The driver sets these two if the overrides are not loaded or the promoter does not respond.
             orders_unread: None,
             silent_promoter: None,
             witnesses: testimony,
-            memory: std::mem::take(&mut self.memory),
+            memory: std::mem::take(self.history_mut()),
         };
         (inputs, evidence)
     }
@@ -511,17 +511,22 @@ impl Run {
     /// Records time spent on a change or on storing the ledger, so that it is not mistaken for a process pause. The
     /// caller reports at most the timeout of that work; any excess counts as a pause.
     pub fn was_busy(&mut self, busy: Duration) {
-        self.memory.last_state_at = self.memory.last_state_at.map(|at| at + busy);
+        let history = self.history_mut();
+        history.last_state_at = history.last_state_at.map(|at| at + busy);
     }
 
     /// Restarts all health timers after a pause (a suspended machine or stopped process) longer than the maximum
     /// measurement age, because no server is then known to have been continuously healthy or dead.
     fn reset_timers_after_gap(&mut self, now: Time) {
-        if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
-            self.memory.first_state_at = None;
+        if self.history().last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
+            self.history_mut().first_state_at = None;
             // This also drops the healthy time credited from an earlier leader.
-            self.memory.servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
-            self.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
+            self.history_mut().servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
+            self.history_mut()
+                .servers
+                .values_mut()
+                .filter(|history| history.healthy)
+                .for_each(progress::reset);
         }
     }
 
@@ -535,7 +540,7 @@ impl Run {
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         self.is_transferring = false;
         match step {
-            Step::Demote { id } if self.memory.servers.get(id).is_some_and(|history| !history.healthy) => {
+            Step::Demote { id } if self.history().servers.get(id).is_some_and(|history| !history.healthy) => {
                 self.refund_budget(id);
                 self.budget_charges.insert(id.clone(), details.at);
             }
@@ -547,14 +552,14 @@ impl Run {
             step.demoted_or_removed().and_then(|id| self.known.servers.get(id)).map(|it| it.node_status);
         let left = Reason::Failed { status: NodeStatus::Left };
         let has_left = matches!(step, Step::Swap { .. }) && status == Some(NodeStatus::Left);
-        self.memory
+        self.history_mut()
             .performed(step, &Performed { why: if has_left { &left } else { details.why }, ..*details });
     }
 
     /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
         self.refund_budget(id);
-        self.memory.removed(id, was_voter, details);
+        self.history_mut().removed(id, was_voter, details);
     }
 
     /// Removes the server's earlier demotion from the removal budget, so that the server is not counted twice.

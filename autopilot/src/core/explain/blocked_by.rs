@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft_types::{ServerId, Time};
 
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::stabilization_wait;
 use crate::model::{Action, BlockedBy, Config, Decision, Plan, RaftState, Reason, ServerState, Verdict};
 
@@ -15,14 +15,14 @@ pub(crate) fn set_blocked_by(
     config: &Config,
     servers: &mut BTreeMap<ServerId, ServerState>,
     plan: &Plan,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Option<Time> {
     let promotions = plan.decisions.iter().filter(|decision| decision.action == Action::Promote);
     // The first decision about a server counts; later ones only report a duplicate proposal.
     let by_server: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
     let mut first = None;
     for server in servers.values_mut() {
-        server.blocked_by = blocked_by(inputs, config, by_server.get(&server.id).copied(), policy, server);
+        server.blocked_by = blocked_by(inputs, config, by_server.get(&server.id).copied(), promoter, server);
         let earliest = server.blocked_by.as_ref().and_then(|blocked| blocked.earliest);
         first = first.into_iter().chain(earliest.filter(|at| *at > inputs.now)).min();
     }
@@ -33,7 +33,7 @@ fn blocked_by(
     inputs: &Inputs,
     config: &Config,
     decision: Option<&Decision>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     server: &ServerState,
 ) -> Option<BlockedBy> {
     if server.is_voter() {
@@ -44,12 +44,11 @@ fn blocked_by(
     if server.raft_state == RaftState::Staging {
         return without_time(Reason::IsStaging);
     }
-    if let Some(unresponsive_fault) = policy.unresponsive_fault() {
+    if let Some(unresponsive_fault) = promoter.unresponsive_fault() {
         return without_time(unresponsive_fault);
     }
-    if !policy.may_vote(server) {
-        let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
-        return without_time(Reason::NeverVotes { promoter, node_type });
+    if !promoter.may_vote(server) {
+        return without_time(promoter.never_votes(server));
     }
     if let Some(BlockedBy { reason: Reason::Ineligible { .. }, .. }) = &server.blocked_by {
         return server.blocked_by.clone();
@@ -63,8 +62,8 @@ fn blocked_by(
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {
         None => (inputs.overrides().blocked_by(&server.id, inputs.now))
-            .or_else(|| policy.fault())
-            .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
+            .or_else(|| promoter.fault())
+            .unwrap_or_else(|| Reason::NotWanted { promoter: promoter.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,
         // The chosen step replaces a voter with this server.
         Some((_, Reason::OneStepAtATime { first })) if *first == server.id => Reason::NextRound,

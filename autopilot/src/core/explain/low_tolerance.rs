@@ -20,7 +20,7 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
         let blocked = healthy.filter_map(|server| Some((server, &server.blocked_by.as_ref()?.reason)));
         blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
     };
-    // The promotion policy may limit the number of voters on purpose, so the standbys that it did not select
+    // The promoter may limit the number of voters on purpose, so the standbys that it did not select
     // (`NotWanted`) only count for filling vacancies, and for tolerating one failure.
     let selected = standbys()
         .filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. } | Reason::Ineligible { .. }))

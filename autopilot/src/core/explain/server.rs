@@ -12,7 +12,7 @@ use crate::model::{
     Action, Decision, HealthReason, NodeStatus, Plan, Reason, ServerState, State, Step, Verdict,
 };
 
-/// The key in [`ServerState::details`] under which the promotion policy explains why a server is a non-voter.
+/// The key in [`ServerState::details`] under which the promoter explains why a server is a non-voter.
 const NO_VOTE: &str = "no-vote";
 /// The key under which it names the server's zone.
 const ZONE: &str = "zone";

@@ -10,22 +10,22 @@ use super::inputs::{Inputs, UnresponsivePromoter};
 use crate::model::{MemoryEntries, PromoterMemory, Reason, ServerState, State};
 use crate::promoter::{Changes, DeadServers, Description, Eligibility, Promoter, PromoterInput};
 
-pub(crate) struct Policy<'a> {
+pub(crate) struct GuardedPromoter<'a> {
     /// `None` if the promoter is unresponsive.
     promoter: Option<&'a dyn Promoter>,
     name: Arc<str>,
     fault: Option<String>,
 }
 
-impl<'a> Policy<'a> {
+impl<'a> GuardedPromoter<'a> {
     /// Returns the promoter, or a stand-in if the inputs say that it is unresponsive.
-    pub(crate) fn of(inputs: &Inputs, promoter: &'a dyn Promoter) -> Self {
+    pub(crate) fn new(inputs: &Inputs, promoter: &'a dyn Promoter) -> Self {
         if let Some(UnresponsivePromoter { name, fault }) = &inputs.silent_promoter {
             return Self { promoter: None, name: Arc::from(name.as_str()), fault: Some(fault.clone()) };
         }
-        let mut policy = Self { promoter: Some(promoter), name: Arc::from("unnamed"), fault: None };
-        policy.name = policy.call(|promoter| Arc::from(promoter.name())).unwrap_or_default();
-        policy
+        let mut guarded = Self { promoter: Some(promoter), name: Arc::from("unnamed"), fault: None };
+        guarded.name = guarded.call(|promoter| Arc::from(promoter.name())).unwrap_or_default();
+        guarded
     }
 
     pub(crate) fn unresponsive_fault(&self) -> Option<Reason> {
@@ -48,6 +48,11 @@ impl<'a> Policy<'a> {
 
     pub(crate) fn fault_reason(&self, fault: impl Into<String>) -> Reason {
         Reason::PromoterFault { promoter: self.name.clone(), fault: fault.into() }
+    }
+
+    /// Returns the refusal for a server that the promoter bars from voting.
+    pub(crate) fn never_votes(&self, server: &ServerState) -> Reason {
+        Reason::NeverVotes { promoter: self.name.clone(), node_type: server.node_type.clone() }
     }
 
     /// Returns the proposal, adjusted to the servers' eligibility.

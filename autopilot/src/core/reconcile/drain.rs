@@ -4,7 +4,7 @@ use raft_types::ServerId;
 
 use super::plan::Candidate;
 use super::successor::Succession;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::model::{Action, Override, Reason, State, Step};
 use crate::promoter::PromoterInput;
@@ -18,14 +18,14 @@ pub(crate) fn is_drained(state: &State, server: &ServerId) -> bool {
 pub(crate) fn drains(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
     let (state, mut candidates) = (input.state, Vec::new());
     for (id, Override { by, why, .. }) in &input.overrides().drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };
         if server.is_leader() {
-            let succession = Succession::new(input, safety, policy);
+            let succession = Succession::new(input, safety, promoter);
             candidates.extend(succession.transfer(succession.best(), reason));
             continue;
         }

@@ -2,7 +2,7 @@
 
 use super::plan::Candidate;
 use super::successor::Succession;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::model::{Action, HealthReason, Reason, ServerState, State};
 use crate::promoter::PromoterInput;
@@ -17,7 +17,7 @@ pub(crate) fn cause(state: &State) -> Option<&HealthReason> {
 pub(crate) fn transfer(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
     let state = input.state;
     let (Some(cause), Some(leader)) = (cause(state), &state.leader) else { return Vec::new() };
@@ -33,7 +33,7 @@ pub(crate) fn transfer(
         let reason = Reason::QuorumAfter { healthy, quorum: state.quorum };
         return vec![Candidate::refused(leader, Action::Transfer, reason)];
     }
-    let succession = Succession::new(input, safety, policy);
+    let succession = Succession::new(input, safety, promoter);
     succession.transfer(
         succession.best(),
         Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() },

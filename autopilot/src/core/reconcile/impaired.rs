@@ -11,7 +11,7 @@ use super::successor::Succession;
 use super::{removal, what_if};
 use crate::core::input::evidence::NOTICEABLE;
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits;
 use crate::model::duration_text::short;
@@ -25,7 +25,7 @@ pub(crate) struct ImpairedRules<'a, 'p> {
     pub(crate) inputs: &'a Inputs,
     pub(crate) input: &'a PromoterInput<'a>,
     pub(crate) safety: &'a Safety<'a>,
-    pub(crate) policy: &'a mut Policy<'p>,
+    pub(crate) promoter: &'a mut GuardedPromoter<'p>,
 }
 
 impl ImpairedRules<'_, '_> {
@@ -53,7 +53,7 @@ impl ImpairedRules<'_, '_> {
 
         let mut candidates = Vec::new();
         let mut vetoed = |voter: &&ServerState, this: &mut Self| {
-            let veto = this.policy.keep_voter(this.input, voter).err();
+            let veto = this.promoter.keep_voter(this.input, voter).err();
             candidates
                 .extend(veto.clone().map(|reason| Candidate::refused(&voter.id, Action::Demote, reason)));
             veto.is_some()
@@ -121,17 +121,17 @@ impl ImpairedRules<'_, '_> {
             let after = current.after(Some(standby), Some(voter));
             let is_faster = !standby.is_outlier() && self.gain(voter, standby, |it| it.commit_time).is_some();
             let gains = failure.is_some() || is_faster || after.tolerance() > current.tolerance();
-            if gains && after.is_as_strong_as(&current, self.policy) {
+            if gains && after.is_as_strong_as(&current, self.promoter) {
                 suitable.insert(&standby.id);
             }
         }
-        what_if::replacement(input, self.policy, voter, |it| suitable.contains(&it.id))
+        what_if::replacement(input, self.promoter, voter, |it| suitable.contains(&it.id))
     }
 
     /// Describes the gain if writes wait for this leader's disk, and the next leader would swap it for a standby.
     fn gain_of_replacing(&mut self, leader: &ServerState) -> Option<String> {
-        self.policy.keep_voter(self.input, leader).ok()?;
-        let next = Succession::new(self.input, self.safety, self.policy).best()?;
+        self.promoter.keep_voter(self.input, leader).ok()?;
+        let next = Succession::new(self.input, self.safety, self.promoter).best()?;
         let mut state = self.input.state.clone();
         what_if::set_leader(&mut state, &next.id);
         let standby = self.replacement(&PromoterInput { state: &state, ..*self.input }, leader)?;
@@ -163,7 +163,7 @@ impl ImpairedRules<'_, '_> {
     /// Moves leadership to a voter that reaches more members, or under which writes are faster. With a `later_gain`,
     /// any sound voter will do.
     fn transfer(&mut self, leader: &ServerState, later_gain: Option<&String>) -> Vec<Candidate> {
-        let succession = Succession::new(self.input, self.safety, self.policy);
+        let succession = Succession::new(self.input, self.safety, self.promoter);
         let unreachable = |it: &ServerState| self.safety.evidence.latencies.get(&it.id)?.unreachable;
         let why = |it: &ServerState| match unreachable(leader).filter(|count| *count > 0) {
             Some(count) => (unreachable(it) == Some(0))
@@ -195,7 +195,7 @@ impl ImpairedRules<'_, '_> {
             None if succession.best().is_none() => return succession.transfer(None, Reason::NoSuccessor),
             None if better.is_empty() => Reason::NoGain,
             None => Reason::KeptByPolicy {
-                promoter: self.policy.name().clone(),
+                promoter: self.promoter.name().clone(),
                 text: String::from("it would move leadership again"),
             },
         };

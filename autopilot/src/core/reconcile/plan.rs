@@ -3,7 +3,7 @@
 use raft_types::ServerId;
 
 use crate::core::input::inputs::{CoolDown, Inputs, Mode};
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::limits;
 use crate::model::{Action, Config, Decision, Plan, PlannedStep, Reason, State, Step, Verdict};
 
@@ -31,7 +31,7 @@ pub(crate) fn plan(
     state: &State,
     candidates: Vec<Candidate>,
     suspended: Option<&Reason>,
-    policy: &Policy<'_>,
+    promoter: &GuardedPromoter<'_>,
 ) -> Plan {
     let mut plan = Plan {
         at: inputs.now,
@@ -40,7 +40,7 @@ pub(crate) fn plan(
         step: None,
         decisions: Vec::new(),
     };
-    if let (Some(reason), Some(leader)) = (policy.fault(), &state.leader) {
+    if let (Some(reason), Some(leader)) = (promoter.fault(), &state.leader) {
         // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
         let (server, action) = (leader.clone(), Action::Promote);
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
@@ -54,23 +54,23 @@ pub(crate) fn plan(
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
     let mut retry = None;
     for candidate in candidates {
-        let repair =
-            candidate.result.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
+        let replacement =
+            candidate.result.as_ref().ok().filter(|(step, _)| limits::is_replacement(state, step)).cloned();
         let blocking_reason = match (inputs.mode, candidate.action) {
             // A requested cleanup of dead servers is not subject to the limits on automatic changes.
             (Mode::Prune, Action::Remove) => blocking_reason.as_ref(),
             _ if matches!(candidate.result, Ok((_, Reason::LeaderUnhealthy { .. }))) => {
                 faulty_leader.as_ref().or(not_due.as_ref())
             }
-            _ => automatic.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
+            _ => automatic.as_ref().or(rate.as_ref().filter(|_| replacement.is_none())).or(not_due.as_ref()),
         };
         let at = plan.decisions.len();
         consider(inputs, &mut plan, candidate, blocking_reason, suspended);
         if matches!(plan.decisions[at].reason, Reason::CoolDown { .. }) {
-            retry = repair.map(|repair| (at, repair)).or(retry);
+            retry = replacement.map(|replacement| (at, replacement)).or(retry);
         }
     }
-    // The cool-down after a failure only serves to give other steps a turn, so it does not delay a repair.
+    // The cool-down after a failure only serves to give other steps a turn, so it does not delay a replacement.
     let degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
     if let Some((at, (step, reason))) = retry.filter(|_| degraded && plan.step.is_none()) {
         (plan.decisions[at].verdict, plan.decisions[at].reason) = (Verdict::Chosen, reason.clone());

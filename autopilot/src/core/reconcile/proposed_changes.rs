@@ -9,7 +9,7 @@ use super::successor::{self, Succession};
 use super::wanted::WantedVoters;
 use super::{removal, what_if};
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::{Safety, stabilization_wait};
 use crate::core::safety::limits;
 use crate::core::update::returning;
@@ -25,15 +25,14 @@ pub(crate) fn candidates(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
-    let wanted = WantedVoters::new(input, safety, policy, inputs.capabilities.demotion);
+    let wanted = WantedVoters::new(input, safety, promoter, inputs.capabilities.demotion);
     let Changes { promotions, demotions, leader } = &wanted.changes;
-    let promotions = check_changes(input.state, policy, Action::Promote, promotions, |policy, server| {
-        wanted.check_consistent(input, policy, server)?;
-        if !policy.may_vote(server) {
-            let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
-            return Err(Reason::NeverVotes { promoter, node_type });
+    let promotions = check_changes(input.state, promoter, Action::Promote, promotions, |promoter, server| {
+        wanted.check_consistent(input, promoter, server)?;
+        if !promoter.may_vote(server) {
+            return Err(promoter.never_votes(server));
         }
         check_overrides(inputs, server)?;
         safety.check_promotion(server)?;
@@ -41,37 +40,38 @@ pub(crate) fn candidates(
     });
     let promotions: Vec<_> =
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
-    let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |policy, server| {
-        wanted.check_consistent(input, policy, server)?;
-        inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
-        wanted.check_floor(input.state, server)?;
-        safety.check_demotion(server)?;
-        if input.config.removal.swap {
-            wanted.check_order(input.state, safety, server)?;
-        }
-        removal::check_vote_loss(inputs, input, server)?;
-        Ok(Step::Demote { id: server.id.clone() })
-    });
+    let mut demotions =
+        check_changes(input.state, promoter, Action::Demote, demotions, |promoter, server| {
+            wanted.check_consistent(input, promoter, server)?;
+            inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
+            wanted.check_floor(input.state, server)?;
+            safety.check_demotion(server)?;
+            if input.config.removal.swap {
+                wanted.check_order(input.state, safety, server)?;
+            }
+            removal::check_vote_loss(inputs, input, server)?;
+            Ok(Step::Demote { id: server.id.clone() })
+        });
     defer_paired_demotions(inputs, input, &promotions, &mut demotions);
     let transfer =
-        check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |policy, server| {
-            successor::check(input, safety, policy, server)?;
-            if what_if::transfers_endlessly(input, policy, &server.id) {
-                return Err(policy.fail(String::from("it transfers leadership endlessly")));
+        check_changes(input.state, promoter, Action::Transfer, leader.as_slice(), |promoter, server| {
+            successor::check(input, safety, promoter, server)?;
+            if what_if::transfers_endlessly(input, promoter, &server.id) {
+                return Err(promoter.fail(String::from("it transfers leadership endlessly")));
             }
             // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
             // wait until it is stable.
             if server.flapping_until.is_some_and(|until| until > inputs.now) {
                 return Err(stabilization_wait(input.config, server, inputs.now));
             }
-            if is_optional_transfer(input, policy, server) {
+            if is_optional_transfer(input, promoter, server) {
                 safety.check_links(server)?;
                 limits::check_transfer_rate(input, safety.evidence)?;
             }
             Ok(Step::Transfer { id: server.id.clone() })
         });
     let step_down = match leader {
-        None => step_down(inputs, input, safety, policy, &wanted),
+        None => step_down(inputs, input, safety, promoter, &wanted),
         Some(_) => Vec::new(),
     };
     if step_down.iter().any(|transfer| transfer.result.is_ok()) {
@@ -103,11 +103,15 @@ pub(crate) fn candidates(
 
 /// Returns whether a transfer to `target` is a mere preference. It is not if the leader is unhealthy, is to lose its
 /// vote afterwards, or makes way for another version.
-fn is_optional_transfer(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerState) -> bool {
+fn is_optional_transfer(
+    input: &PromoterInput<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+    target: &ServerState,
+) -> bool {
     input.voters().next().filter(|it| it.is_leader()).is_some_and(|leader| {
         leader.health.healthy
             && leader.version == target.version
-            && what_if::changes_under(input, policy, &target.id)
+            && what_if::changes_under(input, promoter, &target.id)
                 .demotions
                 .iter()
                 .all(|it| it.server != leader.id)
@@ -120,7 +124,7 @@ fn step_down(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     wanted: &WantedVoters,
 ) -> Vec<Candidate> {
     let demotion_of = |id: &ServerId| wanted.changes.demotions.iter().find(|demotion| demotion.server == *id);
@@ -136,11 +140,11 @@ fn step_down(
         }
         _ => return Vec::new(),
     };
-    let succession = Succession::new(input, safety, policy);
+    let succession = Succession::new(input, safety, promoter);
     // Under a promoter that demotes every leader, leadership would move for ever.
     let target =
         succession.eligible().find(|(it, is_accepted)| *is_accepted && demotion_of(&it.id).is_none());
-    let why = Reason::Policy { promoter: policy.name().clone(), text };
+    let why = Reason::Policy { promoter: promoter.name().clone(), text };
     succession.transfer(target.map(|(it, _)| it), why)
 }
 
@@ -191,27 +195,27 @@ fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> 
 
 fn check_changes(
     state: &State,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     action: Action,
     changes: &[ProposedChange],
-    mut rule: impl FnMut(&mut Policy<'_>, &ServerState) -> Result<Step, Reason>,
+    mut rule: impl FnMut(&mut GuardedPromoter<'_>, &ServerState) -> Result<Step, Reason>,
 ) -> Vec<Candidate> {
     let mut proposed = BTreeSet::new();
     let mut candidates = Vec::new();
     for change in changes {
         let id = &change.server;
         if !proposed.insert(id) {
-            let fault = policy.fault_reason("it proposed the same change twice");
+            let fault = promoter.fault_reason("it proposed the same change twice");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         }
         let Some(server) = state.server(id) else {
-            let fault = policy.fault_reason("it proposed a change for a server that is not a member");
+            let fault = promoter.fault_reason("it proposed a change for a server that is not a member");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         };
-        let why = Reason::Policy { promoter: policy.name().clone(), text: change.reason.clone() };
-        let result = rule(policy, server).map(|step| (step, why));
+        let why = Reason::Policy { promoter: promoter.name().clone(), text: change.reason.clone() };
+        let result = rule(promoter, server).map(|step| (step, why));
         candidates.push(Candidate { server: id.clone(), action, result });
     }
     candidates

@@ -9,7 +9,7 @@ use raft_types::ServerId;
 use super::plan::Candidate;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits;
 use crate::model::{
@@ -49,19 +49,19 @@ pub(crate) fn removals(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Removal> {
     let state = input.state;
     let dead = dead(state, safety.evidence);
     let context = RemovalContext {
         list_error: server_list_error(inputs, state),
         cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
-        vetoes: policy.keep_failed(input, &dead),
+        vetoes: promoter.keep_failed(input, &dead),
     };
     let mut removals = Vec::new();
     for (class, ids) in &dead {
         for server in ids.iter().filter_map(|id| state.server(id)) {
-            removals.push(evaluate(inputs, input, safety, policy, &context, server, *class));
+            removals.push(evaluate(inputs, input, safety, promoter, &context, server, *class));
         }
     }
     for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
@@ -77,7 +77,7 @@ pub(crate) fn removals(
     for id in context.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
         removals.push(refused(
             id,
-            policy.fault_reason("keep_failed returned a server that is not a dead member"),
+            promoter.fault_reason("keep_failed returned a server that is not a dead member"),
         ));
     }
     removals
@@ -100,7 +100,7 @@ fn evaluate(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     context: &RemovalContext,
     server: &ServerState,
     class: DeadClass,
@@ -112,7 +112,7 @@ fn evaluate(
     // A hold protects membership, not the vote.
     let hold = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).filter(|_| !server.has_left());
     let is_demotion = hold.is_some() && server.is_voter() && inputs.capabilities.demotion && !is_requested;
-    let may_remove = may_remove(inputs, context, server, policy)
+    let may_remove = may_remove(inputs, context, server, promoter)
         .and(hold.filter(|_| !is_demotion).map_or(Ok(()), |left| Err(Reason::Leaving { left })))
         .and_then(|()| check_not_replicating(inputs, server));
     let count_check = safety.check_removal(server).and_then(|()| match skips_grace || !server.is_voter() {
@@ -123,7 +123,7 @@ fn evaluate(
         true => Ok(()),
         false => check_not_joining(inputs, server)
             .and_then(|()| require_witness_confirmation(inputs, input.config, server))
-            .and_then(|()| check_grace_period(inputs, input, safety.evidence, server, policy)),
+            .and_then(|()| check_grace_period(inputs, input, safety.evidence, server, promoter)),
     };
     let is_replaced = !server.is_voter() && safety.evidence.is_replaced(&server.id);
     let timing_check = confirmed_dead.clone().and_then(|()| match is_requested || is_replaced {
@@ -172,7 +172,7 @@ fn may_remove(
     inputs: &Inputs,
     context: &RemovalContext,
     server: &ServerState,
-    policy: &Policy<'_>,
+    promoter: &GuardedPromoter<'_>,
 ) -> Result<(), Reason> {
     if server.is_leader() {
         return Err(Reason::IsLeader);
@@ -184,10 +184,10 @@ fn may_remove(
         return Err(Reason::CleanupDisabled);
     }
     let Some(vetoes) = &context.vetoes else {
-        return Err(policy.fault_reason("keep_failed returned no result"));
+        return Err(promoter.fault_reason("keep_failed returned no result"));
     };
     if let Some(text) = vetoes.get(&server.id) {
-        return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
+        return Err(Reason::KeptByPolicy { promoter: promoter.name().clone(), text: text.clone() });
     }
     // Downtime is expected during maintenance.
     inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
@@ -228,12 +228,12 @@ fn check_grace_period(
     input: &PromoterInput<'_>,
     evidence: &Evidence,
     server: &ServerState,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Result<(), Reason> {
     let removal = &input.config.removal;
     let after = match server.is_voter() {
         true => removal.voter_after,
-        false if removal.replica_after.is_some() && !policy.may_vote(server) => removal.replica_after,
+        false if removal.replica_after.is_some() && !promoter.may_vote(server) => removal.replica_after,
         false => removal.nonvoter_after,
     };
     let mut required = after.unwrap_or_else(|| input.stabilization());

@@ -6,7 +6,7 @@ use super::plan::Candidate;
 use super::what_if;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::model::{Action, Reason, ServerState, State, Step, candidate_order};
 use crate::promoter::{Promoter, PromoterInput};
@@ -18,16 +18,14 @@ const CONSIDERED_MAX: usize = 16;
 pub(crate) fn check(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     server: &ServerState,
 ) -> Result<(), Reason> {
     input.overrides().blocked_by(&server.id, input.now).map_or(Ok(()), Err)?;
     safety.check_transfer(server)?;
-    match policy.bars(server) {
-        true => {
-            Err(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
-        }
-        false => policy.ineligibility(input, server).map_or(Ok(()), Err),
+    match promoter.bars(server) {
+        true => Err(promoter.never_votes(server)),
+        false => promoter.ineligibility(input, server).map_or(Ok(()), Err),
     }
 }
 
@@ -40,14 +38,18 @@ pub(crate) struct Succession<'a> {
 }
 
 impl<'a> Succession<'a> {
-    pub(crate) fn new(input: &PromoterInput<'a>, safety: &Safety<'_>, policy: &mut Policy<'_>) -> Self {
+    pub(crate) fn new(
+        input: &PromoterInput<'a>,
+        safety: &Safety<'_>,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Self {
         let (mut ranked, mut ineligible) = (Vec::new(), Vec::new());
         for voter in input.voters().filter(|voter| !voter.is_leader()) {
-            match check(input, safety, policy, voter) {
+            match check(input, safety, promoter, voter) {
                 Ok(()) => {
                     let is_impaired =
                         safety.evidence.is_lasting_outlier(&voter.id) || safety.check_links(voter).is_err();
-                    ranked.push(((is_impaired, policy.leader_rank(input, voter)), voter));
+                    ranked.push(((is_impaired, promoter.leader_rank(input, voter)), voter));
                 }
                 Err(reason) => ineligible.push((voter, reason)),
             }
@@ -56,7 +58,7 @@ impl<'a> Succession<'a> {
         ranked.truncate(CONSIDERED_MAX);
         ineligible.truncate(CONSIDERED_MAX);
         let accept = |(key, voter): (_, &'a ServerState)| {
-            (key, voter, what_if::accepts_leader(input, policy, &voter.id))
+            (key, voter, what_if::accepts_leader(input, promoter, &voter.id))
         };
         let mut ranked: Vec<_> = ranked.into_iter().map(accept).collect();
         ranked.sort_by_key(|(key, _, is_accepted)| (*key, !is_accepted));
@@ -106,7 +108,7 @@ pub fn successors(
     let (input, safety) =
         (inputs.promoter_input(&config, state), Safety::new(inputs, evidence, &config, state));
     let Succession { eligible, ineligible, .. } =
-        Succession::new(&input, &safety, &mut Policy::of(inputs, promoter));
+        Succession::new(&input, &safety, &mut GuardedPromoter::new(inputs, promoter));
     match eligible.is_empty() {
         true => Err(ineligible.into_iter().map(|(voter, reason)| (voter.id.clone(), reason)).collect()),
         false => Ok(eligible.into_iter().map(|(voter, _)| voter.id.clone()).collect()),

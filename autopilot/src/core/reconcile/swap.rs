@@ -15,7 +15,7 @@ use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 /// Returns the next swap, if swaps are supported: the first promotable server replaces the first outgoing
 /// voter.
 ///
-/// Outgoing voters are, in order: those that an operator drained, unhealthy ones that the policy proposes to demote,
+/// Outgoing voters are, in order: those that an operator drained, unhealthy ones that the promoter proposes to demote,
 /// and dead ones.
 pub(crate) fn swap(
     inputs: &Inputs,

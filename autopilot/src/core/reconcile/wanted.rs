@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use raft_types::ServerId;
 
 use super::what_if;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits::VOTERS_KEPT;
 use crate::model::{Reason, ServerState, State};
@@ -34,17 +34,18 @@ impl WantedVoters {
     pub(super) fn new(
         input: &PromoterInput<'_>,
         safety: &Safety<'_>,
-        policy: &mut Policy<'_>,
+        promoter: &mut GuardedPromoter<'_>,
         can_demote: bool,
     ) -> Self {
-        let (state, changes) = (input.state, policy.changes(input));
+        let (state, changes) = (input.state, promoter.changes(input));
         let voters = state.voters.len();
         let shrinks =
             changes.demotions.iter().any(|it| state.server(&it.server).is_some_and(is_kept_after_failure));
         // Such a proposal keeps three, because its demotions wait for its promotions.
         let is_healthy = |id: &&&ServerId| state.servers[**id].health.healthy;
         let keeps_three = || voters_after(state, &changes).iter().filter(is_healthy).count() >= VOTERS_KEPT;
-        let failed = (shrinks && !keeps_three()).then(|| unrepaired_failure(input, safety, policy)).flatten();
+        let failed =
+            (shrinks && !keeps_three()).then(|| unrepaired_failure(input, safety, promoter)).flatten();
         let mut this = Self { changes, limited: BTreeSet::new(), floor: voters, grows: false, failed };
         if !can_demote || (this.changes.demotions.is_empty() && state.healthy_voters_count() == voters) {
             return this;
@@ -62,21 +63,24 @@ impl WantedVoters {
             return this;
         }
         let usable = what_if::with_usable_voters(input, has_barred);
-        let asked = voters_after(&usable, &policy.changes(&PromoterInput { state: &usable, ..*input }));
+        let asked = voters_after(&usable, &promoter.changes(&PromoterInput { state: &usable, ..*input }));
         let healthy = wanted.iter().filter(|id| state.servers[**id].health.healthy).count();
         if has_barred && healthy < asked.len() {
             let limited = demoted().filter(|voter| voter.never_votes() || voter.health.healthy);
             this.limited = limited.map(|voter| voter.id.clone()).collect();
         }
         (this.floor, this.grows) = (fewest_as_tolerant(asked.len().min(voters)), asked.len() > voters);
-        this.order_demotions(state, &asked, safety, policy);
+        this.order_demotions(state, &asked, safety, promoter);
 
         // An unhealthy voter keeps its vote until it is replaced, unless there are to be fewer voters anyway.
         let size = if this.limited.is_empty() { asked.len() } else { this.floor };
         if size < voters {
             let kept = this.limited.iter().filter(|id| state.servers[*id].health.healthy).count();
             let unhealthy = wanted.iter().map(|id| &state.servers[*id]).filter(|it| {
-                it.is_voter() && !it.health.healthy && !it.is_leader() && policy.keep_voter(input, it).is_ok()
+                it.is_voter()
+                    && !it.health.healthy
+                    && !it.is_leader()
+                    && promoter.keep_voter(input, it).is_ok()
             });
             for voter in unhealthy.take((wanted.len() + kept).saturating_sub(size)) {
                 let reason = format!("it is unhealthy, and {size} voters are enough");
@@ -93,11 +97,11 @@ impl WantedVoters {
         state: &State,
         asked: &BTreeSet<&ServerId>,
         safety: &Safety<'_>,
-        policy: &mut Policy<'_>,
+        promoter: &mut GuardedPromoter<'_>,
     ) {
         self.changes.demotions.sort_by_cached_key(|demotion| {
             let voter = state.server(&demotion.server).filter(|it| self.limited.contains(&it.id))?;
-            let after = safety.current.after(None, Some(voter)).domain_tolerance(policy);
+            let after = safety.current.after(None, Some(voter)).domain_tolerance(promoter);
             Some((
                 !voter.never_votes(),
                 Reverse(after.map(|it| (it.worst, it.best))),
@@ -110,13 +114,13 @@ impl WantedVoters {
     pub(super) fn check_consistent(
         &self,
         input: &PromoterInput<'_>,
-        policy: &mut Policy<'_>,
+        promoter: &mut GuardedPromoter<'_>,
         server: &ServerState,
     ) -> Result<(), Reason> {
         let names = |changes: &[ProposedChange]| changes.iter().any(|it| it.server == server.id);
         let is_contradiction = names(&self.changes.demotions) && names(&self.changes.promotions);
         match is_contradiction && !input.config.uses_hashicorp_health_rules() {
-            true => Err(policy.fail(format!("it both promotes and demotes {}", server.label()))),
+            true => Err(promoter.fail(format!("it both promotes and demotes {}", server.label()))),
             false => Ok(()),
         }
     }
@@ -172,10 +176,10 @@ fn is_kept_after_failure(server: &ServerState) -> bool {
 fn unrepaired_failure(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> Option<ServerId> {
     if input.config.uses_hashicorp_health_rules()
-        || policy.required_voters().is_some_and(|voters| voters < VOTERS_KEPT)
+        || promoter.required_voters().is_some_and(|voters| voters < VOTERS_KEPT)
     {
         return None;
     }

@@ -4,33 +4,37 @@
 use raft_types::{ServerId, Suffrage, Time};
 
 use crate::core::input::evidence::Evidence;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::update::state::summarise;
 use crate::model::{HealthReason, NodeStatus, NodeType, RaftState, ServerState, State};
 use crate::promoter::{Changes, PromoterInput};
 
 /// Returns whether the promoter would leave leadership with `target`, however long it leads.
-pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>, target: &ServerId) -> bool {
-    let changes = changes_under(input, policy, target);
+pub(super) fn accepts_leader(
+    input: &PromoterInput<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+    target: &ServerId,
+) -> bool {
+    let changes = changes_under(input, promoter, target);
     changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
 }
 
 /// Returns what the promoter would propose if `target` had led for a long time.
 pub(super) fn changes_under(
     input: &PromoterInput<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     target: &ServerId,
 ) -> Changes {
     let mut state = input.state.clone();
     set_leader(&mut state, target);
     state.first_state_at = Time::ZERO;
-    proposed_changes(input, policy, state)
+    proposed_changes(input, promoter, state)
 }
 
 /// Returns whether `target` and each of its successors would pass leadership on at once.
 pub(super) fn transfers_endlessly(
     input: &PromoterInput<'_>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     target: &ServerId,
 ) -> bool {
     let (mut state, mut target) =
@@ -39,10 +43,10 @@ pub(super) fn transfers_endlessly(
         set_leader(&mut state, &target);
         state.term = state.term.next();
         summarise(&mut state, &Evidence::default());
-        if let Some(memory) = policy.remember(&PromoterInput { state: &state, ..*input }) {
+        if let Some(memory) = promoter.remember(&PromoterInput { state: &state, ..*input }) {
             state.set_promoter_memory(&memory);
         }
-        let next = policy.changes(&PromoterInput { state: &state, ..*input }).leader;
+        let next = promoter.changes(&PromoterInput { state: &state, ..*input }).leader;
         match next
             .and_then(|it| state.server(&it.server))
             .filter(|it| it.is_healthy_voter() && !it.is_leader())
@@ -88,7 +92,7 @@ pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -
 /// promoter must accept the result although `voter` remains a member.
 pub(super) fn replacement<'a>(
     input: &PromoterInput<'a>,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     voter: &ServerState,
     suitable: impl Fn(&ServerState) -> bool,
 ) -> Option<&'a ServerState> {
@@ -102,7 +106,7 @@ pub(super) fn replacement<'a>(
         (server.health.healthy, server.stable_at) = (false, Time::NEVER);
         server.health.reasons.push(HealthReason::NoContact);
     }
-    let promotions = proposed_changes(input, policy, without).promotions;
+    let promotions = proposed_changes(input, promoter, without).promotions;
     let nonvoter = promotions
         .iter()
         .filter_map(|change| input.state.server(&change.server))
@@ -111,7 +115,7 @@ pub(super) fn replacement<'a>(
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
     set_role(&mut after, &nonvoter.id, RaftState::Voter);
-    proposed_changes(input, policy, after).is_empty().then_some(nonvoter)
+    proposed_changes(input, promoter, after).is_empty().then_some(nonvoter)
 }
 
 pub(super) fn set_leader(state: &mut State, target: &ServerId) {
@@ -128,7 +132,11 @@ fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
     }
 }
 
-fn proposed_changes(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
+fn proposed_changes(
+    input: &PromoterInput<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+    mut state: State,
+) -> Changes {
     summarise(&mut state, &Evidence::default());
-    policy.changes(&PromoterInput { state: &state, ..*input })
+    promoter.changes(&PromoterInput { state: &state, ..*input })
 }

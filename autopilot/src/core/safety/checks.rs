@@ -1,4 +1,4 @@
-//! Safety checks, which override the promotion policy and every other rule.
+//! Safety checks, which override the promoter and every other rule.
 //!
 //! Invariants for every step:
 //! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the

@@ -2,11 +2,11 @@
 //!
 //! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced. The stable size
 //! is a further floor for removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
-//! stable size is unchanged. It drops when an operator, the promotion policy or a graceful leave reduces the number of
+//! stable size is unchanged. It drops when an operator, the promoter or a graceful leave reduces the number of
 //! voters.
 //!
-//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs, which
-//! replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Steps that
+//! replace an unhealthy or lost voter or an unhealthy leader are exempt from all three.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn is_surplus(state: &State, server: &ServerState) -> bool {
 }
 
 /// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
-pub(crate) fn is_repair(state: &State, step: &Step) -> bool {
+pub(crate) fn is_replacement(state: &State, step: &Step) -> bool {
     let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
     match step {
         Step::Swap { out, .. } => unhealthy(out),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_types::ServerId;
 
 use crate::core::input::evidence::Evidence;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::model::{DomainState, DomainTolerance, ServerState, State};
 
 /// The current voters, or those after a step.
@@ -44,14 +44,14 @@ impl<'a> VoterSet<'a> {
     }
 
     /// Returns how many failure domains may fail; `None` if no member has one.
-    pub(crate) fn domain_tolerance(&self, policy: &mut Policy<'_>) -> Option<DomainTolerance> {
+    pub(crate) fn domain_tolerance(&self, promoter: &mut GuardedPromoter<'_>) -> Option<DomainTolerance> {
         let uncounted = self.uncounted();
         // With the number of voters that count in each.
         let mut domains: BTreeMap<&str, (DomainState, usize)> = BTreeMap::new();
         let mut without_domain = 0;
         for server in self.state.servers.values() {
             let counts = usize::from(self.is_healthy_voter(server) && !uncounted.contains(&server.id));
-            let Some(name) = policy.failure_domain(server) else {
+            let Some(name) = promoter.failure_domain(server) else {
                 without_domain += counts;
                 continue;
             };
@@ -80,8 +80,8 @@ impl<'a> VoterSet<'a> {
     }
 
     /// Returns whether these voters survive every number of failed servers and domains that `other` survives.
-    pub(crate) fn is_as_strong_as(&self, other: &Self, policy: &mut Policy<'_>) -> bool {
-        let mut domains = |it: &Self| it.domain_tolerance(policy).map_or((0, 0), |it| (it.worst, it.best));
+    pub(crate) fn is_as_strong_as(&self, other: &Self, promoter: &mut GuardedPromoter<'_>) -> bool {
+        let mut domains = |it: &Self| it.domain_tolerance(promoter).map_or((0, 0), |it| (it.worst, it.best));
         let (own, others) = (domains(self), domains(other));
         self.tolerance() >= other.tolerance() && own.0 >= others.0 && own.1 >= others.1
     }

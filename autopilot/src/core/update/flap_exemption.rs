@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft_types::ServerId;
 
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::model::{Config, History, ServerState, State};
 
 /// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
@@ -15,17 +15,17 @@ pub(crate) fn exempt_needed_standbys(
     config: &Config,
     histories: &History,
     state: &mut State,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) {
     let flapping = || standbys(state).filter(|server| server.flapping_until.is_some());
     if flapping().next().is_none() {
         return;
     }
     let needed: Vec<ServerId> =
-        if needs_another_voter(state) && promotions(inputs, config, state, policy).is_empty() {
+        if needs_another_voter(state) && promotions(inputs, config, state, promoter).is_empty() {
             flapping().map(|server| server.id.clone()).collect()
         } else {
-            needed_to_balance_domains(state, policy)
+            needed_to_balance_domains(state, promoter)
         };
     let mut exempted = Vec::new();
     for id in needed {
@@ -39,7 +39,7 @@ pub(crate) fn exempt_needed_standbys(
         return;
     }
     // Undo the exemption unless an exempted server is promoted. Otherwise the promoter's choices could oscillate.
-    let promotions = promotions(inputs, config, state, policy);
+    let promotions = promotions(inputs, config, state, promoter);
     if exempted.iter().all(|(id, _)| !promotions.contains(id)) {
         for (id, stable_at) in exempted {
             state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
@@ -63,23 +63,28 @@ fn needs_another_voter(state: &State) -> bool {
 }
 
 /// Returns the promotable servers that the promoter proposes.
-fn promotions(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
-    let changes = policy.changes(&inputs.promoter_input(config, state));
+fn promotions(
+    inputs: &Inputs,
+    config: &Config,
+    state: &State,
+    promoter: &mut GuardedPromoter<'_>,
+) -> Vec<ServerId> {
+    let changes = promoter.changes(&inputs.promoter_input(config, state));
     let proposed = changes.promotions.into_iter().map(|change| change.server);
     proposed.filter(|id| state.server(id).is_some_and(|server| server.is_promotable(inputs.now))).collect()
 }
 
 /// Returns the flapping standbys in failure domains that have no other standby and at least two voters fewer than
 /// another domain.
-fn needed_to_balance_domains(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
+fn needed_to_balance_domains(state: &State, promoter: &mut GuardedPromoter<'_>) -> Vec<ServerId> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for voter in state.servers.values().filter(|server| server.is_voter()) {
-        if let Some(domain) = policy.failure_domain(voter) {
+        if let Some(domain) = promoter.failure_domain(voter) {
             *votes.entry(domain).or_default() += 1;
         }
     }
     let votes_max = votes.values().copied().max().unwrap_or(0);
-    let with_domain = standbys(state).filter_map(|server| Some((policy.failure_domain(server)?, server)));
+    let with_domain = standbys(state).filter_map(|server| Some((promoter.failure_domain(server)?, server)));
     let underrepresented = with_domain.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= votes_max);
     let (flapping, steady): (Vec<_>, Vec<_>) =
         underrepresented.partition(|(_, server)| server.flapping_until.is_some());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use raft_types::{ServerId, Time};
 
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::model::{
     Config, CopyOnWrite, History, RaftState, Reason, ServerHistory, ServerState, State, Tombstone,
 };
@@ -54,8 +54,13 @@ const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
 
 /// Marks returning servers as stable, which ends their wait for promotion, if promoting them raises the failure
 /// tolerance.
-pub(crate) fn mark_stable(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
-    let promotable = promotable(inputs, config, state).filter(|server| policy.may_vote(server));
+pub(crate) fn mark_stable(
+    inputs: &Inputs,
+    config: &Config,
+    promoter: &mut GuardedPromoter<'_>,
+    state: &mut State,
+) {
+    let promotable = promotable(inputs, config, state).filter(|server| promoter.may_vote(server));
     let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();
     if !raises_tolerance(state.voters.len(), promotable.len()) {
         return;

@@ -12,7 +12,7 @@ use super::{flaps, returning};
 use crate::compat::keys;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::core::input::promoter::Policy;
+use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::safety::limits;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
@@ -28,7 +28,7 @@ pub(crate) fn build_state(
     inputs: &Inputs,
     evidence: &Evidence,
     config: &Config,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, BTreeMap<ServerId, ServerHistory>) {
     let view = &inputs.view;
@@ -60,7 +60,7 @@ pub(crate) fn build_state(
         configuration_index: view.configuration_index,
         configuration_committed: view.configuration_committed,
         server_stabilization_time: config.server_stabilization_time,
-        promoter: policy.name().to_string(),
+        promoter: promoter.name().to_string(),
         servers,
         ..State::default()
     };
@@ -68,9 +68,9 @@ pub(crate) fn build_state(
     let observed = limits::stable_size(inputs, evidence, &state);
     state.stable_size = inputs.history().stable_size;
     state.set_promoter_memory(&evidence.promoter_memory);
-    let eligible = mark_blocked(inputs, config, &mut state, policy);
-    returning::mark_stable(inputs, config, policy, &mut state);
-    describe(inputs, evidence, &mut state, policy, &mut descriptions);
+    let eligible = mark_blocked(inputs, config, &mut state, promoter);
+    returning::mark_stable(inputs, config, promoter, &mut state);
+    describe(inputs, evidence, &mut state, promoter, &mut descriptions);
     // The promoter may set the stable size itself.
     let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
     // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
@@ -96,28 +96,28 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
     servers.values_mut().map(reset).collect()
 }
 
-/// Marks the servers that the promoter or an operator override bars from voting or leading, so that a policy wrapped
+/// Marks the servers that the promoter or an operator override bars from voting or leading, so that a promoter wrapped
 /// in another one can choose among the rest. Returns how many servers may vote.
 pub(crate) fn mark_blocked(
     inputs: &Inputs,
     config: &Config,
     state: &mut State,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
 ) -> usize {
     let mut eligible = 0;
     for server in state.servers.values_mut() {
-        let reason = if policy.may_vote(server) {
+        let reason = if promoter.may_vote(server) {
             eligible += 1;
             inputs.overrides().blocked_by(&server.id, inputs.now)
         } else {
-            Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
+            Some(promoter.never_votes(server))
         };
         server.blocked_by = reason.map(|reason| BlockedBy { reason, earliest: None });
     }
     let input = inputs.promoter_input(config, state);
     let unmarked = state.servers.values().filter(|server| server.blocked_by.is_none());
     let ineligible: Vec<_> =
-        unmarked.filter_map(|it| Some((it.id.clone(), policy.ineligibility(&input, it)?))).collect();
+        unmarked.filter_map(|it| Some((it.id.clone(), promoter.ineligibility(&input, it)?))).collect();
     for (id, reason) in ineligible {
         state.servers.entry(id).and_modify(|it| it.blocked_by = Some(BlockedBy { reason, earliest: None }));
     }
@@ -155,7 +155,7 @@ fn evaluate_member(
     };
     let previous = sources.previous.find(id);
     let Sources { inputs, evidence, config, first_state_at, thresholds, .. } = sources;
-    let (view, policy) = (&inputs.view, &config.health);
+    let view = &inputs.view;
     match previous {
         Some(previous) => reuse::copy_history(history, previous),
         None => *history = ServerHistory::default(),
@@ -203,8 +203,8 @@ fn evaluate_member(
     (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
     (server.stats, server.stats_at) = (sample.stats, sample.at);
     let required = config.server_stabilization_time;
-    server.stable_at = health::stable_at(history, policy, is_voter, *first_state_at, required);
-    (server.flapping_until, server.flaps) = (flaps::flapping_until(history, policy), history.flaps);
+    server.stable_at = health::stable_at(history, &config.health, is_voter, *first_state_at, required);
+    (server.flapping_until, server.flaps) = (flaps::flapping_until(history, &config.health), history.flaps);
     // The promoter and the plan fill these in later.
     (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
 }
@@ -245,10 +245,10 @@ fn describe(
     inputs: &Inputs,
     evidence: &Evidence,
     state: &mut State,
-    policy: &mut Policy<'_>,
+    promoter: &mut GuardedPromoter<'_>,
     descriptions: &mut [Description],
 ) {
-    policy.describe(state, descriptions);
+    promoter.describe(state, descriptions);
     for (server, description) in state.servers.values_mut().zip(descriptions) {
         let measurements = std::mem::replace(&mut server.details, take(&mut description.details));
         server.details.extend(measurements);
@@ -256,18 +256,18 @@ fn describe(
     }
     let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
     state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
-    let mut details = policy.state_details(state);
+    let mut details = promoter.state_details(state);
     if details.contains_key(State::VOTERS_WANTED) {
         details.append(&mut state.details);
     }
     state.details = details;
     state.set_promoter_memory(&evidence.promoter_memory);
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
-    state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(policy);
+    state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(promoter);
     state.optimistic_failure_tolerance = match state.failure_tolerance {
         // The next failure ends the quorum, without which no standby can be promoted.
         0 => 0,
-        tolerance => policy.optimistic_failure_tolerance(state).unwrap_or(tolerance + promotable),
+        tolerance => promoter.optimistic_failure_tolerance(state).unwrap_or(tolerance + promotable),
     };
 }
 

@@ -69,7 +69,7 @@ impl Run {
     pub fn dismiss(&mut self, id: &ServerId, by: &Actor) -> bool {
         let may_return = self.roster.removed().any(|entry| entry.machine.id == *id);
         self.roster.forget(id);
-        self.memory.dismissed(id, by) || may_return
+        self.history_mut().dismissed(id, by) || may_return
     }
 
     /// Returns the findings for an engine that cannot call removed servers.
