@@ -9,11 +9,11 @@ use raft_types::{Clock, Term};
 use tokio::sync::{Mutex, broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::faults::Faults;
-use super::handle::{Autopilot, Shared};
-use super::intervals::Intervals;
-use super::ports::{CallSlots, ExternalCalls};
-use super::state::{Published, Subscriptions, Task};
+use super::calls::external::{CallSlots, ExternalCalls};
+use super::calls::faults::Faults;
+use super::calls::intervals::Intervals;
+use super::handle::autopilot::{Autopilot, Shared};
+use super::state::context::{Published, Subscriptions, Task};
 use crate::model::Actor;
 use crate::ports::{ApplicationIntegration, Cluster};
 use crate::promoter::{Promoter, StablePromoter};

@@ -16,37 +16,20 @@
     reason = "the driver is where the clock is read and the one task is started"
 )]
 
-mod audit;
 mod builder;
-mod change;
-mod command;
-mod dispatch;
-mod dry_run;
-mod error;
-mod event_log;
-mod expiry;
-mod faults;
+mod calls;
 mod handle;
-mod intervals;
-mod isolate;
-mod leave;
-mod ledger;
-mod membership;
-mod overrides;
-mod ports;
-mod probing;
-mod readmission;
-mod records;
-mod round;
-mod running_probe;
+mod requests;
 mod sequence;
+mod serve;
 mod state;
-mod submit;
 mod supervise;
 mod task;
 
 pub use builder::Builder;
-pub use error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
-pub use handle::{Autopilot, Status};
-pub use intervals::Intervals;
+pub use calls::intervals::Intervals;
+pub use handle::autopilot::{Autopilot, Status};
+pub use handle::error::{
+    AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError,
+};
 pub use supervise::{Leadership, LeadershipSource, Supervisor, WatchedLeadership, supervise};

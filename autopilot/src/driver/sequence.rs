@@ -2,8 +2,8 @@
 
 use raft_types::LogIndex;
 
-use super::change::{Change, ChangeRequest, Precondition};
-use super::state::Task;
+use super::state::change::{Change, ChangeRequest, Precondition};
+use super::state::context::Task;
 use crate::core::{Mode, Operation, Outcome, Published, RecordedRound, Sequence, Trigger};
 use crate::model::{Actor, ClusterError, EventKind, PlannedStep, Reason};
 

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::builder::Builder;
-use super::handle::Autopilot;
+use super::handle::autopilot::Autopilot;
 
 /// Whether this server is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

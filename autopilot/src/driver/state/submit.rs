@@ -7,9 +7,9 @@ use raft_types::{LogIndex, ServerId};
 use tokio::time::Instant;
 
 use super::change::{Change, ChangeRequest, InFlight, PendingRemoval};
-use super::command::Reply;
-use super::error::RequestError;
-use super::state::Task;
+use super::context::Task;
+use crate::driver::handle::command::Reply;
+use crate::driver::handle::error::RequestError;
 use crate::model::{ClusterError, ClusterView, Event, EventKind, Performed, Reason, Step};
 
 /// How many changes with an unknown outcome are tracked.
@@ -20,7 +20,7 @@ const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 impl Task {
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
     /// which creates no configuration entry.
-    pub(super) async fn submit_change(
+    pub(crate) async fn submit_change(
         &mut self,
         request: ChangeRequest,
     ) -> Result<Option<LogIndex>, ClusterError> {
@@ -30,7 +30,7 @@ impl Task {
 
     /// Like [`Task::submit_change`], for a leadership transfer. A transfer usually stops autopilot before the engine
     /// responds, and the caller gets a reply even then.
-    pub(super) async fn submit_transfer(
+    pub(crate) async fn submit_transfer(
         &mut self,
         request: ChangeRequest,
         reply: Reply<ServerId, RequestError>,
@@ -157,7 +157,7 @@ impl Task {
     }
 
     /// Reports tracked changes that turn out to have completed. Drops those that can no longer take effect.
-    pub(super) async fn resolve_changes(&mut self, view: &ClusterView) {
+    pub(crate) async fn resolve_changes(&mut self, view: &ClusterView) {
         for request in std::mem::take(&mut self.unresolved_changes) {
             match (request.has_final_outcome(view), request.change.is_reflected_in(view)) {
                 (true, true) => self.on_completed(request, Some(view.configuration_index)).await,
@@ -168,7 +168,7 @@ impl Task {
     }
 
     /// On stop, acknowledges a requested removal that has completed.
-    pub(super) fn reply_to_removal(&mut self) {
+    pub(crate) fn reply_to_removal(&mut self) {
         if let Some(PendingRemoval { index: Some(index), reply, .. }) = self.pending_removal.take() {
             // The caller may have gone.
             let _ = reply.send(Ok(index));
@@ -176,7 +176,7 @@ impl Task {
     }
 
     /// On stop, queries the engine one last time to determine the outcome of outstanding changes.
-    pub(super) async fn resolve_on_stop(&mut self) {
+    pub(crate) async fn resolve_on_stop(&mut self) {
         if self.in_flight.is_none() && self.unresolved_changes.is_empty() {
             return;
         }

@@ -13,29 +13,29 @@ use crate::model::{
 };
 use crate::promoter::Promoter;
 
-pub(super) type Reply<T, E> = oneshot::Sender<Result<T, E>>;
+pub(crate) type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 
 /// A request to add a server.
 #[derive(Debug)]
-pub(super) struct Join {
-    pub(super) id: ServerId,
-    pub(super) address: ServerAddress,
-    pub(super) kind: JoinKind,
+pub(crate) struct Join {
+    pub(crate) id: ServerId,
+    pub(crate) address: ServerAddress,
+    pub(crate) kind: JoinKind,
 }
 
 /// Who initiated a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JoinKind {
+pub(crate) enum JoinKind {
     /// An explicit request, which overrides an earlier removal.
     Explicit,
     /// The server joins by itself.
     Automatic { incarnation: Option<u64> },
 }
 
-pub(super) struct PreviewSettings {
-    pub(super) config: Config,
+pub(crate) struct PreviewSettings {
+    pub(crate) config: Config,
     /// `None` keeps the current promoter.
-    pub(super) promoter: Option<Arc<dyn Promoter>>,
+    pub(crate) promoter: Option<Arc<dyn Promoter>>,
 }
 
 impl std::fmt::Debug for PreviewSettings {
@@ -45,16 +45,16 @@ impl std::fmt::Debug for PreviewSettings {
 }
 
 #[derive(Debug)]
-pub(super) struct Request {
-    pub(super) by: Actor,
+pub(crate) struct Request {
+    pub(crate) by: Actor,
     /// Whether the request was forced, and so skips the gate.
-    pub(super) skip_safety_check: bool,
-    pub(super) command: Command,
+    pub(crate) skip_safety_check: bool,
+    pub(crate) command: Command,
 }
 
 /// An operation and its reply channel. The operation runs to completion even if the caller has gone.
 #[derive(Debug)]
-pub(super) enum Command {
+pub(crate) enum Command {
     AddServer { join: Join, reply: Reply<AddServerOutcome, AddServerError> },
     RemoveServer { id: ServerId, reply: Reply<raft_types::LogIndex, RemoveServerError> },
     CheckRemoval { id: ServerId, reply: Reply<(), RemoveServerError> },

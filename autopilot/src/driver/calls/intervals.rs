@@ -22,7 +22,7 @@ impl Intervals {
     /// The longest interval: one year.
     pub const MAX: Duration = Duration::from_secs(365 * 86_400);
 
-    pub(super) fn within_bounds(self) -> Self {
+    pub(crate) fn within_bounds(self) -> Self {
         let bounded = |interval: Duration| interval.clamp(Self::MIN, Self::MAX);
         Self {
             update: bounded(self.update),

@@ -8,14 +8,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::change::{ChangeRequest, InFlight, PendingRemoval};
-use super::command::Request;
 use super::event_log::EventLog;
-use super::handle::{Shared, Status};
-use super::isolate::CallError;
-use super::ports::ExternalCalls;
 use super::records::RecentRounds;
 use super::running_probe::RunningProbe;
 use crate::core::{Conditions, RoundBuffers, Run};
+use crate::driver::calls::external::ExternalCalls;
+use crate::driver::calls::isolate::CallError;
+use crate::driver::handle::autopilot::{Shared, Status};
+use crate::driver::handle::command::Request;
 use crate::model::{
     Actor, Capacity, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Machine,
     Overrides, Plan, Reason, State, Verdict,
@@ -23,13 +23,13 @@ use crate::model::{
 use crate::promoter::{Promoter, Requirements};
 
 /// Why the ledger is not loaded at the start of a term.
-pub(super) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
+pub(crate) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
-pub(super) struct Published {
-    pub(super) state: watch::Sender<Arc<State>>,
-    pub(super) plan: watch::Sender<Arc<Plan>>,
+pub(crate) struct Published {
+    pub(crate) state: watch::Sender<Arc<State>>,
+    pub(crate) plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
     overrides: watch::Sender<Arc<Overrides>>,
     findings: watch::Sender<Arc<[Finding]>>,
@@ -37,17 +37,17 @@ pub(super) struct Published {
 }
 
 /// The receiving ends of [`Published`].
-pub(super) struct Subscriptions {
-    pub(super) state: watch::Receiver<Arc<State>>,
-    pub(super) plan: watch::Receiver<Arc<Plan>>,
-    pub(super) status: watch::Receiver<Status>,
-    pub(super) overrides: watch::Receiver<Arc<Overrides>>,
-    pub(super) findings: watch::Receiver<Arc<[Finding]>>,
-    pub(super) capacity: watch::Receiver<Option<Arc<Capacity>>>,
+pub(crate) struct Subscriptions {
+    pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) plan: watch::Receiver<Arc<Plan>>,
+    pub(crate) status: watch::Receiver<Status>,
+    pub(crate) overrides: watch::Receiver<Arc<Overrides>>,
+    pub(crate) findings: watch::Receiver<Arc<[Finding]>>,
+    pub(crate) capacity: watch::Receiver<Option<Arc<Capacity>>>,
 }
 
 impl Published {
-    pub(super) fn new() -> (Self, Subscriptions) {
+    pub(crate) fn new() -> (Self, Subscriptions) {
         let (state, state_rx) = watch::channel(Arc::default());
         let (plan, plan_rx) = watch::channel(Arc::default());
         let (status, status_rx) = watch::channel(Status::Running);
@@ -64,7 +64,7 @@ impl Published {
         (Self { state, plan, status, overrides, findings, capacity }, subscriptions)
     }
 
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.state.send_replace(Arc::default());
         self.plan.send_replace(Arc::default());
         self.findings.send_replace(Arc::default());
@@ -72,7 +72,7 @@ impl Published {
     }
 
     /// Wakes the subscribers only if the value has changed.
-    pub(super) fn set_capacity(&self, capacity: Option<Capacity>) {
+    pub(crate) fn set_capacity(&self, capacity: Option<Capacity>) {
         if self.capacity.borrow().as_deref() != capacity.as_ref() {
             self.capacity.send_replace(capacity.map(Arc::new));
         }
@@ -88,55 +88,55 @@ impl Drop for Published {
 }
 
 /// Everything that one run of autopilot owns.
-pub(super) struct Task {
-    pub(super) external: ExternalCalls,
-    pub(super) shared: Arc<Shared>,
-    pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) published: Published,
-    pub(super) loop_state: Run,
-    pub(super) overrides: Overrides,
-    pub(super) conditions: Conditions,
+pub(crate) struct Task {
+    pub(crate) external: ExternalCalls,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) published: Published,
+    pub(crate) loop_state: Run,
+    pub(crate) overrides: Overrides,
+    pub(crate) conditions: Conditions,
     /// The probe in flight that checks the disks of an idle cluster.
-    pub(super) periodic_probe: Option<RunningProbe>,
+    pub(crate) periodic_probe: Option<RunningProbe>,
     /// The calls in flight to servers that were removed for silence.
-    pub(super) calls: JoinSet<Result<Option<Machine>, ClusterError>>,
+    pub(crate) calls: JoinSet<Result<Option<Machine>, ClusterError>>,
     /// Whether the engine has turned out not to support such calls.
-    pub(super) cannot_readmit: bool,
-    pub(super) event_log: EventLog,
+    pub(crate) cannot_readmit: bool,
+    pub(crate) event_log: EventLog,
     /// The configuration used in the last round.
-    pub(super) config: Config,
+    pub(crate) config: Config,
     /// The promoter that the application last returned, or the error if none has been obtained yet.
-    pub(super) policy: Result<Arc<dyn Promoter>, CallError>,
+    pub(crate) policy: Result<Arc<dyn Promoter>, CallError>,
     /// The policy settings of the last round.
-    pub(super) policy_settings: Option<Arc<str>>,
+    pub(crate) policy_settings: Option<Arc<str>>,
     /// What the promoter last required.
-    pub(super) requirements: Requirements,
-    pub(super) recent_rounds: RecentRounds,
+    pub(crate) requirements: Requirements,
+    pub(crate) recent_rounds: RecentRounds,
     /// Whether everything that earlier leaders committed is applied on this server.
-    pub(super) caught_up: bool,
+    pub(crate) caught_up: bool,
     /// Why the previous leader's ledger is not loaded yet; `None` once it is.
-    pub(super) ledger_load_error: Option<String>,
+    pub(crate) ledger_load_error: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
-    pub(super) overrides_dirty: bool,
+    pub(crate) overrides_dirty: bool,
     /// Whether the request in progress was forced, and so skips the gate.
-    pub(super) skip_safety_check: bool,
+    pub(crate) skip_safety_check: bool,
 
     /// The findings of the last round, without those about failed calls to the application.
-    pub(super) cluster_findings: Vec<Finding>,
+    pub(crate) cluster_findings: Vec<Finding>,
     /// The requested removal in progress. Removing the leader stops this run, and the caller gets a reply even then.
-    pub(super) pending_removal: Option<PendingRemoval>,
+    pub(crate) pending_removal: Option<PendingRemoval>,
     /// The change that the engine is executing.
-    pub(super) in_flight: Option<InFlight>,
+    pub(crate) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
-    pub(super) unresolved_changes: Vec<ChangeRequest>,
+    pub(crate) unresolved_changes: Vec<ChangeRequest>,
     /// Whether the application has yet to be notified of the latest state.
-    pub(super) notify_pending: bool,
+    pub(crate) notify_pending: bool,
     /// Allocations that the next round can reuse.
-    pub(super) buffers: RoundBuffers,
+    pub(crate) buffers: RoundBuffers,
 }
 
 impl Task {
-    pub(super) fn new(
+    pub(crate) fn new(
         external: ExternalCalls,
         shared: Arc<Shared>,
         requests: mpsc::Receiver<Request>,
@@ -174,22 +174,22 @@ impl Task {
         }
     }
 
-    pub(super) fn new_loop_state(external: &ExternalCalls, shared: &Shared) -> Run {
+    pub(crate) fn new_loop_state(external: &ExternalCalls, shared: &Shared) -> Run {
         Run::new(shared.term(), shared.now(), external.intervals.update, external.intervals.reconcile)
             .with_fast_repair(external.fast_repair)
     }
 
-    pub(super) fn latest_state_and_plan(&self) -> (Arc<State>, Arc<Plan>) {
+    pub(crate) fn latest_state_and_plan(&self) -> (Arc<State>, Arc<Plan>) {
         (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
     }
 
     /// Makes the next tick of the control loop reconcile, so that a follow-up step need not wait for the full interval.
-    pub(super) fn reconcile_soon(&mut self) {
+    pub(crate) fn reconcile_soon(&mut self) {
         self.loop_state.reconcile_soon(self.now());
     }
 
     /// Creates an event with autopilot as the actor and without a configuration index.
-    pub(super) fn new_event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
+    pub(crate) fn new_event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
         Event {
             sequence: 0,
             at: self.now(),
@@ -205,7 +205,7 @@ impl Task {
     }
 
     /// Assigns the next sequence number, and logs and publishes the event. Callers do not log it again.
-    pub(super) fn emit(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.event_log.sequence += 1;
         let event = Event { sequence: self.event_log.sequence, ..event };
         let Event { what, server, actor, reason, .. } = &event;
@@ -220,13 +220,13 @@ impl Task {
     }
 
     /// Returns the leader's id, which is the subject of cluster-wide events.
-    pub(super) fn leader(&self) -> ServerId {
+    pub(crate) fn leader(&self) -> ServerId {
         let leader = self.shared.state.borrow().leader.clone();
         leader.unwrap_or_else(|| ServerId::from(""))
     }
 
     /// Publishes the findings and logs the new ones.
-    pub(super) fn publish_findings(&self) {
+    pub(crate) fn publish_findings(&self) {
         let findings: Arc<[Finding]> =
             self.cluster_findings.iter().cloned().chain(self.external.faults.findings()).collect();
         let previous = self.published.findings.send_replace(findings.clone());
@@ -238,7 +238,7 @@ impl Task {
     }
 
     /// Marks the step of the published plan as deferred, with the reason.
-    pub(super) fn defer_step(&self, reason: &Reason) {
+    pub(crate) fn defer_step(&self, reason: &Reason) {
         self.published.plan.send_modify(|published| {
             let plan = Arc::make_mut(published);
             plan.step = None;
@@ -250,11 +250,11 @@ impl Task {
     }
 
     /// Whether this server leads in the term of this run.
-    pub(super) fn leads(&self, view: &ClusterView) -> bool {
+    pub(crate) fn leads(&self, view: &ClusterView) -> bool {
         view.is_leader && view.term == self.shared.term()
     }
 
-    pub(super) async fn leader_view(&self) -> Result<ClusterView, ClusterError> {
+    pub(crate) async fn leader_view(&self) -> Result<ClusterView, ClusterError> {
         let view = self.external.view().await?;
         if self.leads(&view) {
             return Ok(view);
@@ -263,7 +263,7 @@ impl Task {
     }
 
     /// Handles a failed engine query. The last state stays published until it exceeds the maximum age of a measurement.
-    pub(super) fn on_view_error(&self, error: &ClusterError) {
+    pub(crate) fn on_view_error(&self, error: &ClusterError) {
         tracing::warn!(%error, "failed to get the cluster view from the engine");
         let published = self.published.state.borrow().clone();
         if !published.is_empty() && self.now().since(published.at) > self.loop_state.age_max() {
@@ -271,7 +271,7 @@ impl Task {
         }
     }
 
-    pub(super) fn publish_overrides(&self) {
+    pub(crate) fn publish_overrides(&self) {
         let published = self.published.overrides.borrow().clone();
         if *published != self.overrides {
             self.published.overrides.send_replace(Arc::new(self.overrides.clone()));
@@ -280,16 +280,16 @@ impl Task {
 
     /// Records time spent in one of autopilot's own calls, capped at `limit`, so that it is not mistaken for a process
     /// pause.
-    pub(super) fn record_busy_time(&mut self, since: Time, limit: Duration) {
+    pub(crate) fn record_busy_time(&mut self, since: Time, limit: Duration) {
         self.loop_state.was_busy(self.now().since(since).min(limit));
     }
 
     /// Returns what the application last reported about a server.
-    pub(super) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {
+    pub(crate) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {
         self.loop_state.known().servers.get(id).cloned()
     }
 
-    pub(super) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         self.shared.now()
     }
 }

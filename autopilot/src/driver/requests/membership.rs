@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
-use super::change::{Change, ChangeRequest, Precondition};
-use super::command::{Join, JoinKind, Reply};
-use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
-use super::state::Task;
 use crate::core::{
     AddPlan, AddRefusal, Departure, Evidence, Mode, Purpose, Record, RecordedRound, check_evictions,
     make_room, plan_add, successors,
 };
+use crate::driver::handle::command::{Join, JoinKind, Reply};
+use crate::driver::handle::error::{AddServerError, PruneError, RemoveServerError, RequestError};
+use crate::driver::state::change::{Change, ChangeRequest, Precondition};
+use crate::driver::state::context::Task;
 use crate::model::{
     Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, NodeStatus,
     Plan, PlannedStep, PruneReport, Reason, RemovedServer, State, Step, Verdict,
@@ -23,7 +23,7 @@ use crate::promoter::{Promoter, StablePromoter};
 
 impl Task {
     /// Runs a round to get a fresh observation for a request. Fails unless this server is the leader.
-    pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
+    pub(crate) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
         self.run_round_and_notify(Mode::Watch).await?;
         let Some(round) = self.recent_rounds.newest_round().cloned() else {
             return Err(ClusterError::Unavailable {
@@ -39,7 +39,7 @@ impl Task {
     }
 
     /// Takes the steps that a server's departure needs, as far as the gate allows. Returns the observation after them.
-    pub(super) async fn make_room(
+    pub(crate) async fn make_room(
         &mut self,
         mut observation: Observation,
         id: &ServerId,
@@ -70,7 +70,7 @@ impl Task {
         Ok(observation)
     }
 
-    pub(super) async fn add_server(
+    pub(crate) async fn add_server(
         &mut self,
         join: Join,
         by: &Actor,
@@ -202,7 +202,7 @@ impl Task {
         Ok(index.unwrap_or(precondition.index))
     }
 
-    pub(super) async fn remove_server(
+    pub(crate) async fn remove_server(
         &mut self,
         id: ServerId,
         by: &Actor,
@@ -217,7 +217,7 @@ impl Task {
         Ok(self.remove_member(id, &observation, by).await?)
     }
 
-    pub(super) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
+    pub(crate) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
         let observation = self.observe_as_leader().await?;
         observation.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
         self.check_removal_safety(&observation, id).await
@@ -239,7 +239,7 @@ impl Task {
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
-    pub(super) async fn make_removal_permanent(
+    pub(crate) async fn make_removal_permanent(
         &mut self,
         id: ServerId,
         observation: &Observation,
@@ -255,7 +255,7 @@ impl Task {
         Ok(observation.record.inputs.view.configuration_index)
     }
 
-    pub(super) async fn remove_member(
+    pub(crate) async fn remove_member(
         &mut self,
         id: ServerId,
         observation: &Observation,
@@ -271,7 +271,7 @@ impl Task {
         Ok(index)
     }
 
-    pub(super) async fn transfer_leadership(
+    pub(crate) async fn transfer_leadership(
         &mut self,
         to: Option<ServerId>,
         by: &Actor,
@@ -351,7 +351,7 @@ impl Task {
     }
 
     /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
-    pub(super) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
+    pub(crate) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         self.leader_view().await?;
         let report = self.remove_each_dead(by).await;
         self.notify_application().await;
@@ -399,16 +399,16 @@ impl Task {
 
 /// The observation that a request is decided on.
 #[derive(Clone)]
-pub(super) struct Observation {
-    pub(super) record: Arc<Record>,
-    pub(super) evidence: Arc<Evidence>,
-    pub(super) state: Arc<State>,
+pub(crate) struct Observation {
+    pub(crate) record: Arc<Record>,
+    pub(crate) evidence: Arc<Evidence>,
+    pub(crate) state: Arc<State>,
 }
 
 impl Observation {
     /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
     /// and the index would no longer identify it.
-    pub(super) fn precondition(&self) -> Result<Precondition, ClusterError> {
+    pub(crate) fn precondition(&self) -> Result<Precondition, ClusterError> {
         let view = &self.record.inputs.view;
         let index = view.configuration_index;
         match view.configuration_committed && !view.configuration.is_joint() {

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Why a call did not return a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum CallError {
+pub(crate) enum CallError {
     TimedOut(Duration),
     Panicked(String),
     /// An earlier call still blocks its thread, so this one was not started.
@@ -34,14 +34,14 @@ impl fmt::Display for CallError {
 
 /// Serializes calls of one kind.
 #[derive(Debug, Default)]
-pub(super) struct CallSlot {
+pub(crate) struct CallSlot {
     /// Held by the call in progress.
     lock: Arc<Mutex<()>>,
 }
 
 impl CallSlot {
     /// Runs a call so that it can neither panic nor block the caller. Dropping the future cancels the call.
-    pub(super) async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         &self,
         timeout: Duration,
         call: impl Future<Output = T> + Send + 'static,

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 
 use raft_types::ServerId;
 
-use super::command::Command;
-use super::error::RequestError;
-use super::handle::Autopilot;
-use super::state::Task;
+use super::context::Task;
+use crate::driver::handle::autopilot::Autopilot;
+use crate::driver::handle::command::Command;
+use crate::driver::handle::error::RequestError;
 use crate::model::{Actor, AuditEntry, Reason};
 
 impl Autopilot {
@@ -54,7 +54,7 @@ impl Autopilot {
 
 impl Task {
     /// Adds an audit entry that has no corresponding event, and stores the ledger.
-    pub(super) async fn add_audit_entry(
+    pub(crate) async fn add_audit_entry(
         &mut self,
         kind: String,
         by: &Actor,
@@ -70,11 +70,11 @@ impl Task {
 
     /// Adds the entry of a leadership transfer that is about to be made. Store the ledger next, because this server
     /// cannot write afterwards.
-    pub(super) fn audit_transfer(&mut self, to: &ServerId, reason: &Reason, by: &Actor) {
+    pub(crate) fn audit_transfer(&mut self, to: &ServerId, reason: &Reason, by: &Actor) {
         self.append_audit_entry("transferring".to_owned(), by, to, reason.code(), reason.to_string());
     }
 
-    pub(super) fn append_audit_entry(
+    pub(crate) fn append_audit_entry(
         &mut self,
         kind: String,
         by: &Actor,

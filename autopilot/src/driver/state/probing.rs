@@ -6,8 +6,8 @@
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::context::Task;
 use super::running_probe::RunningProbe;
-use super::state::Task;
 use crate::core::{Probe, Probing, Purpose};
 use crate::model::{Reason, State};
 
@@ -56,7 +56,7 @@ impl Task {
     }
 
     /// Runs a probe to its end. Returns `None` if it can show nothing.
-    pub(super) async fn run_probe(&mut self, purpose: Purpose) -> Option<Probe> {
+    pub(crate) async fn run_probe(&mut self, purpose: Purpose) -> Option<Probe> {
         let mut running = self.begin_probe(purpose).await?;
         loop {
             RunningProbe::due(Some(&mut running)).await;
@@ -70,7 +70,7 @@ impl Task {
     }
 
     /// Runs the last safety check of a requested change, with a probe if it needs one. A forced request skips it.
-    pub(super) async fn check_safety(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
+    pub(crate) async fn check_safety(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
         if self.skip_safety_check {
             return Ok(());
         }
@@ -78,14 +78,14 @@ impl Task {
         purpose.check(state, &self.overrides, probe.as_ref(), self.now())
     }
 
-    pub(super) async fn begin_periodic_probe(&mut self) {
+    pub(crate) async fn begin_periodic_probe(&mut self) {
         let due = self.periodic_probe.is_none() && self.loop_state.probe_due(self.now());
         if due && !self.external.noop_is_disruptive().await {
             self.periodic_probe = self.begin_probe(Purpose::Periodic).await;
         }
     }
 
-    pub(super) async fn poll_periodic_probe(&mut self) {
+    pub(crate) async fn poll_periodic_probe(&mut self) {
         if let Some(mut running) = self.periodic_probe.take()
             && !self.poll_probe(&mut running).await
         {

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use super::change::PendingRemoval;
-use super::command::{Command, Request};
-use super::error::RequestError;
-use super::state::Task;
+use crate::driver::handle::command::{Command, Request};
+use crate::driver::handle::error::RequestError;
+use crate::driver::state::change::PendingRemoval;
+use crate::driver::state::context::Task;
 use crate::model::{Actor, Reason, Tombstone};
 
 impl Task {
     /// Handles one request to completion, even if the caller has gone.
-    pub(super) async fn handle_request(&mut self, request: Request) {
+    pub(crate) async fn handle_request(&mut self, request: Request) {
         let Request { by, skip_safety_check, command } = request;
         self.skip_safety_check = skip_safety_check;
         self.dispatch(command, by).await;

@@ -10,11 +10,11 @@ use crate::notes;
 
 /// The current faults, by the name of the call.
 #[derive(Debug, Default)]
-pub(super) struct Faults(Mutex<BTreeMap<&'static str, Finding>>);
+pub(crate) struct Faults(Mutex<BTreeMap<&'static str, Finding>>);
 
 impl Faults {
     /// Records the result of a call to the application, and returns it.
-    pub(super) fn record<T, E: Display>(&self, call: &'static str, result: Result<T, E>) -> Result<T, E> {
+    pub(crate) fn record<T, E: Display>(&self, call: &'static str, result: Result<T, E>) -> Result<T, E> {
         match &result {
             Ok(_) => self.clear(call),
             Err(error) => {
@@ -26,15 +26,15 @@ impl Faults {
         result
     }
 
-    pub(super) fn set(&self, key: &'static str, code: &str, text: String) {
+    pub(crate) fn set(&self, key: &'static str, code: &str, text: String) {
         self.0.lock().insert(key, Finding::new(code, text));
     }
 
-    pub(super) fn clear(&self, key: &'static str) {
+    pub(crate) fn clear(&self, key: &'static str) {
         self.0.lock().remove(key);
     }
 
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         self.0.lock().values().cloned().collect()
     }
 }

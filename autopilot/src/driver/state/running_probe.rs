@@ -6,17 +6,17 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::Probing;
 use crate::model::ClusterError;
 
-pub(super) struct RunningProbe {
-    pub(super) probing: Probing,
+pub(crate) struct RunningProbe {
+    pub(crate) probing: Probing,
     /// The write of the no-op, until it has returned.
-    pub(super) write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
+    pub(crate) write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
     /// When to check the servers' replication progress again.
-    pub(super) next_poll: Instant,
+    pub(crate) next_poll: Instant,
 }
 
 impl RunningProbe {
     /// Waits until the next poll is due, or forever without a probe. Cancel safe.
-    pub(super) async fn due(running: Option<&mut Self>) {
+    pub(crate) async fn due(running: Option<&mut Self>) {
         let Some(running) = running else { return std::future::pending().await };
         let Some(write) = &mut running.write else {
             return tokio::time::sleep_until(running.next_poll).await;

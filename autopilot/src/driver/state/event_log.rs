@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::handle::Autopilot;
+use crate::driver::handle::autopilot::Autopilot;
 use crate::model::{Actor, AuditEntry, Event};
 
 /// The length at which the reason of an audit entry is truncated.
@@ -14,18 +14,18 @@ const ROUTINE_RESERVED: usize = AuditEntry::KEPT_MAX / 4;
 
 /// The latest changes, and the events not yet delivered to the application. Both are bounded.
 #[derive(Debug, Default)]
-pub(super) struct EventLog {
+pub(crate) struct EventLog {
     /// The sequence number of the latest event.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// This leader's latest events that report a membership change or an override.
     changes: VecDeque<Arc<Event>>,
     /// The latest audit entries of all leaders.
-    pub(super) audit_log: VecDeque<AuditEntry>,
+    pub(crate) audit_log: VecDeque<AuditEntry>,
     undelivered: Vec<Event>,
 }
 
 impl EventLog {
-    pub(super) fn push(&mut self, event: &Event) {
+    pub(crate) fn push(&mut self, event: &Event) {
         if event.is_change() {
             if self.changes.len() == Autopilot::AUDIT_MAX {
                 self.changes.pop_front();
@@ -39,7 +39,7 @@ impl EventLog {
         }
     }
 
-    pub(super) fn append_audit_entry(&mut self, mut entry: AuditEntry) {
+    pub(crate) fn append_audit_entry(&mut self, mut entry: AuditEntry) {
         if let Some((end, _)) = entry.text.char_indices().nth(TEXT_CHARS_MAX) {
             entry.text.replace_range(end.., "...");
         }
@@ -61,15 +61,15 @@ impl EventLog {
         }
     }
 
-    pub(super) fn audit_log(&self) -> impl Iterator<Item = AuditEntry> {
+    pub(crate) fn audit_log(&self) -> impl Iterator<Item = AuditEntry> {
         self.audit_log.iter().cloned()
     }
 
-    pub(super) fn changes(&self) -> Vec<Arc<Event>> {
+    pub(crate) fn changes(&self) -> Vec<Arc<Event>> {
         self.changes.iter().cloned().collect()
     }
 
-    pub(super) fn take_undelivered(&mut self) -> Vec<Event> {
+    pub(crate) fn take_undelivered(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.undelivered)
     }
 }

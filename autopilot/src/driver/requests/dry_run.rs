@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::command::PreviewSettings;
-use super::error::{ApplyError, RequestError};
-use super::state::Task;
 use crate::core::{DryRunPlan, Mode, Preview};
+use crate::driver::handle::command::PreviewSettings;
+use crate::driver::handle::error::{ApplyError, RequestError};
+use crate::driver::state::context::Task;
 use crate::model::{Actor, AppliedStep, ApplyReport, ClusterView, Config, Reason};
 use crate::promoter::Promoter;
 
@@ -16,7 +16,7 @@ const SAMPLING_TIME: Duration = Duration::from_millis(300);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(7);
 
 impl Task {
-    pub(super) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
+    pub(crate) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
         // Until the operator overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
         let (inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
@@ -27,7 +27,7 @@ impl Task {
     }
 
     /// Predicts what autopilot would do with other settings, without changing anything.
-    pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
+    pub(crate) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
         let (mut inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
         self.loop_state.history_mut().clone_from(inputs.history());
@@ -66,7 +66,7 @@ impl Task {
     }
 
     /// Executes the steps that are due, each only if a fresh round chooses the same step.
-    pub(super) async fn apply(&mut self, plan: &DryRunPlan, by: &Actor) -> Result<ApplyReport, ApplyError> {
+    pub(crate) async fn apply(&mut self, plan: &DryRunPlan, by: &Actor) -> Result<ApplyReport, ApplyError> {
         if plan.term != self.shared.term() {
             return Err(ApplyError::OtherTerm { proposed: plan.term, current: self.shared.term() });
         }

@@ -48,10 +48,10 @@ pub enum Status {
 /// leader, in `inherited_audit`. A healthy leader stores a `transferring` entry before it transfers leadership.
 #[derive(Clone)]
 pub struct Autopilot {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     /// The actor to whom this handle's requests are attributed.
-    pub(super) by: Actor,
-    pub(super) skip_safety_check: bool,
+    pub(crate) by: Actor,
+    pub(crate) skip_safety_check: bool,
 }
 
 /// The time at which the clock of every run starts. It is far from zero, so that timestamps inherited from earlier
@@ -60,33 +60,33 @@ const RUN_START: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 
 
 /// What the handles share with the task: channels and flags only.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) term: AtomicU64,
+pub(crate) struct Shared {
+    pub(crate) term: AtomicU64,
     /// Whether the run continues in each later term in which this server leads.
-    pub(super) follows_terms: AtomicBool,
+    pub(crate) follows_terms: AtomicBool,
     /// Whether a supervisor starts a new run for each term instead.
-    pub(super) is_supervised: bool,
-    pub(super) clock: Clock,
+    pub(crate) is_supervised: bool,
+    pub(crate) clock: Clock,
     /// The reading of `clock` that corresponds to [`RUN_START`].
-    pub(super) epoch: Time,
-    pub(super) cancel: CancellationToken,
-    pub(super) reconciliation: AtomicBool,
-    pub(super) requests: mpsc::Sender<Request>,
-    pub(super) state: watch::Receiver<Arc<State>>,
-    pub(super) plan: watch::Receiver<Arc<Plan>>,
-    pub(super) status: watch::Receiver<Status>,
-    pub(super) overrides: watch::Receiver<Arc<Overrides>>,
-    pub(super) findings: watch::Receiver<Arc<[Finding]>>,
-    pub(super) capacity: watch::Receiver<Option<Arc<Capacity>>>,
-    pub(super) events: broadcast::Sender<Event>,
-    pub(super) inherited_audit: Mutex<Arc<[AuditEntry]>>,
+    pub(crate) epoch: Time,
+    pub(crate) cancel: CancellationToken,
+    pub(crate) reconciliation: AtomicBool,
+    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) plan: watch::Receiver<Arc<Plan>>,
+    pub(crate) status: watch::Receiver<Status>,
+    pub(crate) overrides: watch::Receiver<Arc<Overrides>>,
+    pub(crate) findings: watch::Receiver<Arc<[Finding]>>,
+    pub(crate) capacity: watch::Receiver<Option<Arc<Capacity>>>,
+    pub(crate) events: broadcast::Sender<Event>,
+    pub(crate) inherited_audit: Mutex<Arc<[AuditEntry]>>,
 }
 
 impl Shared {
-    pub(super) fn term(&self) -> Term {
+    pub(crate) fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
     }
-    pub(super) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         RUN_START + self.clock.now().since(self.epoch)
     }
 }
@@ -390,18 +390,18 @@ impl Autopilot {
     }
 
     /// Waits until the task has exited, for any reason.
-    pub(super) async fn wait_for_exit(&self) {
+    pub(crate) async fn wait_for_exit(&self) {
         let mut status = self.shared.status.clone();
         // An error also means that the task has exited.
         let _ = status.wait_for(|status| *status == Status::NotRunning).await;
     }
 
     /// Returns whether a stop was requested.
-    pub(super) fn was_stopped(&self) -> bool {
+    pub(crate) fn was_stopped(&self) -> bool {
         self.shared.cancel.is_cancelled()
     }
 
-    pub(super) async fn call<T, E: From<RequestError>>(
+    pub(crate) async fn call<T, E: From<RequestError>>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
     ) -> Result<T, E> {
@@ -416,7 +416,7 @@ impl Autopilot {
         .ok_or(RequestError::Stopped)?
     }
 
-    pub(super) fn send(&self, command: Command) -> Result<(), RequestError> {
+    pub(crate) fn send(&self, command: Command) -> Result<(), RequestError> {
         if self.shared.cancel.is_cancelled() {
             return Err(RequestError::NotRunning);
         }
@@ -433,7 +433,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::driver::state::{Published, Subscriptions};
+    use crate::driver::state::context::{Published, Subscriptions};
 
     #[tokio::test(start_paused = true)]
     async fn request_left_in_closed_queue_fails() {

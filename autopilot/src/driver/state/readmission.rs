@@ -3,12 +3,12 @@
 //! Most of them never do, so the calls run beside the control loop.
 
 use super::change::{Change, ChangeRequest};
-use super::state::Task;
+use super::context::Task;
 use crate::model::{Actor, ClusterError, Machine, Reason};
 
 impl Task {
     /// Begins the next calls, unless some are still in flight.
-    pub(super) fn call_removed_servers(&mut self) {
+    pub(crate) fn call_removed_servers(&mut self) {
         let now = self.now();
         let Some(record) = self.recent_rounds.newest().filter(|_| self.calls.is_empty()) else { return };
         let servers = self.loop_state.next_calls(&record.inputs.view.configuration, &self.overrides, now);
@@ -17,7 +17,7 @@ impl Task {
         }
     }
 
-    pub(super) async fn finish_call(&mut self, result: Result<Option<Machine>, ClusterError>) {
+    pub(crate) async fn finish_call(&mut self, result: Result<Option<Machine>, ClusterError>) {
         self.cannot_readmit |= matches!(result, Err(ClusterError::Unsupported { .. }));
         if let Ok(Some(server)) = result {
             // After a failure, the server is called again.

@@ -2,12 +2,12 @@
 
 use raft_types::ServerId;
 
-use super::command::Command;
-use super::error::RequestError;
-use super::handle::Autopilot;
 use super::membership::Observation;
-use super::state::Task;
 use crate::core::{Departure, Leave, Purpose, plan_leave};
+use crate::driver::handle::autopilot::Autopilot;
+use crate::driver::handle::command::Command;
+use crate::driver::handle::error::RequestError;
+use crate::driver::state::context::Task;
 use crate::model::{Actor, LeaveResponse, Reason, Step, StopResponse};
 
 impl Autopilot {
@@ -44,7 +44,7 @@ impl Autopilot {
 }
 
 impl Task {
-    pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveResponse, RequestError> {
+    pub(crate) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveResponse, RequestError> {
         // The previous leader may have approved other servers to stop.
         self.ensure_ready().await?;
         let observation = self.observe_as_leader().await?;
@@ -83,7 +83,7 @@ impl Task {
         Ok(LeaveResponse::Left)
     }
 
-    pub(super) async fn prepare_stop(
+    pub(crate) async fn prepare_stop(
         &mut self,
         id: ServerId,
         by: &Actor,
@@ -94,7 +94,7 @@ impl Task {
         self.safe_to_stop(id, by).await
     }
 
-    pub(super) async fn cancel_leave(&mut self, id: &ServerId) -> Result<(), RequestError> {
+    pub(crate) async fn cancel_leave(&mut self, id: &ServerId) -> Result<(), RequestError> {
         self.ensure_ready().await?;
         if self.overrides.release_stop_hold(id) {
             self.publish_overrides();

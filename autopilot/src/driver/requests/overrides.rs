@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use raft_types::ServerId;
 
-use super::command::Command;
-use super::error::{OverrideError, RequestError};
-use super::handle::Autopilot;
-use super::state::Task;
 use crate::core::{Mode, Probe, Purpose, safe_to_stop};
+use crate::driver::handle::autopilot::Autopilot;
+use crate::driver::handle::command::Command;
+use crate::driver::handle::error::{OverrideError, RequestError};
+use crate::driver::state::context::Task;
 use crate::model::{
     Actor, ClusterError, Event, EventKind, Ledger, OverrideRequest, Overrides, Reason, StopResponse,
     Tombstone,
@@ -155,7 +155,7 @@ impl Autopilot {
 }
 
 impl Task {
-    pub(super) async fn apply_override(
+    pub(crate) async fn apply_override(
         &mut self,
         request: OverrideRequest,
         by: &Actor,
@@ -193,7 +193,7 @@ impl Task {
         Ok(())
     }
 
-    pub(super) async fn safe_to_stop(
+    pub(crate) async fn safe_to_stop(
         &mut self,
         server: ServerId,
         by: &Actor,
@@ -234,7 +234,7 @@ impl Task {
         Ok(response)
     }
 
-    pub(super) async fn place_stop_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
+    pub(crate) async fn place_stop_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Overrides::LEAVING;
         self.overrides.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();

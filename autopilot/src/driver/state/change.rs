@@ -2,21 +2,21 @@
 
 use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
 
-use super::command::Reply;
-use super::error::{RemoveServerError, RequestError};
+use crate::driver::handle::command::Reply;
+use crate::driver::handle::error::{RemoveServerError, RequestError};
 use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
 
 /// The state that a change is based on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Precondition {
+pub(crate) struct Precondition {
     /// The configuration index.
-    pub(super) index: LogIndex,
+    pub(crate) index: LogIndex,
     /// The hash of the control loop's inputs at the time that the change was decided.
-    pub(super) inputs: Option<InputsHash>,
+    pub(crate) inputs: Option<InputsHash>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// A step that the control loop chose.
     Step(Step),
     /// A requested removal.
@@ -28,14 +28,14 @@ pub(super) enum Change {
 }
 
 impl Change {
-    pub(super) const fn server(&self) -> &ServerId {
+    pub(crate) const fn server(&self) -> &ServerId {
         match self {
             Self::Step(step) => step.id(),
             Self::Remove { id, .. } | Self::Add { id, .. } | Self::Transfer(id) => id,
         }
     }
 
-    pub(super) const fn demoted_or_removed(&self) -> Option<&ServerId> {
+    pub(crate) const fn demoted_or_removed(&self) -> Option<&ServerId> {
         match self {
             Self::Step(step) => step.demoted_or_removed(),
             Self::Remove { id, .. } => Some(id),
@@ -44,7 +44,7 @@ impl Change {
     }
 
     /// Whether the view reflects this change.
-    pub(super) fn is_reflected_in(&self, view: &ClusterView) -> bool {
+    pub(crate) fn is_reflected_in(&self, view: &ClusterView) -> bool {
         let configuration = &view.configuration;
         match self {
             Self::Step(Step::Promote { id, .. }) => is_voter(configuration, id),
@@ -65,7 +65,7 @@ impl Change {
     }
 
     /// Whether both changes have the same effect, so that a view cannot tell them apart.
-    pub(super) fn has_same_effect(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_effect(&self, other: &Self) -> bool {
         match (self.removed_server(), other.removed_server()) {
             (Some(one), Some(other)) => one == other,
             _ => self == other,
@@ -79,7 +79,7 @@ impl Change {
         }
     }
 
-    pub(super) const fn is_transfer(&self) -> bool {
+    pub(crate) const fn is_transfer(&self) -> bool {
         matches!(self, Self::Step(Step::Transfer { .. }) | Self::Transfer(_))
     }
 }
@@ -100,31 +100,31 @@ impl std::fmt::Display for Change {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ChangeRequest {
-    pub(super) change: Change,
-    pub(super) reason: Reason,
-    pub(super) by: Actor,
-    pub(super) precondition: Precondition,
+pub(crate) struct ChangeRequest {
+    pub(crate) change: Change,
+    pub(crate) reason: Reason,
+    pub(crate) by: Actor,
+    pub(crate) precondition: Precondition,
 }
 
 impl ChangeRequest {
     /// Whether the outcome is final, because a configuration newer than that of its precondition is committed.
-    pub(super) fn has_final_outcome(&self, view: &ClusterView) -> bool {
+    pub(crate) fn has_final_outcome(&self, view: &ClusterView) -> bool {
         view.configuration_committed && view.configuration_index > self.precondition.index
     }
 }
 
 /// The change in flight, and the caller to reply to even if autopilot stops first.
 #[derive(Debug)]
-pub(super) struct InFlight {
-    pub(super) request: ChangeRequest,
-    pub(super) reply: Option<Reply<ServerId, RequestError>>,
+pub(crate) struct InFlight {
+    pub(crate) request: ChangeRequest,
+    pub(crate) reply: Option<Reply<ServerId, RequestError>>,
 }
 
 /// A requested removal, and its log index once it has completed.
 #[derive(Debug)]
-pub(super) struct PendingRemoval {
-    pub(super) id: ServerId,
-    pub(super) index: Option<LogIndex>,
-    pub(super) reply: Reply<LogIndex, RemoveServerError>,
+pub(crate) struct PendingRemoval {
+    pub(crate) id: ServerId,
+    pub(crate) index: Option<LogIndex>,
+    pub(crate) reply: Reply<LogIndex, RemoveServerError>,
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
-use super::change::Change;
 use super::faults::Faults;
 use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run, expected};
+use crate::driver::state::change::Change;
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Machine,
     MemberReport, NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
@@ -22,22 +22,22 @@ use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedg
 use crate::promoter::Promoter;
 
 /// Everything outside autopilot that the task calls, with the timeouts and other options from the builder.
-pub(super) struct ExternalCalls {
-    pub(super) cluster: Arc<dyn Cluster>,
-    pub(super) application: Arc<dyn ApplicationIntegration>,
+pub(crate) struct ExternalCalls {
+    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) application: Arc<dyn ApplicationIntegration>,
     /// The policy to use if the application provides none.
-    pub(super) promoter: Arc<dyn Promoter>,
-    pub(super) intervals: Intervals,
+    pub(crate) promoter: Arc<dyn Promoter>,
+    pub(crate) intervals: Intervals,
     /// Whether a failed voter is replaced without waiting for the reconcile interval.
-    pub(super) fast_repair: bool,
-    pub(super) slots: Arc<CallSlots>,
+    pub(crate) fast_repair: bool,
+    pub(crate) slots: Arc<CallSlots>,
     /// The failing calls to the application, which are reported to the operator.
-    pub(super) faults: Faults,
+    pub(crate) faults: Faults,
 }
 
 /// One slot for each kind of call. A slot admits one call at a time.
 #[derive(Debug, Default)]
-pub(super) struct CallSlots {
+pub(crate) struct CallSlots {
     view: CallSlot,
     catch_up: CallSlot,
     change: CallSlot,
@@ -68,7 +68,7 @@ struct EngineReport {
 }
 
 impl ExternalCalls {
-    pub(super) async fn view(&self) -> Result<ClusterView, ClusterError> {
+    pub(crate) async fn view(&self) -> Result<ClusterView, ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
         result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
@@ -89,7 +89,7 @@ impl ExternalCalls {
         result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    pub(super) fn write_noop(
+    pub(crate) fn write_noop(
         &self,
         timeout: Duration,
     ) -> impl Future<Output = Result<(), ClusterError>> + use<> {
@@ -103,7 +103,7 @@ impl ExternalCalls {
     }
 
     /// Returns the server if it responds, and the application allows its readmission.
-    pub(super) fn call_removed(
+    pub(crate) fn call_removed(
         &self,
         slot: usize,
         server: Machine,
@@ -120,13 +120,13 @@ impl ExternalCalls {
         async move { slots.removed[slot].call(TIMEOUT, call).await.unwrap_or(Ok(None)) }
     }
 
-    pub(super) async fn noop_is_disruptive(&self) -> bool {
+    pub(crate) async fn noop_is_disruptive(&self) -> bool {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
         result.await.unwrap_or(true)
     }
 
-    pub(super) async fn finish_joint_change(&self) -> Result<(), ClusterError> {
+    pub(crate) async fn finish_joint_change(&self) -> Result<(), ClusterError> {
         self.change(|cluster| async move { cluster.finish_joint_change().await }).await
     }
 
@@ -145,7 +145,7 @@ impl ExternalCalls {
         self.faults.record("member_reports", result.await).ok()
     }
 
-    pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
+    pub(crate) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
         result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
@@ -153,7 +153,7 @@ impl ExternalCalls {
 
     /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the operator
     /// overrides.
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         &self,
         now: Time,
         loop_state: &mut Run,
@@ -207,7 +207,7 @@ impl ExternalCalls {
         self.faults.record("witnesses", result.await).unwrap_or_default()
     }
 
-    pub(super) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
+    pub(crate) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
         let application = self.application.clone();
         let result =
             self.slots.load.call(self.intervals.query, async move { application.load_ledger().await });
@@ -215,7 +215,7 @@ impl ExternalCalls {
     }
 
     /// Returns false if the application does not implement `store_ledger`.
-    pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<bool, String> {
+    pub(crate) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<bool, String> {
         let application = self.application.clone();
         let result = self.slots.store.call(timeout, async move {
             application.store_ledger(&ledger).await.map(|()| !ledger.local.discarded.load(Ordering::Relaxed))
@@ -238,7 +238,7 @@ impl ExternalCalls {
     }
 
     /// Returns the application's current policy.
-    pub(super) async fn policy(&self) -> Result<Arc<dyn Promoter>, CallError> {
+    pub(crate) async fn policy(&self) -> Result<Arc<dyn Promoter>, CallError> {
         let application = self.application.clone();
         let result =
             self.slots.policy.call(self.intervals.query, async move { application.promoter().await });
@@ -255,7 +255,7 @@ impl ExternalCalls {
     }
 
     /// Fetches the application's server statistics. A failure yields an empty map.
-    pub(super) async fn fetch_server_stats(
+    pub(crate) async fn fetch_server_stats(
         &self,
         known: &KnownServers,
     ) -> Option<BTreeMap<ServerId, ServerStats>> {
@@ -270,7 +270,7 @@ impl ExternalCalls {
     }
 
     /// Delivers a new state and the events concurrently, so that both fit in one timeout.
-    pub(super) async fn notify(&self, state: Arc<State>, events: Vec<Event>) {
+    pub(crate) async fn notify(&self, state: Arc<State>, events: Vec<Event>) {
         let application = self.application.clone();
         let state_result = self
             .slots
@@ -288,7 +288,7 @@ impl ExternalCalls {
         let _ = self.faults.record("notify_events", events_result);
     }
 
-    pub(super) async fn notify_removed(&self, server: KnownServer) {
+    pub(crate) async fn notify_removed(&self, server: KnownServer) {
         let application = self.application.clone();
         let id = server.id.clone();
         let result = self
@@ -301,7 +301,7 @@ impl ExternalCalls {
     }
 
     /// Executes a change. Returns `None` for a leadership transfer, which creates no configuration entry.
-    pub(super) async fn perform(
+    pub(crate) async fn perform(
         &self,
         change: Change,
         base_index: LogIndex,
@@ -355,7 +355,7 @@ impl ExternalCalls {
     }
 
     /// Runs `call`, a core function that calls the promoter.
-    pub(super) async fn call_promoter<T: Send + 'static>(
+    pub(crate) async fn call_promoter<T: Send + 'static>(
         &self,
         promoter: Arc<dyn Promoter>,
         call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
@@ -364,7 +364,7 @@ impl ExternalCalls {
     }
 
     /// Like [`ExternalCalls::call_promoter`], for one that is only tried. If it hangs, the one in use still runs.
-    pub(super) async fn try_promoter<T: Send + 'static>(
+    pub(crate) async fn try_promoter<T: Send + 'static>(
         &self,
         promoter: Arc<dyn Promoter>,
         call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,

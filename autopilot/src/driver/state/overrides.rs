@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use raft_types::ServerId;
 
-use super::state::Task;
+use super::context::Task;
 use crate::model::{EventKind, Override, Reason, State, Tombstone};
 
 impl Task {
     /// Removes expired overrides, and emits an event if a pause has expired.
-    pub(super) fn expire_overrides(&mut self) {
+    pub(crate) fn expire_overrides(&mut self) {
         let now = self.now();
         let pause = self.overrides.paused.clone();
         self.overrides.expire(now);
@@ -26,7 +26,7 @@ impl Task {
     /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, in a cluster
     /// whose replacement servers get new ids, they would accumulate up to the limit on overrides. `old_tombstones` are
     /// those from before the last removal.
-    pub(super) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
+    pub(crate) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
         let (state, tombstones) = (self.shared.state.borrow().clone(), &self.loop_state.history().tombstones);
         let orphaned =
             old_tombstones.keys().filter(|id| !tombstones.contains_key(*id) && state.server(id).is_none());
@@ -41,7 +41,7 @@ impl Task {
     }
 
     /// Ends the holds of servers that have restarted and are healthy again.
-    pub(super) fn end_stop_holds(&mut self, state: &State) {
+    pub(crate) fn end_stop_holds(&mut self, state: &State) {
         for server in self.loop_state.end_holds(&mut self.overrides, state) {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
             self.publish_overrides();

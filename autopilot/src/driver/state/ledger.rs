@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::RequestError;
-use super::state::Task;
+use super::context::Task;
 use crate::core::{Evidence, Inputs};
+use crate::driver::handle::error::RequestError;
 use crate::model::duration_text::short;
 use crate::model::{
     Actor, AuditEntry, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason,
@@ -16,7 +16,7 @@ use crate::notes;
 impl Task {
     /// Waits up to `timeout` until this server has applied everything that earlier leaders committed. Before
     /// that, an application that keeps its configuration and ledger in replicated state returns stale values.
-    pub(super) async fn catch_up(&mut self, timeout: Duration) -> Result<(), ClusterError> {
+    pub(crate) async fn catch_up(&mut self, timeout: Duration) -> Result<(), ClusterError> {
         if self.caught_up || timeout.is_zero() {
             return Ok(());
         }
@@ -46,7 +46,7 @@ impl Task {
     /// Loads the previous leader's ledger, if there is one. Call it only on the leader, since another leader
     /// could still be updating the ledger. Until loading succeeds, autopilot must neither overwrite the ledger
     /// nor take a step that an override in it could forbid.
-    pub(super) async fn load_ledger(&mut self, inputs: &mut Inputs, evidence: &mut Evidence) {
+    pub(crate) async fn load_ledger(&mut self, inputs: &mut Inputs, evidence: &mut Evidence) {
         let stored = match self.external.load_ledger().await {
             Ok(stored) => stored,
             Err(error) => {
@@ -138,7 +138,7 @@ impl Task {
         inputs.overrides_mut().clone_from(&self.overrides);
     }
 
-    pub(super) fn export_ledger(&self) -> Ledger {
+    pub(crate) fn export_ledger(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
         let ledger = self.loop_state.export(&state, &self.overrides, &self.config, self.now());
         Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
@@ -168,19 +168,19 @@ impl Task {
 
     /// Stores the ledger, best effort. After a failure, the stored ledger is merely out of date until the next
     /// reconciliation.
-    pub(super) async fn try_store_ledger(&mut self) {
+    pub(crate) async fn try_store_ledger(&mut self) {
         let _ = self.store_ledger(self.external.intervals.query).await;
     }
 
     /// Stores the ledger so that tombstones survive failover. A failure does not affect the removals, and the
     /// next reconcile retries.
-    pub(super) async fn store_tombstones(&mut self) {
+    pub(crate) async fn store_tombstones(&mut self) {
         let _ = self.store_ledger(self.external.intervals.change).await;
     }
 
     /// Stores the ledger if the overrides have changed since it was last stored successfully. An acknowledged override
     /// must survive failover.
-    pub(super) async fn store_overrides(&mut self) -> Result<(), RequestError> {
+    pub(crate) async fn store_overrides(&mut self) -> Result<(), RequestError> {
         if !self.overrides_dirty {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use crate::model::{CopyOnWrite, History, PlannedStep};
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
 #[derive(Debug, Default)]
-pub(super) struct RecentRounds {
+pub(crate) struct RecentRounds {
     ring: VecDeque<RecordedRound>,
     /// The number of servers, operator overrides and tombstones in all rounds. Data shared by consecutive rounds counts
     /// once.
@@ -25,7 +25,7 @@ impl RecentRounds {
     /// Records a round, with the promoter's settings.
     ///
     /// Returns the `History` of an evicted round, so that its allocations can be reused, unless it is still shared.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         inputs: Inputs,
         evidence: Arc<Evidence>,
@@ -45,15 +45,15 @@ impl RecentRounds {
         reusable
     }
 
-    pub(super) fn list(&self) -> Vec<RecordedRound> {
+    pub(crate) fn list(&self) -> Vec<RecordedRound> {
         self.ring.iter().cloned().collect()
     }
 
-    pub(super) fn newest(&self) -> Option<&Arc<Record>> {
+    pub(crate) fn newest(&self) -> Option<&Arc<Record>> {
         self.ring.back().map(|round| &round.record)
     }
 
-    pub(super) fn newest_round(&self) -> Option<&RecordedRound> {
+    pub(crate) fn newest_round(&self) -> Option<&RecordedRound> {
         self.ring.back()
     }
 
