@@ -13,7 +13,10 @@ use super::calls::external::{CallSlots, ExternalCalls};
 use super::calls::faults::Faults;
 use super::calls::intervals::Intervals;
 use super::handle::autopilot::{Autopilot, Shared};
-use super::state::context::{Published, Subscriptions, Task};
+use super::serve::launch;
+use super::state::context::Context;
+use super::state::publisher::{Published, Subscriptions};
+use super::task::Task;
 use crate::model::Actor;
 use crate::ports::{ApplicationIntegration, Cluster};
 use crate::promoter::{Promoter, StablePromoter};
@@ -196,7 +199,7 @@ impl Builder {
         };
         let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, skip_safety_check: false };
         *last_run = Some(autopilot.clone());
-        Task::new(external, shared, request_rx, published).launch().await;
+        launch(Task::new(Context::new(external, shared, published), request_rx)).await;
         autopilot
     }
 }

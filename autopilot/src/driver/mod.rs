@@ -1,16 +1,16 @@
 //! The autopilot runtime: a handle, and one task that gathers the inputs of each round and executes its step.
 //!
 //! All decisions are made in `core`. Handles send requests to the task over a bounded channel and read what it
-//! publishes. They share no lock with it.
+//! publishes. The locks on those values are never held across an await, so a read does not wait for a round.
 //!
-//! Each file uses only those before it:
-//! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
-//! * calls into user code: `isolate`, `faults`, `ports`;
-//! * the state on both ends of the channel: `handle`, `event_log`, `state`;
-//! * the control loop: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
-//! * requests: `overrides`, `dry_run`, `membership`, `leave`, `readmission`, `dispatch`;
-//! * start and stop: `task`, `builder`, `supervise`.
-
+//! Each module uses only those before it:
+//! * `handle`: what a program holds;
+//! * `calls`: calls into user code;
+//! * `state`: the parts of the task;
+//! * `task`: the operations of the update loop and the reconcile loop;
+//! * `requests`: the handlers of requests;
+//! * `serve`: the timers and the request queue;
+//! * `builder` and `supervise`: start and stop.
 #![allow(
     clippy::disallowed_methods,
     reason = "the driver is where the clock is read and the one task is started"
@@ -20,7 +20,6 @@ mod builder;
 mod calls;
 mod handle;
 mod requests;
-mod sequence;
 mod serve;
 mod state;
 mod supervise;

@@ -1,56 +1,131 @@
-//! Runs a round: gathers the inputs, computes a state and a plan, and publishes them. A leader's first round also loads
-//! the ledger.
+//! Carries out the operations of the update loop and the reconcile loop, whose order [`Sequence`] decides. The main one
+//! is a round: gather the inputs, compute a state and a plan, and publish them.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use raft_types::LogIndex;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::calls::isolate::CallError;
-use super::handle::error::RequestError;
-use super::state::context::Task;
+use super::calls::promoter::CurrentPromoter;
+use super::handle::command::{Caller, Request};
+use super::state::context::Context;
+use super::state::ledger::LedgerStore;
+use super::state::probing::Prober;
+use super::state::readmission::Readmission;
+use super::state::submit::{Submitter, finish_joint_change};
 use crate::core::{
-    Evidence, Gathered, Inputs, Mode, Round, RoundBuffers, RoundEvent, Run, UnresponsivePromoter,
+    Evidence, Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run,
+    Sequence, Trigger, UnresponsivePromoter,
 };
-use crate::model::{ClusterError, Plan, State};
-use crate::promoter::{Promoter, StablePromoter};
+use crate::model::{ClusterError, EventKind, Plan, PlannedStep, Reason};
+use crate::promoter::StablePromoter;
+
+/// Everything that one run of autopilot owns.
+pub(crate) struct Task {
+    /// Dropped before `cx`, so that the queue is closed by the time that handles see the task as stopped.
+    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) cx: Context,
+    pub(super) promoter: CurrentPromoter,
+    pub(super) ledger: LedgerStore,
+    pub(super) prober: Prober,
+    pub(super) submitter: Submitter,
+    pub(super) readmission: Readmission,
+    /// Allocations that the next round can reuse.
+    buffers: RoundBuffers,
+}
 
 impl Task {
-    /// Runs the first round. Repeats it for a short time until this server has caught up and the others have responded.
-    pub(super) async fn first_round(&mut self) -> Result<(), ClusterError> {
-        let deadline = Instant::now() + self.loop_state.first_round_wait();
-        loop {
-            self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
-            let (inputs, evidence) = self.gather_inputs(Mode::Watch).await?;
-            let (mut inputs, round) = self.compute_round(inputs, &evidence).await;
-            let complete =
-                self.loop_state.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
-            if complete || Instant::now() >= deadline {
-                self.publish(inputs, evidence, round);
-                self.notify_application().await;
-                return Ok(());
-            }
-            *self.loop_state.history_mut() = std::mem::take(inputs.history_mut());
-            let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
-            let _ = tokio::time::timeout_at(deadline, pause).await;
+    pub(super) fn new(cx: Context, requests: mpsc::Receiver<Request>) -> Self {
+        Self {
+            requests,
+            cx,
+            promoter: CurrentPromoter::new(),
+            ledger: LedgerStore::new(),
+            prober: Prober::default(),
+            submitter: Submitter::default(),
+            readmission: Readmission::default(),
+            buffers: RoundBuffers::default(),
         }
     }
 
-    /// Publishes the state after a change. If that fails, the next update does it.
-    pub(super) async fn refresh_state(&mut self) {
-        let _ = self.run_round_and_notify(Mode::Watch).await;
+    /// Runs one pass of the update loop, and within it one of the reconcile loop if that is due.
+    pub(super) async fn run_update(&mut self, trigger: Trigger) {
+        let sequence = self.with_latest(|run, latest| Sequence::update(run, trigger, latest));
+        // A refusal or failure has been logged and published.
+        let _ = self.run_sequence(sequence, &Caller::AUTOPILOT, false).await;
     }
 
-    /// Gathers inputs, runs a round, publishes it and notifies the application.
-    pub(super) async fn run_round_and_notify(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let plan = self.run_round(mode).await?;
-        self.notify_application().await;
-        Ok(plan)
+    /// Executes, on request, the step that the latest round chose in this mode, and waits for the outcome.
+    ///
+    /// # Errors
+    /// Why the step was deferred or failed. It may still take effect if its outcome in Raft is unknown.
+    pub(super) async fn execute_step(
+        &mut self,
+        planned: PlannedStep,
+        mode: Mode,
+        caller: &Caller,
+    ) -> Result<Option<LogIndex>, Reason> {
+        self.run_sequence(Sequence::step(planned, mode), caller, mode == Mode::Reconcile).await
     }
 
-    /// Like [`Task::run_round_and_notify`], but the caller calls [`Task::notify_application`] after executing the
-    /// step, so that a slow application cannot make the plan stale.
+    /// Returns the index of the configuration that the sequence created, if any. If an operator approved the step, it
+    /// proceeds even while automatic changes are paused or disabled.
+    async fn run_sequence(
+        &mut self,
+        mut sequence: Sequence,
+        caller: &Caller,
+        operator_approved: bool,
+    ) -> Result<Option<LogIndex>, Reason> {
+        let (mut outcome, mut index) = (Outcome::Done, None);
+        while let Some(operation) = self.with_latest(|run, latest| sequence.next(run, latest, &outcome)) {
+            outcome = Outcome::Done;
+            match operation {
+                Operation::Round(_) if operator_approved => {
+                    outcome = outcome_of(self.run_approved_round().await);
+                }
+                Operation::Round(mode) => outcome = outcome_of(self.run_round(mode).await),
+                Operation::Notify => self.cx.notify_application().await,
+                Operation::Probe(_) if caller.skip_safety_check => {}
+                Operation::Probe(purpose) => {
+                    outcome = self.prober.run(&mut self.cx, purpose).await.map_or(outcome, Outcome::Probed);
+                }
+                Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
+                    self.cx.publisher.defer_step(&reason);
+                    if refused {
+                        self.cx.publisher.emit(EventKind::Refused, step.id().clone(), reason);
+                    } else {
+                        tracing::info!(%step, %reason, "step deferred");
+                    }
+                }
+                Operation::Perform(planned) => {
+                    let result = self.submitter.submit_step(&mut self.cx, planned, &caller.by).await;
+                    outcome = outcome_of(result.map(|new_index| index = new_index));
+                }
+                Operation::StoreLedger => {
+                    if let Some(PlannedStep { step, reason }) = sequence.next_transfer() {
+                        self.cx.publisher.audit_transfer(step.id(), reason, &caller.by);
+                    }
+                    self.ledger.try_store(&mut self.cx).await;
+                }
+                Operation::FinishJointChange => finish_joint_change(&mut self.cx).await,
+                Operation::BeginPeriodicProbe => self.prober.begin_periodic(&mut self.cx).await,
+            }
+        }
+        sequence.refusal().cloned().map_or(Ok(index), Err)
+    }
+
+    fn with_latest<T>(&mut self, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
+        let cx = &mut self.cx;
+        let state = cx.state();
+        let plan = cx.plan();
+        let latest = Published::new(cx.now(), &state, &plan, &cx.overrides.active, &cx.conditions);
+        decide(&mut cx.run, latest)
+    }
+
+    /// Gathers inputs, runs a round and publishes it. The caller notifies the application after executing the step, so
+    /// that a slow application cannot make the plan stale.
     pub(super) async fn run_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
         let (inputs, evidence) = self.fresh_inputs(mode).await?;
         let (inputs, round) = self.compute_round(inputs, &evidence).await;
@@ -67,107 +142,48 @@ impl Task {
         Ok(round)
     }
 
-    /// Gathers inputs and runs a round without recording or publishing it.
-    pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
-        let (inputs, evidence) = self.fresh_inputs(Mode::Watch).await?;
-        self.loop_state.history_mut().clone_from(inputs.history());
-        let (_, mut round) = self.compute_round(inputs, &evidence).await;
-        self.conditions.apply(&mut round.state);
-        Ok(Arc::new(round.state))
-    }
-
-    /// If there is a new state, sends it and the pending events to the application.
-    pub(super) async fn notify_application(&mut self) {
-        if std::mem::take(&mut self.notify_pending) {
-            let state = self.shared.state.borrow().clone();
-            self.external.notify(state, self.event_log.take_undelivered()).await;
-        }
-    }
-
-    /// Checks that this server is the leader, since only the leader knows the overrides. Runs a round if the
-    /// ledger is not loaded or the state is empty: the next leader would reject a ledger without members as
-    /// belonging to another cluster, and its overrides would be lost.
-    pub(super) async fn ensure_ready(&mut self) -> Result<(), RequestError> {
-        self.leader_view().await?;
-        let no_members = |task: &Self| task.shared.state.borrow().is_empty();
-        if self.ledger_load_error.is_some() || no_members(self) {
-            self.run_round_and_notify(Mode::Watch).await?;
-        }
-        match &self.ledger_load_error {
-            Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
-            None if no_members(self) => {
-                Err(ClusterError::Unavailable { reason: String::from("the engine reports no members") }
-                    .into())
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// Ensures that the ledger is loaded. Before that, an empty list of overrides or removed servers would be wrong.
-    pub(super) async fn ensure_ledger_loaded(&mut self) -> Result<(), RequestError> {
-        if self.ledger_load_error.is_some() { self.ensure_ready().await } else { Ok(()) }
-    }
-
     pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
-        self.catch_up(self.external.intervals.query).await?;
+        let timeout = self.cx.external.intervals.query;
+        self.ledger.catch_up(&mut self.cx, timeout).await?;
         self.gather_inputs(mode).await
     }
 
     async fn gather_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
-        self.expire_overrides();
-        let requested_at = self.now();
-        let (gathered, policy) =
-            tokio::join!(self.external.gather(requested_at, &mut self.loop_state), self.external.policy());
-        match policy {
-            Ok(policy) => self.policy = Ok(policy),
-            // Keep the previous policy.
-            Err(error) => self.policy = self.policy.clone().or(Err(error)),
-        }
-        let (gathered, alarms) = match gathered {
-            Ok(gathered) => gathered,
-            Err(error) => {
-                self.on_view_error(&error);
-                return Err(error);
-            }
-        };
-        self.conditions.observe(requested_at, &gathered.view, alarms);
+        self.cx.expire_overrides();
+        let requested_at = self.cx.now();
+        let Context { external, run, .. } = &mut self.cx;
+        let (gathered, ()) =
+            tokio::join!(external.gather(requested_at, run), self.promoter.refresh(external));
+        let (gathered, alarms) = gathered.inspect_err(|error| self.cx.on_view_error(error))?;
+        self.cx.conditions.observe(requested_at, &gathered.view, alarms);
         // Settles the changes whose outcome was unknown. Must precede the round, which counts completed changes.
-        self.resolve_changes(&gathered.view).await;
+        self.submitter.resolve(&mut self.cx, &gathered.view).await;
         let gathered = Gathered {
-            hand: self.overrides.clone(),
-            reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
+            hand: self.cx.overrides.active.clone(),
+            reconciliation_enabled: self.cx.shared.is_reconciliation_enabled(),
             ..gathered
         };
-        let (mut inputs, mut evidence) = self.loop_state.observe(requested_at, mode, gathered);
-        if self.ledger_load_error.is_some() && self.caught_up && self.leads(&inputs.view) {
-            self.load_ledger(&mut inputs, &mut evidence).await;
-        }
-        // No change is made until the previous leader's overrides are loaded.
-        inputs.orders_unread.clone_from(&self.ledger_load_error);
+        let (mut inputs, mut evidence) = self.cx.run.observe(requested_at, mode, gathered);
+        self.ledger.load_once(&mut self.cx, &mut inputs, &mut evidence).await;
         Ok((inputs, Arc::new(evidence)))
     }
 
     /// Runs a round. If the promoter fails or times out, the round runs without it.
-    async fn compute_round(&mut self, inputs: Inputs, evidence: &Arc<Evidence>) -> (Inputs, Round) {
+    pub(super) async fn compute_round(
+        &mut self,
+        inputs: Inputs,
+        evidence: &Arc<Evidence>,
+    ) -> (Inputs, Round) {
         let (inputs, shared_evidence) = (Arc::new(inputs), Arc::clone(evidence));
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
-        let result = self.call_promoter(move |promoter| {
-            let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
-            let round = Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers);
-            (round, settings.ok().flatten(), promoter.requirements())
+        let result = self.promoter.call_and_record(&self.cx.external, move |promoter| {
+            Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers)
         });
         match result.await {
-            Ok((round, settings, requirements)) => {
-                self.requirements = requirements;
-                // Settings rarely change, so rounds share one allocation.
-                if self.policy_settings.as_deref() != settings.as_deref() {
-                    self.policy_settings = settings.map(Arc::from);
-                }
-                (Arc::unwrap_or_clone(inputs), round)
-            }
+            Ok(round) => (Arc::unwrap_or_clone(inputs), round),
             Err(error) => {
                 // Do not call the failed promoter, even for its name.
-                let name = Some(self.shared.state.borrow().promoter.clone()).filter(|name| !name.is_empty());
+                let name = Some(self.cx.state().promoter.clone()).filter(|name| !name.is_empty());
                 let name = name.unwrap_or_else(|| String::from("unnamed"));
                 tracing::warn!(promoter = name, %error, "the promoter failed");
                 let mut inputs = Arc::unwrap_or_clone(inputs);
@@ -178,39 +194,76 @@ impl Task {
         }
     }
 
-    /// Calls the promoter that the application last returned.
-    pub(super) async fn call_promoter<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
-    ) -> Result<T, CallError> {
-        self.external.call_promoter(self.policy.clone()?, call).await
-    }
-
     fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) -> Arc<Plan> {
-        self.published.set_capacity(self.loop_state.track(&inputs, &evidence, &round, &self.requirements));
-        self.loop_state.decided(&mut round);
+        let capacity = self.cx.run.track(&inputs, &evidence, &round, &self.promoter.requirements);
+        self.cx.publisher.published.set_capacity(capacity);
+        self.cx.run.decided(&mut round);
         for RoundEvent { what, server, reason } in round.events {
-            self.emit(self.new_event(what, server, reason));
+            self.cx.publisher.emit(what, server, reason);
         }
-        self.config = inputs.config.clone().unwrap_or_default();
-        let (step, settings) = (round.plan.step.clone(), self.policy_settings.clone());
+        self.cx.config = inputs.config.clone().unwrap_or_default();
+        let (step, settings) = (round.plan.step.clone(), self.promoter.settings.clone());
         let member_findings = evidence.findings(&round.state);
         // Reuse the allocations of an evicted record's history.
-        self.buffers.memory = self.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
-        self.conditions.apply(&mut round.state);
-        self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
-        self.cluster_findings.extend(member_findings);
-        if self.cannot_readmit {
-            self.cluster_findings.extend(self.loop_state.not_readmitted());
-        }
-        self.publish_findings();
-        self.end_stop_holds(&round.state);
+        self.buffers.memory =
+            self.cx.recent_rounds.push(inputs, evidence, step, settings).unwrap_or_default();
+        self.cx.conditions.apply(&mut round.state);
+        let mut findings = self.cx.conditions.findings(&round.state, &round.plan);
+        findings.extend(member_findings);
+        findings.extend(self.readmission.findings(&self.cx.run));
+        self.cx.publisher.cluster_findings = findings;
+        self.cx.publish_findings();
+        self.cx.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);
-        // Publish the plan first, so that a subscriber to the state sees the matching plan.
-        self.published.plan.send_replace(plan.clone());
-        let previous_state = self.published.state.send_replace(Arc::new(round.state));
+        let previous_state = self.cx.publisher.publish_round(round.state, plan.clone());
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
-        self.notify_pending = true;
         plan
+    }
+
+    /// Runs the first round. Repeats it for a short time until this server has caught up and the others have responded.
+    pub(super) async fn first_round(&mut self) -> Result<(), ClusterError> {
+        let deadline = Instant::now() + self.cx.run.first_round_wait();
+        loop {
+            self.ledger.catch_up(&mut self.cx, deadline.saturating_duration_since(Instant::now())).await?;
+            let (inputs, evidence) = self.gather_inputs(Mode::Watch).await?;
+            let (mut inputs, round) = self.compute_round(inputs, &evidence).await;
+            let complete =
+                self.cx.run.is_first_round_complete(&inputs.view, &round.state, self.ledger.is_caught_up());
+            if complete || Instant::now() >= deadline {
+                self.publish(inputs, evidence, round);
+                self.cx.notify_application().await;
+                return Ok(());
+            }
+            *self.cx.run.history_mut() = std::mem::take(inputs.history_mut());
+            let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
+            let _ = tokio::time::timeout_at(deadline, pause).await;
+        }
+    }
+
+    /// If autopilot is set to continue across terms and this server leads a later one, resets its state for that term.
+    /// Another leader may have changed everything that autopilot knew.
+    pub(super) async fn follow_term(&mut self) {
+        // A supervisor starts a new autopilot for each term instead.
+        if self.cx.shared.is_supervised || !self.cx.shared.follows_terms.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(view) = self.cx.external.view().await else { return };
+        if !view.is_leader || view.term <= self.cx.shared.term() {
+            return;
+        }
+        tracing::info!(term = %view.term, "autopilot continues in a new term");
+        self.cx.begin_term(view.term);
+        self.ledger = LedgerStore::new();
+        self.submitter = Submitter::default();
+        self.prober.cancel_periodic();
+        // If this fails, the next update tries again.
+        let _ = self.first_round().await;
+    }
+}
+
+fn outcome_of<T>(result: Result<T, ClusterError>) -> Outcome {
+    match result {
+        Ok(_) => Outcome::Done,
+        Err(error) => Outcome::Failed(Reason::EngineRefused { error: error.to_string() }),
     }
 }

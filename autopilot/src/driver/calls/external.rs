@@ -6,16 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raft_types::{LogIndex, ServerId, Time};
+use raft_types::{ServerId, Time};
 
 use super::faults::Faults;
 use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
-use crate::core::{Gathered, KnownServers, Run, expected};
-use crate::driver::state::change::Change;
+use crate::core::{Gathered, KnownServers, Run};
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Machine,
-    MemberReport, NodeStatus, Overrides, ServerStats, State, Step, Witnesses,
+    MemberReport, NodeStatus, Overrides, ServerStats, State, Witnesses,
 };
 use crate::notes;
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
@@ -25,7 +24,7 @@ use crate::promoter::Promoter;
 pub(crate) struct ExternalCalls {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) application: Arc<dyn ApplicationIntegration>,
-    /// The policy to use if the application provides none.
+    /// The promoter to use if the application provides none.
     pub(crate) promoter: Arc<dyn Promoter>,
     pub(crate) intervals: Intervals,
     /// Whether a failed voter is replaced without waiting for the reconcile interval.
@@ -45,7 +44,7 @@ pub(crate) struct CallSlots {
     reachability: CallSlot,
     reports: CallSlot,
     config: CallSlot,
-    policy: CallSlot,
+    current_promoter: CallSlot,
     known_servers: CallSlot,
     fetch_stats: CallSlot,
     witnesses: CallSlot,
@@ -156,7 +155,7 @@ impl ExternalCalls {
     pub(crate) async fn gather(
         &self,
         now: Time,
-        loop_state: &mut Run,
+        run: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
         let (engine, config, known, reachability, reports) = tokio::join!(
             self.engine_report(),
@@ -167,11 +166,11 @@ impl ExternalCalls {
         );
         let EngineReport { view, capabilities, alarms, latencies } = engine?;
         // A failing application must not make a member look ready again.
-        let reports = reports.unwrap_or_else(|| loop_state.reports().clone());
-        loop_state.reported(latencies, reports);
-        loop_state.record_responses(now, config, known);
-        let enabled = loop_state.config().is_some_and(|config| config.health.witnesses > 0);
-        let known = loop_state.known();
+        let reports = reports.unwrap_or_else(|| run.reports().clone());
+        run.reported(latencies, reports);
+        run.record_responses(now, config, known);
+        let enabled = run.config().is_some_and(|config| config.health.witnesses > 0);
+        let known = run.known();
         let (fetched, mut witnesses) =
             tokio::join!(self.fetch_server_stats(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
@@ -237,11 +236,13 @@ impl ExternalCalls {
         Some(config)
     }
 
-    /// Returns the application's current policy.
-    pub(crate) async fn policy(&self) -> Result<Arc<dyn Promoter>, CallError> {
+    /// Returns the application's current promoter.
+    pub(crate) async fn current_promoter(&self) -> Result<Arc<dyn Promoter>, CallError> {
         let application = self.application.clone();
-        let result =
-            self.slots.policy.call(self.intervals.query, async move { application.promoter().await });
+        let result = self
+            .slots
+            .current_promoter
+            .call(self.intervals.query, async move { application.promoter().await });
         Ok(self.faults.record("promoter", result.await)?.unwrap_or_else(|| self.promoter.clone()))
     }
 
@@ -300,42 +301,8 @@ impl ExternalCalls {
         }
     }
 
-    /// Executes a change. Returns `None` for a leadership transfer, which creates no configuration entry.
-    pub(crate) async fn perform(
-        &self,
-        change: Change,
-        base_index: LogIndex,
-    ) -> Result<Option<LogIndex>, ClusterError> {
-        self.change(move |cluster| async move {
-            let capabilities = cluster.capabilities();
-            let expected = expected(base_index, capabilities);
-            let index = match change {
-                Change::Step(Step::Promote { id, address }) => cluster.add_voter(id, address, expected).await,
-                Change::Step(Step::Demote { id }) => cluster.demote_voter(id, expected).await,
-                Change::Step(Step::Remove { id, .. }) | Change::Remove { id, .. } => {
-                    cluster.remove_server(id, expected).await
-                }
-                Change::Step(step @ Step::Swap { .. }) => {
-                    cluster.change_members(step.changes(), expected).await
-                }
-                Change::Step(Step::Transfer { id }) | Change::Transfer(id) => {
-                    return cluster.transfer_leadership(id).await.map(|()| None);
-                }
-                Change::Add { id, address, as_voter: true } => cluster.add_voter(id, address, expected).await,
-                Change::Add { .. } if !capabilities.nonvoters => {
-                    Err(ClusterError::Unsupported { what: "add non-voters" })
-                }
-                Change::Add { id, address, as_voter: false } => {
-                    cluster.add_nonvoter(id, address, expected).await
-                }
-            };
-            index.map(Some)
-        })
-        .await
-    }
-
     /// Runs a change. If it times out or panics, its outcome is unknown.
-    async fn change<T: Send + 'static, F>(
+    pub(crate) async fn change<T: Send + 'static, F>(
         &self,
         change: impl FnOnce(Arc<dyn Cluster>) -> F,
     ) -> Result<T, ClusterError>

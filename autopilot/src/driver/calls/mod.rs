@@ -4,3 +4,4 @@ pub(super) mod external;
 pub(super) mod faults;
 pub(super) mod intervals;
 pub(super) mod isolate;
+pub(super) mod promoter;

@@ -9,7 +9,7 @@ use raft_types::{Clock, LogIndex, ServerAddress, ServerId, Term, Time};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::command::{Command, Join, JoinKind, PreviewSettings, Request};
+use super::command::{Caller, Command, Join, JoinKind, PreviewSettings, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
@@ -35,7 +35,7 @@ pub enum Status {
 /// Every such call runs on its own thread with a timeout (`Intervals::query`, or `Intervals::change` for changes). A
 /// blocked call keeps its thread and prevents further calls of its kind, even in later runs of the same builder. `stop`
 /// does not wait for it; to exit without waiting, end the runtime with `shutdown_background`. If the promoter panics or
-/// times out, no server is promoted or demoted.
+/// times out, it proposes nothing. Steps that do not depend on it, such as those of a drain, are still taken.
 ///
 /// # Events
 ///
@@ -58,7 +58,7 @@ pub struct Autopilot {
 /// leaders can be represented however old they are.
 const RUN_START: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
 
-/// What the handles share with the task: channels and flags only.
+/// What the handles share with the task.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) term: AtomicU64,
@@ -86,6 +86,10 @@ impl Shared {
     pub(crate) fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
     }
+    pub(crate) fn is_reconciliation_enabled(&self) -> bool {
+        self.reconciliation.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn now(&self) -> Time {
         RUN_START + self.clock.now().since(self.epoch)
     }
@@ -196,7 +200,7 @@ impl Autopilot {
     /// Returns whether automatic changes are enabled.
     #[must_use]
     pub fn is_reconciliation_enabled(&self) -> bool {
-        self.shared.reconciliation.load(Ordering::Relaxed)
+        self.shared.is_reconciliation_enabled()
     }
 
     /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
@@ -420,7 +424,8 @@ impl Autopilot {
         if self.shared.cancel.is_cancelled() {
             return Err(RequestError::NotRunning);
         }
-        let request = Request { by: self.by.clone(), skip_safety_check: self.skip_safety_check, command };
+        let caller = Caller { by: self.by.clone(), skip_safety_check: self.skip_safety_check };
+        let request = Request { caller, command };
         self.shared.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,
@@ -433,7 +438,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::driver::state::context::{Published, Subscriptions};
+    use crate::driver::state::publisher::{Published, Subscriptions};
 
     #[tokio::test(start_paused = true)]
     async fn request_left_in_closed_queue_fails() {

@@ -44,11 +44,21 @@ impl std::fmt::Debug for PreviewSettings {
     }
 }
 
+/// On whose behalf the task acts.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct Caller {
     pub(crate) by: Actor,
     /// Whether the request was forced, and so skips the gate.
     pub(crate) skip_safety_check: bool,
+}
+
+impl Caller {
+    pub(crate) const AUTOPILOT: Self = Self { by: Actor::AUTOPILOT, skip_safety_check: false };
+}
+
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) caller: Caller,
     pub(crate) command: Command,
 }
 

@@ -2,49 +2,29 @@
 //! on the last published state.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
+use super::handler::{Handler, Observation};
 use crate::core::{
-    AddPlan, AddRefusal, Departure, Evidence, Mode, Purpose, Record, RecordedRound, check_evictions,
-    make_room, plan_add, successors,
+    AddPlan, AddRefusal, Departure, Mode, Purpose, check_evictions, make_room, plan_add, successors,
 };
 use crate::driver::handle::command::{Join, JoinKind, Reply};
 use crate::driver::handle::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use crate::driver::state::change::{Change, ChangeRequest, Precondition};
-use crate::driver::state::context::Task;
 use crate::model::{
-    Action, Actor, AddServerOutcome, ClusterError, Event, EventKind, InputsHash, KeptServer, NodeStatus,
-    Plan, PlannedStep, PruneReport, Reason, RemovedServer, State, Step, Verdict,
+    Action, AddServerOutcome, ClusterError, EventKind, KeptServer, Machine, NodeStatus, Plan, PlannedStep,
+    PruneReport, Reason, RemovedServer, Step, Verdict,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
-impl Task {
-    /// Runs a round to get a fresh observation for a request. Fails unless this server is the leader.
-    pub(crate) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
-        self.run_round_and_notify(Mode::Watch).await?;
-        let Some(round) = self.recent_rounds.newest_round().cloned() else {
-            return Err(ClusterError::Unavailable {
-                reason: String::from("the cluster state is not known yet"),
-            });
-        };
-        let view = &round.record.inputs.view;
-        if !self.leads(view) {
-            return Err(ClusterError::NotLeader { leader: view.leader.clone() });
-        }
-        let state = self.shared.state.borrow().clone();
-        Ok(Observation { record: round.record, evidence: round.evidence, state })
-    }
-
+impl Handler<'_> {
     /// Takes the steps that a server's departure needs, as far as the gate allows. Returns the observation after them.
-    pub(crate) async fn make_room(
+    pub(super) async fn make_room(
         &mut self,
         mut observation: Observation,
         id: &ServerId,
         departure: Departure,
-        by: &Actor,
     ) -> Result<Observation, ClusterError> {
         for _ in 0..observation.state.servers.len() {
             let Observation { record, evidence, state } = &observation;
@@ -55,34 +35,24 @@ impl Task {
             };
             let precondition = observation.precondition()?;
             if let Err(refusal) = self.check_safety(state, Purpose::Step(step.clone())).await {
-                self.emit(self.new_event(EventKind::Refused, step.id().clone(), refusal));
+                self.task.cx.publisher.emit(EventKind::Refused, step.id().clone(), refusal);
                 return self.observe_as_leader().await;
             }
-            self.submit_change(ChangeRequest {
-                change: Change::Step(step),
-                reason,
-                by: by.clone(),
-                precondition,
-            })
-            .await?;
+            self.submit(Change::Step(step), reason, precondition).await?;
             observation = self.observe_as_leader().await?;
         }
         Ok(observation)
     }
 
-    pub(crate) async fn add_server(
-        &mut self,
-        join: Join,
-        by: &Actor,
-    ) -> Result<AddServerOutcome, AddServerError> {
+    pub(super) async fn add_server(&mut self, join: Join) -> Result<AddServerOutcome, AddServerError> {
         let Join { id, address, kind } = join;
         let is_automatic = kind != JoinKind::Explicit;
         if is_automatic {
             // It may have been removed under an earlier leader.
             self.ensure_ready().await?;
         }
-        let view = self.leader_view().await?;
-        let tombstone = self.loop_state.history().tombstones.get(&id);
+        let view = self.task.cx.leader_view().await?;
+        let tombstone = self.task.cx.run.history().tombstones.get(&id);
         if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
             && tombstone.refuses(incarnation, view.configuration.server_at(&address).is_some())
@@ -96,7 +66,7 @@ impl Task {
         let mut observation = self.observe_as_leader().await?;
         let holder = observation.state.servers.values().find(|it| it.address == address && it.id != id);
         if let Some(dead) = holder.filter(|it| it.is_down()).map(|it| it.id.clone()) {
-            observation = self.make_room(observation, &dead, Departure::Removal, by).await?;
+            observation = self.make_room(observation, &dead, Departure::Removal).await?;
         }
         let (removals, as_voter, member) = match plan_addition(&observation, &id, &address)? {
             AddPlan::Unchanged => return Ok(AddServerOutcome::Unchanged),
@@ -113,19 +83,19 @@ impl Task {
             } else {
                 self.request_reason()
             };
-            match self.submit_change(ChangeRequest { change, reason, by: by.clone(), precondition }).await {
+            match self.submit(change, reason, precondition).await {
                 Ok(index) => precondition.index = index.unwrap_or(precondition.index),
                 Err(error) => return Err(self.failed_add_error(removed, error).await),
             }
             removed.push(other);
         }
-        let readmitted = self.loop_state.history().tombstones.contains_key(&id);
+        let readmitted = self.task.cx.run.history().tombstones.contains_key(&id);
         let change = Change::Add { id, address, as_voter };
-        let index = match self.request_change(change, precondition, by).await {
+        let index = match self.request_change(change, precondition).await {
             Ok(index) => index,
             Err(error) => return Err(self.failed_add_error(removed, error).await),
         };
-        self.reconcile_soon();
+        self.task.cx.reconcile_soon();
         self.refresh_state().await;
         if readmitted || !removed.is_empty() {
             self.store_tombstones().await;
@@ -134,6 +104,22 @@ impl Task {
             true => AddServerOutcome::AddressChanged { index, removed },
             false => AddServerOutcome::Added { index, removed },
         })
+    }
+
+    /// Adds a server that was removed for silence, and has responded to a call.
+    pub(crate) async fn readmit(&mut self, server: Machine) -> Result<(), ClusterError> {
+        let observation = self.observe_as_leader().await?;
+        let configuration = &observation.record.inputs.view.configuration;
+        let cx = &self.task.cx;
+        // An operator may have removed it during the call.
+        if cx.run.readmittable(configuration, &cx.overrides.active, cx.now()).all(|it| *it != server) {
+            return Ok(());
+        }
+        let change = Change::Add { id: server.id, address: server.address, as_voter: false };
+        self.submit(change, Reason::RespondsAgain, observation.precondition()?).await?;
+        self.task.cx.reconcile_soon();
+        self.refresh_state().await;
+        Ok(())
     }
 
     /// Checks the removals that an addition needs, and the change of a member's address.
@@ -146,7 +132,7 @@ impl Task {
     ) -> Result<(), AddServerError> {
         let address_taken =
             |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
-        if !self.skip_safety_check {
+        if !self.caller.skip_safety_check {
             check_evictions(
                 &observation.record.inputs,
                 &observation.evidence,
@@ -182,42 +168,30 @@ impl Task {
     }
 
     const fn request_reason(&self) -> Reason {
-        if self.skip_safety_check { Reason::Forced } else { Reason::Requested }
+        if self.caller.skip_safety_check { Reason::Forced } else { Reason::Requested }
     }
 
     async fn request_change(
         &mut self,
         change: Change,
         precondition: Precondition,
-        by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
-        let index = self
-            .submit_change(ChangeRequest {
-                change,
-                reason: self.request_reason(),
-                by: by.clone(),
-                precondition,
-            })
-            .await?;
+        let index = self.submit(change, self.request_reason(), precondition).await?;
         Ok(index.unwrap_or(precondition.index))
     }
 
-    pub(crate) async fn remove_server(
-        &mut self,
-        id: ServerId,
-        by: &Actor,
-    ) -> Result<LogIndex, RemoveServerError> {
+    pub(super) async fn remove_server(&mut self, id: ServerId) -> Result<LogIndex, RemoveServerError> {
         let observation = self.observe_as_leader().await?;
         let configuration = &observation.record.inputs.view.configuration;
         if configuration.server(&id).is_none() {
-            return self.make_removal_permanent(id, &observation, by).await;
+            return self.make_removal_permanent(id, &observation).await;
         }
         observation.precondition()?;
         self.check_removal_safety(&observation, &id).await?;
-        Ok(self.remove_member(id, &observation, by).await?)
+        Ok(self.remove_member(id, &observation).await?)
     }
 
-    pub(crate) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
+    pub(super) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
         let observation = self.observe_as_leader().await?;
         observation.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
         self.check_removal_safety(&observation, id).await
@@ -232,61 +206,61 @@ impl Task {
             Ok(()) => Ok(()),
             Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
             Err(reason) => {
-                self.emit(self.new_event(EventKind::Refused, id.clone(), reason.clone()));
+                self.task.cx.publisher.emit(EventKind::Refused, id.clone(), reason.clone());
                 Err(RemoveServerError::Refused { id: id.clone(), reason })
             }
         }
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
-    pub(crate) async fn make_removal_permanent(
+    pub(super) async fn make_removal_permanent(
         &mut self,
         id: ServerId,
         observation: &Observation,
-        by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
-        if !self.loop_state.dismiss(&id, by) {
+        if !self.task.cx.run.dismiss(&id, &self.caller.by) {
             return Err(RemoveServerError::NotMember { id });
         }
-        let event = self.new_event(EventKind::Removed, id, Reason::Requested);
-        self.emit(Event { actor: by.clone(), ..event });
+        self.task.cx.publisher.emit_as(&self.caller.by, EventKind::Removed, id, Reason::Requested);
         self.refresh_state().await;
         self.store_tombstones().await;
         Ok(observation.record.inputs.view.configuration_index)
     }
 
-    pub(crate) async fn remove_member(
+    pub(super) async fn remove_member(
         &mut self,
         id: ServerId,
         observation: &Observation,
-        by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
         let was_voter = observation.record.inputs.view.configuration.is_voter(&id);
         let index =
-            self.request_change(Change::Remove { id, was_voter }, observation.precondition()?, by).await?;
+            self.request_change(Change::Remove { id, was_voter }, observation.precondition()?).await?;
         // A non-voter may have to fill the vacancy.
-        self.reconcile_soon();
+        self.task.cx.reconcile_soon();
         self.refresh_state().await;
         self.store_tombstones().await;
         Ok(index)
     }
 
-    pub(crate) async fn transfer_leadership(
+    pub(super) async fn transfer_leadership(
         &mut self,
         to: Option<ServerId>,
-        by: &Actor,
         reply: Reply<ServerId, RequestError>,
     ) {
         match self.choose_transfer_target(to).await {
             Ok((to, precondition)) => {
                 let reason = self.request_reason();
-                self.audit_transfer(&to, &reason, by);
-                if self.overrides_dirty || self.shared.reconciliation.load(Ordering::Relaxed) {
-                    self.try_store_ledger().await;
+                self.task.cx.publisher.audit_transfer(&to, &reason, &self.caller.by);
+                if self.task.cx.overrides.is_dirty || self.task.cx.shared.is_reconciliation_enabled() {
+                    self.task.ledger.try_store(&mut self.task.cx).await;
                 }
-                let request =
-                    ChangeRequest { change: Change::Transfer(to), reason, by: by.clone(), precondition };
-                self.submit_transfer(request, reply).await;
+                let request = ChangeRequest {
+                    change: Change::Transfer(to),
+                    reason,
+                    by: self.caller.by.clone(),
+                    precondition,
+                };
+                self.task.submitter.submit_transfer(&mut self.task.cx, request, reply).await;
             }
             Err(error) => {
                 let _ = reply.send(Err(error.into()));
@@ -341,8 +315,8 @@ impl Task {
     async fn successors(&self, observation: &Observation) -> Result<Vec<ServerId>, ClusterError> {
         let Observation { record, evidence, state } = observation.clone();
         let choose = move |promoter: &dyn Promoter| successors(&record.inputs, &evidence, &state, promoter);
-        let result = self.call_promoter(choose.clone()).await.unwrap_or_else(|_| choose(&StablePromoter));
-        result.map_err(|obstacles| {
+        let result = self.task.promoter.call(&self.task.cx.external, choose.clone()).await;
+        result.unwrap_or_else(|_| choose(&StablePromoter)).map_err(|obstacles| {
             let name = |id| observation.state.server(id).map_or("", |server| server.label());
             let obstacles = obstacles.iter().map(|(id, reason)| format!("{}: {reason}", name(id)));
             let parts: Vec<_> = [Reason::NoSuccessor.to_string()].into_iter().chain(obstacles).collect();
@@ -351,19 +325,19 @@ impl Task {
     }
 
     /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
-    pub(crate) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
-        self.leader_view().await?;
-        let report = self.remove_each_dead(by).await;
-        self.notify_application().await;
+    pub(super) async fn remove_dead(&mut self) -> Result<PruneReport, PruneError> {
+        self.task.cx.leader_view().await?;
+        let report = self.remove_each_dead().await;
+        self.task.cx.notify_application().await;
         self.store_tombstones().await;
         report
     }
 
-    async fn remove_each_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
+    async fn remove_each_dead(&mut self) -> Result<PruneReport, PruneError> {
         let (mut report, mut alive) = (PruneReport::default(), BTreeSet::new());
-        self.loop_state.recheck_dead_servers();
+        self.task.cx.run.recheck_dead_servers();
         loop {
-            let plan = self.run_round(Mode::Prune).await?;
+            let plan = self.task.run_round(Mode::Prune).await?;
             let Some(planned) = plan.step.clone() else {
                 report.kept = kept_servers(&plan);
                 return Ok(report);
@@ -378,7 +352,7 @@ impl Task {
                     return Ok(report);
                 }
             };
-            match self.execute_step(planned, Mode::Prune, by).await {
+            match self.task.execute_step(planned, Mode::Prune, &self.caller).await {
                 Ok(index) => {
                     let index = index.unwrap_or(plan.configuration_index);
                     report.removed.push(RemovedServer { id, class, index });
@@ -394,32 +368,6 @@ impl Task {
                 }
             }
         }
-    }
-}
-
-/// The observation that a request is decided on.
-#[derive(Clone)]
-pub(crate) struct Observation {
-    pub(crate) record: Arc<Record>,
-    pub(crate) evidence: Arc<Evidence>,
-    pub(crate) state: Arc<State>,
-}
-
-impl Observation {
-    /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
-    /// and the index would no longer identify it.
-    pub(crate) fn precondition(&self) -> Result<Precondition, ClusterError> {
-        let view = &self.record.inputs.view;
-        let index = view.configuration_index;
-        match view.configuration_committed && !view.configuration.is_joint() {
-            true => Ok(Precondition { index, inputs: self.hash() }),
-            false => Err(ClusterError::ChangeInProgress { index }),
-        }
-    }
-
-    fn hash(&self) -> Option<InputsHash> {
-        let (record, evidence) = (Arc::clone(&self.record), Arc::clone(&self.evidence));
-        Some(RecordedRound { record, evidence, settings: None }.inputs_hash())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Handles requests, one at a time and between two updates.
 
-pub(super) mod dispatch;
-pub(super) mod dry_run;
-pub(super) mod leave;
-pub(super) mod membership;
-pub(super) mod overrides;
+mod dispatch;
+mod dry_run;
+pub(super) mod handler;
+mod leave;
+mod membership;
+mod overrides;

@@ -2,8 +2,6 @@
 
 use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
 
-use crate::driver::handle::command::Reply;
-use crate::driver::handle::error::{RemoveServerError, RequestError};
 use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
 
 /// The state that a change is based on.
@@ -112,19 +110,4 @@ impl ChangeRequest {
     pub(crate) fn has_final_outcome(&self, view: &ClusterView) -> bool {
         view.configuration_committed && view.configuration_index > self.precondition.index
     }
-}
-
-/// The change in flight, and the caller to reply to even if autopilot stops first.
-#[derive(Debug)]
-pub(crate) struct InFlight {
-    pub(crate) request: ChangeRequest,
-    pub(crate) reply: Option<Reply<ServerId, RequestError>>,
-}
-
-/// A requested removal, and its log index once it has completed.
-#[derive(Debug)]
-pub(crate) struct PendingRemoval {
-    pub(crate) id: ServerId,
-    pub(crate) index: Option<LogIndex>,
-    pub(crate) reply: Reply<LogIndex, RemoveServerError>,
 }

@@ -6,38 +6,109 @@
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::context::Task;
-use super::running_probe::RunningProbe;
+use super::context::Context;
 use crate::core::{Probe, Probing, Purpose};
-use crate::model::{Reason, State};
+use crate::model::ClusterError;
 
-impl Task {
-    async fn begin_probe(&mut self, purpose: Purpose) -> Option<RunningProbe> {
-        let view = self.external.view().await.ok();
-        let view = view.as_ref().or(self.recent_rounds.newest().map(|record| &record.inputs.view))?;
-        let mut probing = Probing::begin(self.now(), view, &self.config, purpose)?;
-        self.periodic_probe = None;
-        let write = Some(AbortOnDropHandle::new(tokio::spawn(self.external.write_noop(probing.timeout))));
+/// Runs one probe at a time.
+#[derive(Default)]
+pub(crate) struct Prober {
+    /// The probe in flight that checks the disks of an idle cluster. Any other probe replaces it.
+    periodic: Option<RunningProbe>,
+}
+
+impl Prober {
+    async fn begin(&mut self, cx: &Context, purpose: Purpose) -> Option<RunningProbe> {
+        let view = cx.external.view().await.ok();
+        let view = view.as_ref().or(cx.recent_rounds.newest().map(|record| &record.inputs.view))?;
+        let mut probing = Probing::begin(cx.now(), view, &cx.config, purpose)?;
+        self.periodic = None;
+        let write = Some(AbortOnDropHandle::new(tokio::spawn(cx.external.write_noop(probing.timeout))));
         Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write })
     }
 
+    /// Runs a probe to its end. Returns `None` if it can show nothing.
+    pub(crate) async fn run(&mut self, cx: &mut Context, purpose: Purpose) -> Option<Probe> {
+        let mut running = self.begin(cx, purpose).await?;
+        loop {
+            running.due().await;
+            if running.poll(cx).await {
+                let is_meaningful = running.probing.is_meaningful();
+                let Probing { probe, timeout, .. } = running.probing;
+                cx.record_busy_time(probe.began(), timeout + cx.external.intervals.query);
+                return is_meaningful.then_some(probe);
+            }
+        }
+    }
+
+    pub(crate) async fn begin_periodic(&mut self, cx: &mut Context) {
+        let due = self.periodic.is_none() && cx.run.probe_due(cx.now());
+        if due && !cx.external.noop_is_disruptive().await {
+            self.periodic = self.begin(cx, Purpose::Periodic).await;
+        }
+    }
+
+    pub(crate) fn cancel_periodic(&mut self) {
+        self.periodic = None;
+    }
+
+    /// Waits until the periodic probe must be polled, or forever without one. Cancel safe.
+    pub(crate) async fn periodic_due(&mut self) {
+        match &mut self.periodic {
+            Some(running) => running.due().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) async fn poll_periodic(&mut self, cx: &mut Context) {
+        if let Some(mut running) = self.periodic.take()
+            && !running.poll(cx).await
+        {
+            self.periodic = Some(running);
+        }
+    }
+}
+
+struct RunningProbe {
+    probing: Probing,
+    /// The write of the no-op, until it has returned.
+    write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
+    /// When to check the servers' replication progress again.
+    next_poll: Instant,
+}
+
+impl RunningProbe {
+    /// Waits until the next poll is due. Cancel safe.
+    async fn due(&mut self) {
+        let Some(write) = &mut self.write else {
+            return tokio::time::sleep_until(self.next_poll).await;
+        };
+        let Ok(written) = tokio::time::timeout_at(self.next_poll, write).await else { return };
+        self.write = None;
+        match written {
+            Ok(Err(ClusterError::Unsupported { .. })) => self.probing.probe.without_noop(),
+            // The probe can still succeed, because any other new entry proves the same.
+            Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),
+            Ok(Ok(())) | Err(_) => {}
+        }
+    }
+
     /// Polls the engine once, and returns whether the probe is over.
-    async fn poll_probe(&mut self, RunningProbe { probing, next_poll, .. }: &mut RunningProbe) -> bool {
-        let state = self.shared.state.borrow().clone();
-        let requested_at = self.now();
-        if let Ok(mut view) = self.external.view().await {
+    async fn poll(&mut self, cx: &mut Context) -> bool {
+        let Self { probing, next_poll, .. } = self;
+        let state = cx.state();
+        let requested_at = cx.now();
+        if let Ok(mut view) = cx.external.view().await {
             probing.probe.observe(requested_at, &view);
             let fetches_stats =
-                self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
+                cx.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
                 state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
             if fetches_stats
                 && unmeasured.next().is_some()
-                && !probing.is_over(&state, &self.overrides, requested_at)
+                && !probing.is_over(&state, &cx.overrides.active, requested_at)
             {
-                for (id, stats) in
-                    self.external.fetch_server_stats(self.loop_state.known()).await.unwrap_or_default()
-                {
+                for (id, stats) in cx.external.fetch_server_stats(cx.run.known()).await.unwrap_or_default() {
                     view.stats.entry(id).or_insert(stats);
                 }
                 probing.probe.observe(requested_at, &view);
@@ -47,49 +118,11 @@ impl Task {
         if Instant::now() >= *next_poll {
             *next_poll = Instant::now() + probing.next_pause();
         }
-        let is_over = probing.is_over(&state, &self.overrides, self.now());
+        let is_over = probing.is_over(&state, &cx.overrides.active, cx.now());
         if is_over {
-            self.loop_state.probed(&probing.probe);
-            self.conditions.probed(&probing.probe, &state);
+            cx.run.probed(&probing.probe);
+            cx.conditions.probed(&probing.probe, &state);
         }
         is_over
-    }
-
-    /// Runs a probe to its end. Returns `None` if it can show nothing.
-    pub(crate) async fn run_probe(&mut self, purpose: Purpose) -> Option<Probe> {
-        let mut running = self.begin_probe(purpose).await?;
-        loop {
-            RunningProbe::due(Some(&mut running)).await;
-            if self.poll_probe(&mut running).await {
-                let is_meaningful = running.probing.is_meaningful();
-                let Probing { probe, timeout, .. } = running.probing;
-                self.record_busy_time(probe.began(), timeout + self.external.intervals.query);
-                return is_meaningful.then_some(probe);
-            }
-        }
-    }
-
-    /// Runs the last safety check of a requested change, with a probe if it needs one. A forced request skips it.
-    pub(crate) async fn check_safety(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
-        if self.skip_safety_check {
-            return Ok(());
-        }
-        let probe = if purpose.needs_probe(state) { self.run_probe(purpose.clone()).await } else { None };
-        purpose.check(state, &self.overrides, probe.as_ref(), self.now())
-    }
-
-    pub(crate) async fn begin_periodic_probe(&mut self) {
-        let due = self.periodic_probe.is_none() && self.loop_state.probe_due(self.now());
-        if due && !self.external.noop_is_disruptive().await {
-            self.periodic_probe = self.begin_probe(Purpose::Periodic).await;
-        }
-    }
-
-    pub(crate) async fn poll_periodic_probe(&mut self) {
-        if let Some(mut running) = self.periodic_probe.take()
-            && !self.poll_probe(&mut running).await
-        {
-            self.periodic_probe = Some(running);
-        }
     }
 }

@@ -1,46 +1,46 @@
-//! Calls the servers that were removed for silence, and readmits those that respond.
+//! Calls the servers that were removed for silence, so that those that respond can be readmitted.
 //!
 //! Most of them never do, so the calls run beside the control loop.
 
-use super::change::{Change, ChangeRequest};
-use super::context::Task;
-use crate::model::{Actor, ClusterError, Machine, Reason};
+use tokio::task::JoinSet;
 
-impl Task {
+use super::context::Context;
+use crate::core::Run;
+use crate::model::{ClusterError, Finding, Machine};
+
+/// The server, if it has responded and the application allows its readmission.
+type CallResult = Result<Option<Machine>, ClusterError>;
+
+#[derive(Default)]
+pub(crate) struct Readmission {
+    calls: JoinSet<CallResult>,
+    /// Whether the engine has turned out not to support such calls.
+    is_unsupported: bool,
+}
+
+impl Readmission {
     /// Begins the next calls, unless some are still in flight.
-    pub(crate) fn call_removed_servers(&mut self) {
-        let now = self.now();
-        let Some(record) = self.recent_rounds.newest().filter(|_| self.calls.is_empty()) else { return };
-        let servers = self.loop_state.next_calls(&record.inputs.view.configuration, &self.overrides, now);
+    pub(crate) fn call_removed_servers(&mut self, cx: &mut Context) {
+        let now = cx.now();
+        let Some(record) = cx.recent_rounds.newest().filter(|_| self.calls.is_empty()) else { return };
+        let servers = cx.run.next_calls(&record.inputs.view.configuration, &cx.overrides.active, now);
         for (slot, server) in servers.into_iter().enumerate() {
-            self.calls.spawn(self.external.call_removed(slot, server));
+            self.calls.spawn(cx.external.call_removed(slot, server));
         }
     }
 
-    pub(crate) async fn finish_call(&mut self, result: Result<Option<Machine>, ClusterError>) {
-        self.cannot_readmit |= matches!(result, Err(ClusterError::Unsupported { .. }));
-        if let Ok(Some(server)) = result {
-            // After a failure, the server is called again.
-            let _ = self.readmit(server).await;
-        }
+    /// Waits for a call to end, or returns `None` if there is none. Cancel safe.
+    pub(crate) async fn next_result(&mut self) -> Option<CallResult> {
+        let result = self.calls.join_next().await?.ok()?;
+        self.is_unsupported |= matches!(result, Err(ClusterError::Unsupported { .. }));
+        Some(result)
     }
 
-    async fn readmit(&mut self, server: Machine) -> Result<(), ClusterError> {
-        let observation = self.observe_as_leader().await?;
-        let configuration = &observation.record.inputs.view.configuration;
-        // An operator may have removed it during the call.
-        if self.loop_state.readmittable(configuration, &self.overrides, self.now()).all(|it| *it != server) {
-            return Ok(());
-        }
-        self.submit_change(ChangeRequest {
-            change: Change::Add { id: server.id, address: server.address, as_voter: false },
-            reason: Reason::RespondsAgain,
-            by: Actor::AUTOPILOT,
-            precondition: observation.precondition()?,
-        })
-        .await?;
-        self.reconcile_soon();
-        self.refresh_state().await;
-        Ok(())
+    pub(crate) fn cancel(&mut self) {
+        self.calls.abort_all();
+    }
+
+    pub(crate) fn findings(&self, run: &Run) -> Vec<Finding> {
+        if self.is_unsupported { run.not_readmitted() } else { Vec::new() }
     }
 }

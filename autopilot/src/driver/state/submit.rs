@@ -6,63 +6,109 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId};
 use tokio::time::Instant;
 
-use super::change::{Change, ChangeRequest, InFlight, PendingRemoval};
-use super::context::Task;
+use super::change::{Change, ChangeRequest, Precondition};
+use super::context::Context;
+use crate::core::{RecordedRound, expected};
+use crate::driver::calls::external::ExternalCalls;
 use crate::driver::handle::command::Reply;
-use crate::driver::handle::error::RequestError;
-use crate::model::{ClusterError, ClusterView, Event, EventKind, Performed, Reason, Step};
+use crate::driver::handle::error::{RemoveServerError, RequestError};
+use crate::model::{
+    Actor, ClusterError, ClusterView, Event, EventKind, Performed, PlannedStep, Reason, Step,
+};
 
 /// How many changes with an unknown outcome are tracked.
 const UNRESOLVED_MAX: usize = 64;
 /// How often a stopping autopilot polls for the new leader.
 const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 
-impl Task {
+/// The change in flight, and the caller to reply to even if autopilot stops first.
+#[derive(Debug)]
+struct InFlight {
+    request: ChangeRequest,
+    reply: Option<Reply<ServerId, RequestError>>,
+}
+
+/// A requested removal, and its log index once it has completed.
+#[derive(Debug)]
+struct PendingRemoval {
+    id: ServerId,
+    index: Option<LogIndex>,
+    reply: Reply<LogIndex, RemoveServerError>,
+}
+
+/// The changes whose outcome is not yet known or not yet reported.
+#[derive(Default)]
+pub(crate) struct Submitter {
+    /// The change that the engine is executing.
+    in_flight: Option<InFlight>,
+    /// Changes with an unknown outcome, which a later observation may resolve.
+    unresolved: Vec<ChangeRequest>,
+    pending_removal: Option<PendingRemoval>,
+}
+
+impl Submitter {
+    /// Submits the step that the latest round chose.
+    pub(crate) async fn submit_step(
+        &mut self,
+        cx: &mut Context,
+        planned: PlannedStep,
+        actor: &Actor,
+    ) -> Result<Option<LogIndex>, ClusterError> {
+        let PlannedStep { step, reason } = planned;
+        let inputs = cx.recent_rounds.newest_round().map(RecordedRound::inputs_hash);
+        let precondition = Precondition { index: cx.plan().configuration_index, inputs };
+        let request = ChangeRequest { change: Change::Step(step), reason, by: actor.clone(), precondition };
+        self.submit(cx, request).await
+    }
+
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
     /// which creates no configuration entry.
-    pub(crate) async fn submit_change(
+    pub(crate) async fn submit(
         &mut self,
+        cx: &mut Context,
         request: ChangeRequest,
     ) -> Result<Option<LogIndex>, ClusterError> {
         self.in_flight = Some(InFlight { request, reply: None });
-        self.execute_in_flight_change().await
+        self.execute(cx).await
     }
 
-    /// Like [`Task::submit_change`], for a leadership transfer. A transfer usually stops autopilot before the engine
+    /// Like [`Submitter::submit`], for a leadership transfer. A transfer usually stops autopilot before the engine
     /// responds, and the caller gets a reply even then.
     pub(crate) async fn submit_transfer(
         &mut self,
+        cx: &mut Context,
         request: ChangeRequest,
         reply: Reply<ServerId, RequestError>,
     ) {
         self.in_flight = Some(InFlight { request, reply: Some(reply) });
         // The outcome has already been sent to the caller.
-        let _ = self.execute_in_flight_change().await;
+        let _ = self.execute(cx).await;
     }
 
-    async fn execute_in_flight_change(&mut self) -> Result<Option<LogIndex>, ClusterError> {
+    async fn execute(&mut self, cx: &mut Context) -> Result<Option<LogIndex>, ClusterError> {
         let Some(InFlight { request, .. }) = &self.in_flight else { return Ok(None) };
         tracing::debug!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
-        let started_at = self.now();
-        let outcome = self.external.perform(request.change.clone(), request.precondition.index).await;
+        let started_at = cx.now();
+        let outcome = perform(&cx.external, request.change.clone(), request.precondition.index).await;
         // So that the wait is not mistaken for a pause of the process.
-        self.record_busy_time(started_at, self.external.intervals.change);
+        cx.record_busy_time(started_at, cx.external.intervals.change);
         if let Some(InFlight { request, reply }) = self.in_flight.take() {
-            self.finish_change(request, reply, &outcome).await;
+            self.finish(cx, request, reply, &outcome).await;
         }
         outcome
     }
 
-    async fn finish_change(
+    async fn finish(
         &mut self,
+        cx: &mut Context,
         request: ChangeRequest,
         reply: Option<Reply<ServerId, RequestError>>,
         outcome: &Result<Option<LogIndex>, ClusterError>,
     ) {
         let server = request.change.server().clone();
         match outcome {
-            Ok(index) => self.on_completed(request, *index).await,
-            Err(error) => self.on_failed(request, error),
+            Ok(index) => self.on_completed(cx, request, *index).await,
+            Err(error) => self.on_failed(cx, request, error),
         }
         if let Some(reply) = reply {
             let response = outcome.clone().map(|_| server);
@@ -72,33 +118,33 @@ impl Task {
     }
 
     /// Records a completed change and emits its event.
-    async fn on_completed(&mut self, request: ChangeRequest, index: Option<LogIndex>) {
+    async fn on_completed(&mut self, cx: &mut Context, request: ChangeRequest, index: Option<LogIndex>) {
         let ChangeRequest { change, reason, by, precondition } = request;
         // Otherwise an earlier attempt would be reported as completed too.
-        self.unresolved_changes.retain(|other| !other.change.has_same_effect(&change));
-        let known_server = change.demoted_or_removed().and_then(|id| self.known_server(id));
+        self.unresolved.retain(|other| !other.change.has_same_effect(&change));
+        let known_server = change.demoted_or_removed().and_then(|id| cx.known_server(id));
         let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
-        let (at, term, why) = (self.now(), self.shared.term(), &reason);
+        let (at, term, why) = (cx.now(), cx.shared.term(), &reason);
         let details = Performed { at, term, by: &by, why, index, incarnation };
-        let tombstones = self.loop_state.history().tombstones.clone();
+        let tombstones = cx.run.history().tombstones.clone();
         let kind = match &change {
             Change::Step(step) => {
-                self.loop_state.performed(step, &details);
+                cx.run.performed(step, &details);
                 event_kind(step)
             }
             Change::Remove { id, was_voter } => {
-                self.loop_state.removed(id, *was_voter, &details);
+                cx.run.removed(id, *was_voter, &details);
                 if let Some(removal) = self.pending_removal.as_mut().filter(|removal| removal.id == *id) {
                     removal.index = index;
                 }
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
-                if self.overrides.release_stop_hold(id) {
-                    self.publish_overrides();
+                if cx.overrides.active.release_stop_hold(id) {
+                    cx.publish_overrides();
                 }
-                let address_changed = self.shared.state.borrow().server(id).is_some();
-                match self.loop_state.history_mut().readmitted(id) && !address_changed {
+                let address_changed = cx.state().server(id).is_some();
+                match cx.run.history_mut().readmitted(id) && !address_changed {
                     true => EventKind::Readmitted,
                     false => EventKind::Added,
                 }
@@ -106,10 +152,10 @@ impl Task {
             Change::Transfer(_) => EventKind::Transferred,
         };
         if change.demoted_or_removed().is_some() {
-            self.drop_orphaned_overrides(&tombstones);
+            cx.overrides.drop_orphaned(&tombstones, cx.run.history(), &cx.state(), &mut cx.publisher);
         }
-        let event = self.new_event(kind, change.server().clone(), reason);
-        self.emit(Event {
+        let event = cx.publisher.new_event(kind, change.server().clone(), reason);
+        cx.publisher.emit_event(Event {
             actor: by,
             decided_on: Some(precondition.index),
             index,
@@ -123,48 +169,57 @@ impl Task {
         };
         if class.is_failed() {
             // Only after the removal: if the application forgot a current member, it would look dead again.
-            self.external.notify_removed(server).await;
+            cx.external.notify_removed(server).await;
         }
     }
 
     /// Emits the event for a failed change, and tracks the change if it may still take effect.
-    fn on_failed(&mut self, request: ChangeRequest, error: &ClusterError) {
+    fn on_failed(&mut self, cx: &mut Context, request: ChangeRequest, error: &ClusterError) {
         let ChangeRequest { change, by, precondition, .. } = &request;
         tracing::debug!(?change, %error, "the change failed");
-        let event = self.new_event(
+        let event = cx.publisher.new_event(
             EventKind::Failed,
             change.server().clone(),
             Reason::EngineRefused { error: error.to_string() },
         );
         let actor = by.clone();
-        self.emit(Event {
+        cx.publisher.emit_event(Event {
             actor,
             decided_on: Some(precondition.index),
             inputs: precondition.inputs,
             ..event
         });
         if let Change::Step(step) = change {
-            self.loop_state.failed(self.now(), step, error);
+            cx.run.failed(cx.now(), step, error);
         }
         // Transfers are not tracked: one that succeeds stops autopilot, and one that fails leaves no trace.
         let is_tracked = error.may_have_changed() && !change.is_transfer();
         if is_tracked {
-            self.unresolved_changes.retain(|other| !other.change.has_same_effect(&request.change));
-            if self.unresolved_changes.len() < UNRESOLVED_MAX {
-                self.unresolved_changes.push(request);
+            self.unresolved.retain(|other| !other.change.has_same_effect(&request.change));
+            if self.unresolved.len() < UNRESOLVED_MAX {
+                self.unresolved.push(request);
             }
         }
     }
 
     /// Reports tracked changes that turn out to have completed. Drops those that can no longer take effect.
-    pub(crate) async fn resolve_changes(&mut self, view: &ClusterView) {
-        for request in std::mem::take(&mut self.unresolved_changes) {
+    pub(crate) async fn resolve(&mut self, cx: &mut Context, view: &ClusterView) {
+        for request in std::mem::take(&mut self.unresolved) {
             match (request.has_final_outcome(view), request.change.is_reflected_in(view)) {
-                (true, true) => self.on_completed(request, Some(view.configuration_index)).await,
+                (true, true) => self.on_completed(cx, request, Some(view.configuration_index)).await,
                 (true, false) => {}
-                (false, _) => self.unresolved_changes.push(request),
+                (false, _) => self.unresolved.push(request),
             }
         }
+    }
+
+    /// Keeps the reply to a requested removal, so that it is sent even if the removal of the leader stops this run.
+    pub(crate) fn begin_removal(&mut self, id: ServerId, reply: Reply<LogIndex, RemoveServerError>) {
+        self.pending_removal = Some(PendingRemoval { id, index: None, reply });
+    }
+
+    pub(crate) fn end_removal(&mut self, result: Result<LogIndex, RemoveServerError>) {
+        let _ = self.pending_removal.take().map(|removal| removal.reply.send(result));
     }
 
     /// On stop, acknowledges a requested removal that has completed.
@@ -176,11 +231,11 @@ impl Task {
     }
 
     /// On stop, queries the engine one last time to determine the outcome of outstanding changes.
-    pub(crate) async fn resolve_on_stop(&mut self) {
-        if self.in_flight.is_none() && self.unresolved_changes.is_empty() {
+    pub(crate) async fn resolve_on_stop(&mut self, cx: &mut Context) {
+        if self.in_flight.is_none() && self.unresolved.is_empty() {
             return;
         }
-        let view = self.last_view().await;
+        let view = self.last_view(cx).await;
         if let Some(InFlight { request, reply }) = self.in_flight.take() {
             let outcome = match &view {
                 Some(view) if request.change.is_transfer() && request.change.is_reflected_in(view) => {
@@ -194,20 +249,20 @@ impl Task {
                     Err(ClusterError::OutcomeUnknown { reason })
                 }
             };
-            self.finish_change(request, reply, &outcome).await;
+            self.finish(cx, request, reply, &outcome).await;
         }
         if let Some(view) = view {
-            self.resolve_changes(&view).await;
+            self.resolve(cx, &view).await;
         }
     }
 
     /// Returns the engine's view on stop. During a leadership transfer it waits briefly for the new leader,
     /// which becomes known shortly after this server steps down.
-    async fn last_view(&self) -> Option<ClusterView> {
+    async fn last_view(&self, cx: &Context) -> Option<ClusterView> {
         let is_transfer = self.in_flight.as_ref().is_some_and(|change| change.request.change.is_transfer());
-        let deadline = Instant::now() + self.external.intervals.query;
+        let deadline = Instant::now() + cx.external.intervals.query;
         loop {
-            let view = self.external.view().await.ok()?;
+            let view = cx.external.view().await.ok()?;
             let has_new_leader = view.leader.is_some() && !view.is_leader;
             if !is_transfer || has_new_leader || Instant::now() >= deadline {
                 return Some(view);
@@ -225,4 +280,48 @@ const fn event_kind(step: &Step) -> EventKind {
         Step::Swap { .. } => EventKind::Swapped,
         Step::Transfer { .. } => EventKind::Transferred,
     }
+}
+
+/// Calls the engine. Returns `None` for a leadership transfer, which creates no configuration entry.
+async fn perform(
+    external: &ExternalCalls,
+    change: Change,
+    base_index: LogIndex,
+) -> Result<Option<LogIndex>, ClusterError> {
+    external
+        .change(move |cluster| async move {
+            let capabilities = cluster.capabilities();
+            let expected = expected(base_index, capabilities);
+            let index = match change {
+                Change::Step(Step::Promote { id, address }) => cluster.add_voter(id, address, expected).await,
+                Change::Step(Step::Demote { id }) => cluster.demote_voter(id, expected).await,
+                Change::Step(Step::Remove { id, .. }) | Change::Remove { id, .. } => {
+                    cluster.remove_server(id, expected).await
+                }
+                Change::Step(step @ Step::Swap { .. }) => {
+                    cluster.change_members(step.changes(), expected).await
+                }
+                Change::Step(Step::Transfer { id }) | Change::Transfer(id) => {
+                    return cluster.transfer_leadership(id).await.map(|()| None);
+                }
+                Change::Add { id, address, as_voter: true } => cluster.add_voter(id, address, expected).await,
+                Change::Add { .. } if !capabilities.nonvoters => {
+                    Err(ClusterError::Unsupported { what: "add non-voters" })
+                }
+                Change::Add { id, address, as_voter: false } => {
+                    cluster.add_nonvoter(id, address, expected).await
+                }
+            };
+            index.map(Some)
+        })
+        .await
+}
+
+pub(crate) async fn finish_joint_change(cx: &mut Context) {
+    let (started_at, index) = (cx.now(), cx.state().configuration_index);
+    tracing::info!(%index, "finishing an abandoned joint configuration");
+    if let Err(error) = cx.external.finish_joint_change().await {
+        tracing::warn!(%index, %error, "failed to finish the joint configuration");
+    }
+    cx.record_busy_time(started_at, cx.external.intervals.change);
 }
