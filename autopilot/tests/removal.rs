@@ -431,7 +431,10 @@ fn requested_removals_count_against_budget() {
     assert_eq!((history.removals.len(), history.voter_removed_at), (1, Some(performed.at)));
     performed.at = autopilot::Time::from_millis(9);
     history.removed(&id("n4"), false, &performed);
-    assert_eq!((history.removals.len(), history.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
+    assert_eq!(
+        (history.removals.len(), history.voter_removed_at),
+        (2, Some(autopilot::Time::from_millis(5)))
+    );
     history.removed(&id("n3"), true, &performed);
     assert_eq!((history.removals.len(), history.voter_removed_at), (3, Some(performed.at)));
     assert_eq!(history.changes, [], "the rate limit counts only automatic changes");

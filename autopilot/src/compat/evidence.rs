@@ -1,7 +1,8 @@
 //! Inputs that hold their own [`Evidence`], for the functions and records that have no other place for it.
 //!
 //! It is JSON under a reserved key in one server's metadata, except for the promoter's memory, which is
-//! [in the history](super::refusal). Rounds that release 0.1.1 recorded hold each server's latency in its metadata instead.
+//! [in the history](super::refusal). Rounds that release 0.1.1 recorded hold each server's latency in its metadata
+//! instead.
 
 use std::sync::Arc;
 

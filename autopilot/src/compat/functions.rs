@@ -25,7 +25,7 @@ use crate::model::{
 use crate::promoter::{Promoter, StablePromoter};
 
 impl Round {
-    /// Like [`Round::decide`], for the inputs of [`Run::inputs`] or of a [`Record`](crate::core::Record).
+    /// Like [`Round::decide`], for the inputs of [`Run::inputs`] or of a [`Record`].
     #[must_use]
     pub fn run(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
         Self::run_with(inputs, promoter, &mut RoundBuffers::default())

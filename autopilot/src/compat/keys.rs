@@ -11,7 +11,7 @@ use crate::model::{Latency, LatencyStats, MemoryEntries, Metadata};
 
 const MEMORY_KEY: &str = "autopilot.promoter-memory";
 
-const PREFIX: &str = "autopilot.latency.";
+const LATENCY_PREFIX: &str = "autopilot.latency.";
 const SYNC_TIME: &str = "autopilot.latency.sync-time";
 const ROUND_TRIP: &str = "autopilot.latency.round-trip";
 const COMMIT_TIME: &str = "autopilot.latency.commit-time";
@@ -46,7 +46,7 @@ pub(crate) fn serialize_details<S: Serializer>(
 
 /// Returns whether the key is reserved for measurements.
 pub(crate) fn is_latency(key: &str) -> bool {
-    key.starts_with(PREFIX)
+    key.starts_with(LATENCY_PREFIX)
 }
 
 pub(crate) fn read_latency(from: &BTreeMap<String, String>) -> LatencyStats {

@@ -20,7 +20,6 @@ pub(crate) mod reconcile;
 pub(crate) mod safety;
 pub(crate) mod update;
 
-pub use crate::compat::functions::{leave, may_evict, replay, successor};
 pub use control::dry_run::{DryRunPlan, Preview, ProposedStep};
 pub use control::ledger::Takeover;
 pub use control::loops::{Operation, Outcome, Published, Sequence};
@@ -43,4 +42,5 @@ pub use safety::probing::Probing;
 pub use safety::safe_to_stop::safe_to_stop;
 
 pub use crate::compat::deprecated::core::*;
+pub use crate::compat::functions::{leave, may_evict, replay, successor};
 pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};

@@ -15,8 +15,9 @@ const OUTLIER_GRACE: Duration = Duration::from_secs(25);
 /// The smallest difference in the time of a write that is worth a step.
 pub(crate) const NOTICEABLE: Duration = Duration::from_millis(50);
 
-/// What the leader knows beyond [`Inputs`](crate::core::Inputs): the members' reports, their latencies, the links between
-/// them and the promoter's memory. [`Run::observe`](crate::core::Run::observe) returns both, and a round is a function of both.
+/// What the leader knows beyond [`Inputs`](crate::core::Inputs): the members' reports, their latencies, the links
+/// between them and the promoter's memory. [`Run::observe`](crate::core::Run::observe) returns both, and a round is a
+/// function of both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {

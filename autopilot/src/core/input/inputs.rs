@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::compat::codes;
 use crate::model::{
     Capabilities, ClusterView, Config, History, KnownServer, Overrides, ServerStats, State, Step, Witnesses,
+    duration_text,
 };
 use crate::promoter::PromoterInput;
 

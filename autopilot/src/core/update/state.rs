@@ -17,8 +17,8 @@ use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::safety::limits;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, Reason,
-    ServerHistory, ServerState, ServerStats, Severity, State, server_order,
+    BlockedBy, Config, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, ServerHistory,
+    ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
