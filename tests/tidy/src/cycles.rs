@@ -19,10 +19,10 @@ const DIRS: &[&str] = &[
     "raft/src/driver",
 ];
 
-type ModulePath = Vec<String>;
+pub(crate) type ModulePath = Vec<String>;
 
 /// Returns the module path of a file; `None` for `main.rs`, which is a separate crate.
-fn module(file: &str) -> Option<ModulePath> {
+pub(crate) fn module(file: &str) -> Option<ModulePath> {
     let relative = file.split_once("/src/").map_or(file, |(_, relative)| relative).trim_end_matches(".rs");
     let mut path: ModulePath = relative.split('/').map(str::to_owned).collect();
     path.pop_if(|last| ["mod", "lib"].contains(&last.as_str()));
@@ -31,7 +31,12 @@ fn module(file: &str) -> Option<ModulePath> {
 
 /// Parses the path or `{...}` group at offset `at`, resolves it against the module `path` and adds the results to
 /// `found`. Returns the end offset.
-fn read_paths(code: &str, mut at: usize, mut path: ModulePath, found: &mut Vec<ModulePath>) -> usize {
+pub(crate) fn read_paths(
+    code: &str,
+    mut at: usize,
+    mut path: ModulePath,
+    found: &mut Vec<ModulePath>,
+) -> usize {
     loop {
         if code[at..].starts_with('{') {
             while let Some(next) =
@@ -60,6 +65,19 @@ fn read_paths(code: &str, mut at: usize, mut path: ModulePath, found: &mut Vec<M
     }
 }
 
+/// Returns the paths into its own crate that the code of the module `importer` names.
+pub(crate) fn named_paths(code: &str, importer: &ModulePath, children: &[&str]) -> Vec<ModulePath> {
+    let mut paths = Vec::new();
+    for at in ["crate", "super", "self"].iter().chain(children).flat_map(|name| words(code, name)) {
+        let name = code[at..].split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+        let is_nested = [":", ".", "(in "].iter().any(|before| code[..at].ends_with(before));
+        if !is_nested && code[at + name.len()..].starts_with("::") {
+            read_paths(code, at, importer.clone(), &mut paths);
+        }
+    }
+    paths
+}
+
 /// Maps each file to the files that it imports.
 fn imports(sources: &[Source]) -> BTreeMap<&str, Vec<&str>> {
     let modules: BTreeMap<ModulePath, &Source> =
@@ -70,15 +88,7 @@ fn imports(sources: &[Source]) -> BTreeMap<&str, Vec<&str>> {
         let children =
             modules.keys().filter(|path| path.split_last().is_some_and(|(_, parent)| parent == importer));
         let children = children.filter_map(|path| path.last().map(String::as_str));
-        let mut paths = Vec::new();
-        for at in ["crate", "super", "self"].into_iter().chain(children).flat_map(|name| words(&code, name)) {
-            let name =
-                code[at..].split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            let is_nested = [":", ".", "(in "].iter().any(|before| code[..at].ends_with(before));
-            if !is_nested && code[at + name.len()..].starts_with("::") {
-                read_paths(&code, at, importer.clone(), &mut paths);
-            }
-        }
+        let paths = named_paths(&code, importer, &children.collect::<Vec<_>>());
         let mut files: Vec<&str> = paths
             .iter()
             .filter_map(|path| (0..=path.len()).rev().find_map(|length| modules.get(&path[..length])))
@@ -126,7 +136,7 @@ fn nodes_in_cycles(mut remaining: BTreeMap<&str, Vec<&str>>) -> Vec<String> {
     }
 }
 
-fn product_sources(dir: &str) -> Vec<Source> {
+pub(crate) fn product_sources(dir: &str) -> Vec<Source> {
     let mut sources = files(dir, ".rs");
     sources.retain(|source| !source.is_test());
     // `deprecated.rs` only defines old names for the items of the modules that re-export it.
@@ -167,6 +177,15 @@ fn files_have_no_import_cycles() {
         let cycles = cycles(&sources);
         assert!(cycles.is_empty(), "import cycle in {dir}:\n{}", cycles.join("\n"));
     }
+}
+
+/// Part of `compat` lies below the core and part above it, so neither folder alone would show a cycle.
+#[test]
+fn autopilot_core_and_compat_have_no_import_cycles() {
+    let mut sources = product_sources("autopilot/src/core");
+    sources.extend(product_sources("autopilot/src/compat"));
+    let cycles = cycles(&sources);
+    assert!(cycles.is_empty(), "import cycle:\n{}", cycles.join("\n"));
 }
 
 #[test]

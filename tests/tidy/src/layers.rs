@@ -1,5 +1,6 @@
 //! Checks the dependency rules between layers: each directory may use only the listed crates and modules.
 
+use crate::cycles::product_sources;
 use crate::source::{files, repository, words};
 
 /// The crates and modules that the code under `path` may use.
@@ -65,7 +66,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "autopilot/src/model",
         crates: &["raft_types", "serde", "serde_json", "thiserror", "humantime"],
-        modules: &["model", "config", "Config"],
+        modules: &["model", "compat", "config", "Config"],
     },
     Layer {
         path: "autopilot/src/promoter",
@@ -75,7 +76,13 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "autopilot/src/core",
         crates: &["raft_types", "serde", "serde_json", "humantime"],
-        modules: &["model", "promoter", "config", "core", "notes", "Config"],
+        modules: &["model", "promoter", "config", "compat", "core", "notes", "Config"],
+    },
+    Layer {
+        path: "autopilot/src/compat",
+        crates: &["raft_types", "serde", "serde_json", "humantime"],
+        // The deprecated names refer to every module.
+        modules: &["*"],
     },
     Layer {
         path: "autopilot/src/ports.rs",
@@ -206,8 +213,14 @@ fn layers_import_only_lower_layers() {
 #[test]
 fn pure_cores_use_no_async_clocks_or_io() {
     let mut violations = Vec::new();
-    for dir in ["raft/src/core", "autopilot/src/core", "autopilot/src/promoter", "promoter-plugins/src"] {
-        for source in files(dir, ".rs").iter().filter(|source| !source.is_test()) {
+    for dir in [
+        "raft/src/core",
+        "autopilot/src/compat",
+        "autopilot/src/core",
+        "autopilot/src/promoter",
+        "promoter-plugins/src",
+    ] {
+        for source in product_sources(dir) {
             let code = source.code();
             for word in
                 ["async", "await", "Cluster", "ApplicationIntegration", "Instant", "SystemTime", "HashMap"]

@@ -6,6 +6,7 @@ mod codes;
 mod cycles;
 mod guards;
 mod layers;
+mod order;
 mod source;
 mod tables;
 
