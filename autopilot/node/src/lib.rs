@@ -47,64 +47,43 @@
     reason = "a driver reads clocks and starts tasks"
 )]
 
-pub mod address;
-pub mod backup;
+// Each folder uses only those before it: system, network, config, machine, cluster, maintenance, server, node.
+mod cluster;
 pub mod config;
-pub mod control;
-pub mod gossip;
-pub mod headers;
-#[cfg(feature = "cli")]
-pub mod process;
-pub mod read;
-pub mod security;
+mod machine;
+mod maintenance;
+mod network;
+mod node;
+mod server;
+mod system;
+
+mod compat;
 #[cfg(feature = "testing")]
 pub mod testing;
-
-mod application;
-mod builder;
-mod cluster_client;
-mod codec;
-mod deprecated;
-mod discovery;
-mod disk;
-mod files;
-mod formats;
-mod http;
-mod integration;
-mod log;
-mod machine;
-mod membership;
-mod memory;
-mod monitor;
-mod node;
-mod notes;
-mod partition;
-mod peer_client;
-mod proposer;
-mod recovery;
-mod repair;
-mod replica;
-mod reports;
-mod server;
-mod shell;
 #[cfg(test)]
 mod tests;
-mod work;
+
+pub use self::cluster::read;
+pub use self::machine::control;
+pub use self::maintenance::backup;
+pub use self::network::{address, gossip, headers, security};
+#[cfg(feature = "cli")]
+pub use self::node::process;
 
 pub use autopilot_operator as operator;
 pub use autopilot_operator::http::{ApiError as Error, CommandOutcome};
 pub use {autopilot, axum, raft};
 
-pub use self::address::Addresses;
-pub use self::application::Application;
-pub use self::builder::Builder;
+pub use self::cluster::proposer::COMMAND_BYTES_MAX;
 pub use self::config::Setup;
-pub use self::http::ApiServer;
+pub use self::config::application::Application;
 pub use self::machine::{
     CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Replicated,
     TypedState,
 };
+pub use self::maintenance::recovery::detach::{DetachError, DetachRequest};
+pub use self::network::address::Addresses;
+pub use self::node::builder::Builder;
 pub use self::node::{Node, RunError};
-pub use self::proposer::COMMAND_BYTES_MAX;
-pub use self::recovery::detach::{DetachError, DetachRequest};
 pub use self::server::StartError;
+pub use self::server::http::ApiServer;

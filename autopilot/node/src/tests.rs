@@ -1,6 +1,6 @@
 //! The state machine of this crate's unit tests.
 
-use crate::Replicated;
+use crate::machine::Replicated;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Counter(pub(crate) u64);

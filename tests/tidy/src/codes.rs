@@ -30,7 +30,8 @@ fn tables() -> BTreeMap<String, Vec<String>> {
         let cells: Vec<&str> = entry.split('"').step_by(2).chain([""]).collect();
         tables.entry("reasons".into()).or_default().push(row(cells[0], cells[1], cells[2]));
     }
-    for source in product_sources().filter(|source| source.path.ends_with("/src/notes.rs")) {
+    let is_notes = |path: &str| path.ends_with("/src/notes.rs") || path.ends_with("/src/system/notes.rs");
+    for source in product_sources().filter(|source| is_notes(&source.path)) {
         let (mut table, mut comment) = ("", String::new());
         for line in source.text.lines() {
             if let Some(name) = line.strip_prefix("// Table: ") {

@@ -12,8 +12,8 @@ use super::extra::ExtraFile;
 use super::name::{NAME_BYTES_MAX, check_name};
 use super::settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};
 
-use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
-use crate::security::certificates::{Section, TlsConfig};
+use crate::network::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
+use crate::network::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
 use autopilot_operator::typed;
 
@@ -286,7 +286,7 @@ impl AgentConfig {
 
     /// Returns the join addresses as `host:port`, and the join commands unchanged.
     pub(crate) fn targets(&self) -> Result<Vec<String>, ConfigError> {
-        let targets = self.join.iter().map(|text| match crate::discovery::command(text) {
+        let targets = self.join.iter().map(|text| match crate::network::discovery::command(text) {
             Some("") => Err(ConfigError::quoting("join", "exec= needs a command that prints addresses")),
             Some(_) => Ok(vec![text.clone()]),
             None => address::gossip(text).map_err(|(part, error)| {
@@ -525,7 +525,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("agent.toml");
         std::fs::write(&path, file).expect("write the file");
-        let setup = crate::Setup::from_file(path).expect("valid");
+        let setup = crate::config::Setup::from_file(path).expect("valid");
         let (config, policy) = (setup.config.clone(), setup.resolve().policy);
         assert_eq!((config.autopilot.min_quorum, config.autopilot.redundancy_zone_tag.as_str()), (3, "zone"));
         assert_eq!((policy.target, policy.leader.settle.0), (Some(5), Duration::from_secs(3_600)));

@@ -11,7 +11,7 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
-use crate::gossip::{Key, KeyError, Keyring, PlaintextMode};
+use crate::network::gossip::{Key, KeyError, Keyring, PlaintextMode};
 
 /// The `[gossip]` section and its flags. There is no flag for keys, because any local user can read a command line.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -5,6 +5,8 @@
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the parsers of flags"))]
 
+pub(crate) mod application;
+
 mod agent;
 mod api;
 mod backup;

@@ -10,9 +10,11 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::error::ConfigError;
-use crate::security::certificates::{SERVER_NAME, Section, SettingError, TlsConfig, reject_world_accessible};
-use crate::security::limits::LimitsConfig;
-use crate::security::tokens::{ANONYMOUS, Hash, Permissions, Secret, Token, Tokens};
+use crate::network::security::certificates::{
+    SERVER_NAME, Section, SettingError, TlsConfig, reject_world_accessible,
+};
+use crate::network::security::limits::LimitsConfig;
+use crate::network::security::tokens::{ANONYMOUS, Hash, Permissions, Secret, Token, Tokens};
 
 /// Maximum bytes in a token name, which is recorded as the author of every change.
 const NAME_BYTES_MAX: usize = 64;

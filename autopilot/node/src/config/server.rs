@@ -12,7 +12,7 @@ use super::error::ConfigError;
 use super::extra::ExtraFile;
 use super::name::check_name;
 use super::security::SecurityConfig;
-use crate::gossip::Keyring;
+use crate::network::gossip::Keyring;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1500);
@@ -119,7 +119,7 @@ impl ServerConfig {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::Setup;
+    use crate::config::Setup;
 
     fn effective(settings: &Value) -> (bool, u64, usize) {
         let config = Setup::from_settings(settings).expect("valid").resolve();

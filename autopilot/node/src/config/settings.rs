@@ -18,7 +18,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
 use super::extra::ExtraFile;
-use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
+use crate::network::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 
 /// The log verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]

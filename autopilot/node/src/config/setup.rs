@@ -10,8 +10,8 @@ use super::error::ConfigError;
 use super::layers::{self, Layer, SetupArgs};
 use super::server::ServerConfig;
 use super::settings::{self, AgentArgs};
-use crate::gossip::Keyring;
-use crate::security::certificates;
+use crate::network::gossip::Keyring;
+use crate::network::security::certificates;
 
 /// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
 ///

@@ -23,9 +23,11 @@ use super::SnapshotCheck;
 use super::migration::{Migrate, Migration};
 use super::packed::{self, PACKED};
 use super::progress::Progress;
-use crate::control::encoding::{DecodeError, Reader, put_bytes};
-use crate::control::{CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError};
-use crate::disk::volume::SpaceCheckedWriter;
+use crate::machine::control::encoding::{DecodeError, Reader, put_bytes};
+use crate::machine::control::{
+    CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError,
+};
+use crate::system::disk::volume::SpaceCheckedWriter;
 
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.

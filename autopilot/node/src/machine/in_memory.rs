@@ -11,7 +11,7 @@ use super::on_disk::rows;
 use super::progress::Progress;
 use super::replicated::{Context, Replicated};
 use super::store::{Access, Header, Store, TypedState};
-use crate::codec::{self, Encoded, Encoder, SequenceOrder, UnverifiedEncoding};
+use crate::machine::codec::{self, Encoded, Encoder, SequenceOrder, UnverifiedEncoding};
 
 const TRAILER: &[u8] = b"APt1";
 

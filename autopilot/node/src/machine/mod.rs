@@ -1,8 +1,11 @@
-//! The three kinds of state machine that a node runs.
+//! The replicated state: the application's state machine, of one of three kinds, and the node's own `control` state.
 //!
 //! A [`TypedState`] works on serde types, and a [`Raw`] one on bytes. For both, the node stores the control state. A
 //! [`Controlled`] one works on bytes and stores the control state itself.
 
+pub mod control;
+
+pub(crate) mod codec;
 pub(crate) mod command_meta;
 pub(crate) mod envelope;
 pub(crate) mod in_memory;
@@ -12,6 +15,7 @@ pub(crate) mod packed;
 pub(crate) mod progress;
 pub(crate) mod store;
 pub(crate) mod typed;
+pub(crate) mod work;
 
 mod durable;
 mod pauses;

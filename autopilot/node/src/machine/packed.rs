@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use raft::core::Entry;
 
-use crate::control::encoding::{DecodeError, Reader, put_bytes};
+use crate::machine::control::encoding::{DecodeError, Reader, put_bytes};
 
 /// The extensions that mark an entry as packed.
 pub(crate) const PACKED: &[u8] = b"APb1";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use autopilot::Finding;
 use parking_lot::Mutex;
 
-use crate::notes;
+use crate::system::notes;
 
 const REPORTED_ABOVE: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::migration::Migrations;
 use super::pauses::Pauses;
 use super::replicated::Context;
-use crate::work::Work;
+use crate::machine::work::Work;
 
 /// A [`Recording`] ends with the batch that reaches this many commands.
 const RECORDED_MAX: usize = 10_000;

@@ -24,7 +24,7 @@ use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
 use super::replicated::{CommandIndex, Context, missing_apply};
 use super::store::{Header, Store, TypedState};
-use crate::codec::{self, Encoder};
+use crate::machine::codec::{self, Encoder};
 
 /// The extensions of the entry that holds the initial state.
 pub(crate) const INITIAL_STATE: &[u8] = b"APi1";

@@ -19,17 +19,17 @@ use raft::{LeadershipWatch, Raft, ReloadError, Role, ServerId};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use crate::address::Addresses;
-use crate::application::Application;
+use crate::config::application::Application;
 use crate::config::{AgentConfig, Setup};
-use crate::gossip::Members;
+use crate::network::address::Addresses;
+use crate::network::gossip::Members;
 
-use crate::formats;
+use crate::cluster::formats;
+use crate::cluster::membership::departure::Stage;
+use crate::cluster::membership::duplicate_id;
+use crate::cluster::proposer::{Fence, Proposer};
 use crate::machine::{Controlled, Raw};
-use crate::membership::departure::Stage;
-use crate::membership::duplicate_id;
-use crate::proposer::{Fence, Proposer};
-use crate::security::caller::client_address;
+use crate::network::security::caller::client_address;
 use crate::server::Server;
 use crate::server::reload::log_refusal;
 
@@ -131,7 +131,7 @@ impl<S> Node<S> {
     /// # Errors
     /// No leader responded, or the state machine cannot hash its state. A retry is safe.
     pub async fn verify(&self) -> Result<Verification, ApiError> {
-        self.request_json(Method::POST, crate::repair::verify::PATH, "").await
+        self.request_json(Method::POST, crate::maintenance::repair::verify::PATH, "").await
     }
 
     async fn request_json<T: DeserializeOwned>(
@@ -181,7 +181,7 @@ impl<S> Node<S> {
     /// # Errors
     /// [`ApiError::Unavailable`] after 5 s without room; a retry is safe.
     pub async fn reserve_memory(&self, call: &Call, bytes: usize) -> Result<impl Send + use<S>, ApiError> {
-        crate::http::reserve_result(&self.server.replica.memory, call, bytes).await
+        crate::server::http::reserve_result(&self.server.replica.memory, call, bytes).await
     }
 
     /// Counts a blocking query against this server's limit, until the result is dropped.
@@ -357,7 +357,7 @@ impl<S> Node<S> {
     /// Like [`Node::receiver`], and returns the server's id.
     #[must_use]
     pub fn receiver_id(&self, call: &Call) -> ServerId {
-        let via = call.header(crate::headers::VIA).and_then(|id| decode(id, false).ok());
+        let via = call.header(crate::network::headers::VIA).and_then(|id| decode(id, false).ok());
         via.map_or_else(|| self.id().clone(), ServerId::from)
     }
 
@@ -366,7 +366,7 @@ impl<S> Node<S> {
     /// It transfers leadership and asks the leader for approval. If too many voters stop at once, it leaves the
     /// cluster instead, and joins again at its next start.
     pub async fn wait_until_safe_to_stop(&self, limit: std::time::Duration) {
-        crate::membership::shutdown::wait_until_safe(&self.server.membership, limit).await;
+        crate::cluster::membership::shutdown::wait_until_safe(&self.server.membership, limit).await;
     }
 
     /// Runs until `shutdown` resolves, the server has left at an operator's request, or it must stop. Then stops it.

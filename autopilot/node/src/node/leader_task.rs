@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Node;
-use crate::proposer::Fence;
+use crate::cluster::proposer::Fence;
 
 /// The pause before a task that has failed starts again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);

@@ -1,5 +1,9 @@
-//! The handle of a running server, and what an application does with it.
+//! What an application calls: the builder, the handle of a running server, and a node as a whole process.
 
+#[cfg(feature = "cli")]
+pub mod process;
+
+pub(crate) mod builder;
 pub(crate) mod leader_task;
 
 mod handle;

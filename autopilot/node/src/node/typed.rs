@@ -91,7 +91,7 @@ impl<S: TypedState> Node<S> {
     /// # Errors
     /// The state has diverged or cannot be read, or the cluster was recovered without this server. Ask another one.
     pub fn try_read_stale<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
-        crate::read::local(self.raft(), || self.query(query))?
+        crate::cluster::read::local(self.raft(), || self.query(query))?
     }
 
     fn query<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {

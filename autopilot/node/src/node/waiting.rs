@@ -7,8 +7,8 @@ use autopilot_operator::http::ApiError;
 use raft::LogIndex;
 
 use super::Node;
-use crate::membership::readiness;
-use crate::proposer::{DEADLINE, RETRY_PAUSE};
+use crate::cluster::membership::readiness;
+use crate::cluster::proposer::{DEADLINE, RETRY_PAUSE};
 
 /// How often a wait checks that this server still follows its cluster.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,13 +74,13 @@ impl<S> Node<S> {
             loop {
                 let mut changed = pin!(membership.replica.progress.changed.notified());
                 changed.as_mut().enable();
-                if let Ok(Some(value)) = crate::read::local(self.raft(), &mut check) {
+                if let Ok(Some(value)) = crate::cluster::read::local(self.raft(), &mut check) {
                     return Ok(value);
                 }
                 // Without this, a partitioned or quarantined server would wait as if nothing had changed.
                 let is_idle = tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err();
                 if (is_idle && readiness::not_ready(membership).is_some())
-                    || crate::read::check_sound(self.raft()).is_err()
+                    || crate::cluster::read::check_sound(self.raft()).is_err()
                 {
                     self.linearizable_read().await?;
                 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::files;
+use crate::system::files;
 
 pub(super) const FILE: &str = "cluster-name";
 

@@ -7,12 +7,12 @@ use raft::storage::DataDirectory;
 use raft::transport::tls::MutualTls;
 
 use super::error::StartError;
-use crate::application::Application;
+use crate::config::application::Application;
 use crate::config::{AgentConfig, SecurityConfig};
-use crate::discovery::Discovery;
-use crate::disk::volume;
-use crate::security::Security;
-use crate::security::certificates::Certificates;
+use crate::network::discovery::Discovery;
+use crate::network::security::Security;
+use crate::network::security::certificates::Certificates;
+use crate::system::disk::volume;
 
 /// Opens the data directory and binds it to the application and the server id, once the certificate matches that id.
 pub(super) fn open(

@@ -12,13 +12,13 @@ use tokio::sync::Semaphore;
 
 use super::reload::log_refusal;
 use super::running::Server;
-use crate::backup::endpoints::Backups;
-use crate::cluster_client::ClusterClient;
-use crate::membership;
-use crate::membership::endpoints::agent::to_api_member;
-use crate::peer_client::cluster_of;
-use crate::replica::Replica;
-use crate::reports::compat;
+use crate::cluster::client::ClusterClient;
+use crate::cluster::membership;
+use crate::cluster::membership::endpoints::agent::to_api_member;
+use crate::cluster::peer_client::cluster_of;
+use crate::cluster::replica::Replica;
+use crate::compat;
+use crate::maintenance::backup::endpoints::Backups;
 
 impl Server {
     /// Returns every route, including `/` if `with_index` is set.
@@ -137,7 +137,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
-    let unreachable = compat::leader_unreachable_in_term(&membership.cluster);
+    let unreachable = compat::cluster::reports::leader_unreachable_in_term(&membership.cluster);
     let application = BTreeMap::from([
         ("format_in_force", membership.replica.progress.format().to_string()),
         ("stalled", membership.replica.fault().unwrap_or_default().to_owned()),
@@ -155,7 +155,8 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
 
 /// Lists the entries of `join`. A command may hold credentials.
 fn without_commands(join: &[String]) -> String {
-    let shown =
-        join.iter().map(|entry| crate::discovery::command(entry).map_or(entry.as_str(), |_| "exec=hidden"));
+    let shown = join
+        .iter()
+        .map(|entry| crate::network::discovery::command(entry).map_or(entry.as_str(), |_| "exec=hidden"));
     shown.collect::<Vec<_>>().join(",")
 }

@@ -10,12 +10,12 @@ use raft::{EntryId, recovery};
 use thiserror::Error;
 
 use super::cluster_name;
-use crate::address::bind_advice;
 use crate::config::ConfigError;
-use crate::gossip::GossipError;
-use crate::recovery::detach::{self, DetachError};
-use crate::recovery::peers_file::FORCE_FILE;
-use crate::security::certificates::SettingError;
+use crate::maintenance::recovery::detach::{self, DetachError};
+use crate::maintenance::recovery::peers_file::FORCE_FILE;
+use crate::network::address::bind_advice;
+use crate::network::gossip::GossipError;
+use crate::network::security::certificates::SettingError;
 
 /// Why a server did not start. All resources are released, and no data was changed.
 #[derive(Debug, Error)]

@@ -11,17 +11,17 @@ use parking_lot::Mutex;
 use raft::storage::Scrubber;
 use tokio::sync::mpsc;
 
-use crate::backup::schedule::Schedule;
+use crate::cluster::replica::Replica;
 use crate::config::ServerConfig;
-use crate::recovery;
-use crate::recovery::endpoints::Recoverer;
-use crate::repair::conditions::Conditions;
-use crate::repair::events::{self, Event, Events};
-use crate::repair::handle::{Inbox, Repairer};
-use crate::repair::identity::IdentityCopy;
-use crate::repair::verify::Verifier;
-use crate::repair::{rebuild, scrub, task, transfer};
-use crate::replica::Replica;
+use crate::maintenance::backup::schedule::Schedule;
+use crate::maintenance::conditions::Conditions;
+use crate::maintenance::recovery;
+use crate::maintenance::recovery::endpoints::Recoverer;
+use crate::maintenance::repair::events::{self, Event, Events};
+use crate::maintenance::repair::handle::{Inbox, Repairer};
+use crate::maintenance::repair::identity::IdentityCopy;
+use crate::maintenance::repair::verify::Verifier;
+use crate::maintenance::repair::{rebuild, scrub, task, transfer};
 
 /// What startup hands to these tasks.
 pub(super) struct StartupParts {

@@ -10,9 +10,9 @@ use raft::{ServerAddress, ServerId};
 use tokio::sync::mpsc::WeakSender;
 
 use crate::config::AgentConfig;
-use crate::partition::Partition;
-use crate::security::Security;
-use crate::security::certificates::{Certificates, TlsConfig};
+use crate::network::partition::Partition;
+use crate::network::security::Security;
+use crate::network::security::certificates::{Certificates, TlsConfig};
 
 pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> io::Result<TcpTransport> {
     let advertise = config

@@ -8,13 +8,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::{ReloadError, ReloadableConfig};
 
-use crate::backup::schedule::Schedule;
 use crate::config::{AgentConfig, Layer, RaftTls, ServerConfig, Setup};
-use crate::log::Logger;
-use crate::monitor::SecurityMonitor;
-use crate::security::certificates::{Certificates, LoadedCertificates, TlsConfig};
-use crate::security::chain::date;
-use crate::security::posture::Posture;
+use crate::maintenance::backup::schedule::Schedule;
+use crate::network::security::certificates::{Certificates, LoadedCertificates, TlsConfig};
+use crate::network::security::chain::date;
+use crate::network::security::posture::Posture;
+use crate::server::log::Logger;
+use crate::server::monitor::SecurityMonitor;
 
 fn refused(reason: impl Display) -> ReloadError {
     ReloadError::Refused { reason: reason.to_string() }

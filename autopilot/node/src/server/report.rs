@@ -7,15 +7,16 @@ use autopilot::health::MemberReport;
 use autopilot_operator::http::{Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 
-use crate::cluster_client::ClusterClient;
-use crate::disk::DiskGuard;
-use crate::monitor::SecurityMonitor;
-use crate::repair::conditions::Conditions;
-use crate::replica::Replica;
-use crate::reports::compat::{self, Condition};
-use crate::reports::report::{PATH, Problems, Report};
-use crate::reports::{links, poll};
-use crate::work;
+use crate::cluster::client::ClusterClient;
+use crate::cluster::disk_guard::DiskGuard;
+use crate::cluster::replica::Replica;
+use crate::cluster::reports::report::{PATH, Problems, Report};
+use crate::cluster::reports::{links, poll};
+use crate::compat;
+use crate::compat::cluster::reports::Condition;
+use crate::machine::work;
+use crate::maintenance::conditions::Conditions;
+use crate::server::monitor::SecurityMonitor;
 
 pub(super) struct Reporter {
     pub(super) replica: Arc<Replica>,
@@ -63,7 +64,11 @@ impl Reporter {
         tokio::join!(
             links::run(cluster()),
             poll::run(Arc::clone(&self.replica), Arc::clone(&self.conditions.schedule), || self.report()),
-            compat::push(cluster(), || self.disk.local_shortage(), || self.monitor.security.expires())
+            compat::cluster::reports::push(
+                cluster(),
+                || self.disk.local_shortage(),
+                || self.monitor.security.expires()
+            )
         );
     }
 
@@ -79,6 +84,10 @@ impl Reporter {
             .route(Method::GET, PATH, Place::Local, Permission::Server, report)
             .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress);
         let reporter = Arc::clone(self);
-        [own.finish(), compat::endpoints(&self.replica.cluster, move || reporter.condition())].concat()
+        [
+            own.finish(),
+            compat::cluster::reports::endpoints(&self.replica.cluster, move || reporter.condition()),
+        ]
+        .concat()
     }
 }

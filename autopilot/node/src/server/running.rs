@@ -17,16 +17,18 @@ use super::maintenance::Maintenance;
 use super::reload::Reloader;
 use super::report::Reporter;
 use super::routes;
-use super::runtime::Runtimes;
-use crate::cluster_client::ClusterClient;
+use crate::cluster::client::ClusterClient;
+use crate::cluster::disk_guard::{self, DiskGuard};
+use crate::cluster::membership::{
+    Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog,
+};
+use crate::cluster::replica::Replica;
 use crate::config::ConfigError;
-use crate::disk::{self, DiskGuard};
-use crate::http::{self, NodeGateway};
-use crate::integration::ledger_age::LedgerArrival;
-use crate::integration::{canary, ignored_settings};
-use crate::membership::{Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog};
-use crate::monitor::{SecurityMonitor, certificates};
-use crate::replica::Replica;
+use crate::server::http::{self, NodeGateway};
+use crate::server::integration::ledger_age::LedgerArrival;
+use crate::server::integration::{canary, ignored_settings};
+use crate::server::monitor::{SecurityMonitor, certificates};
+use crate::system::runtime::Runtimes;
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -102,7 +104,7 @@ impl Server {
         self.spawn(watchdog::run(Arc::clone(replica), runtimes.application.clone()));
         self.spawn(canary::run(replica.control.clone(), membership.supervisor.changes()));
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
-        self.spawn(disk::guard::run(Arc::clone(&self.disk)));
+        self.spawn(disk_guard::run(Arc::clone(&self.disk)));
         self.spawn(certificates::run(Arc::clone(monitor)));
         self.spawn(Arc::clone(&replica.memory).resize_cache(replica.raft.clone()));
         self.spawn(Arc::clone(&self.reporter).run());
@@ -201,8 +203,10 @@ impl Server {
         if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
             tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");
         }
-        let record =
-            crate::repair::task::store_final_record(&self.replica, &self.maintenance.conditions.repairer);
+        let record = crate::maintenance::repair::task::store_final_record(
+            &self.replica,
+            &self.maintenance.conditions.repairer,
+        );
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, record).await;
     }
 

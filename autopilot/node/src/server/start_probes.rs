@@ -13,9 +13,9 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::headers::INTERNAL;
-use crate::http;
-use crate::security::Security;
+use crate::network::headers::INTERNAL;
+use crate::network::security::Security;
+use crate::server::http;
 
 /// During a shorter start, connections wait in the listen queue and then get their regular response.
 const QUICK_START: Duration = Duration::from_secs(2);

@@ -12,18 +12,18 @@ use raft::{Configuration, EntryId, Executor, Raft, RaftBuilder, Server, ServerId
 use super::cluster_name;
 use super::error::StartError;
 use super::raft_port::SharedTransport;
+use crate::cluster::peer_client::PeerClient;
 use crate::config::AgentConfig;
-use crate::discovery::Discovery;
-use crate::disk::budget::Budget;
-use crate::disk::{evidence, volume};
-use crate::partition::Partition;
-use crate::peer_client::PeerClient;
-use crate::recovery::detach::{self, DetachError};
-use crate::recovery::peers_file::{self, Survivor};
-use crate::repair::events::{Events, Repair};
-use crate::repair::record;
-use crate::repair::rejoin::{self, Damage};
-use crate::repair::short_log;
+use crate::maintenance::recovery::detach::{self, DetachError};
+use crate::maintenance::recovery::peers_file::{self, Survivor};
+use crate::maintenance::repair::events::{Events, Repair};
+use crate::maintenance::repair::record;
+use crate::maintenance::repair::rejoin::{self, Damage};
+use crate::maintenance::repair::short_log;
+use crate::network::discovery::Discovery;
+use crate::network::partition::Partition;
+use crate::system::disk::budget::Budget;
+use crate::system::disk::{evidence, volume};
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
@@ -114,8 +114,8 @@ impl RaftStart {
             builder = builder.superseded(cluster, successor);
         }
         Ok(builder
-            .config(crate::memory::fit_raft(self.config.raft.clone(), self.memory_budget))
-            .meeting_timeout(crate::recovery::meeting::TIMEOUT)
+            .config(crate::system::memory::fit_raft(self.config.raft.clone(), self.memory_budget))
+            .meeting_timeout(crate::maintenance::recovery::meeting::TIMEOUT)
             .log_store(directory.log(volume::log_options(directory.path())).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
             .transport(SharedTransport::new(Arc::clone(&self.transport), Arc::clone(&self.partition)))

@@ -16,8 +16,9 @@ use super::replicas::{Comparable, Replica};
 use super::support::{self, TIMEOUT};
 use crate::config::AgentConfig;
 use crate::machine::progress::Progress;
-use crate::partition::Partition;
-use crate::{Builder, Node};
+use crate::network::partition::Partition;
+use crate::node::Node;
+use crate::node::builder::Builder;
 
 /// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
 ///

@@ -7,12 +7,13 @@ use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, SequenceOrder};
+use crate::machine::codec::{self, SequenceOrder};
 use crate::machine::on_disk::{checkpoint, rows};
 use crate::machine::progress::Recording;
 use crate::machine::store::Access;
 use crate::machine::typed::decode_response;
-use crate::{Context, DatabaseResult, Durable, Node, OnDisk, Replicated};
+use crate::machine::{Context, DatabaseResult, Durable, OnDisk, Replicated};
+use crate::node::Node;
 
 /// Each replay has new hash seeds, so a dependence on the iteration order of two keys goes unnoticed with a
 /// probability of 2⁻¹⁶.

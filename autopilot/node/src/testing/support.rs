@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft::{BootstrapError, Configuration, Server};
 
-use crate::Node;
 use crate::config::AgentConfig;
+use crate::node::Node;
 
 /// Ends a wait that hangs. Nothing is expected to take that long.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,10 +11,10 @@ use std::{fs, io};
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use crate::disk::{evidence, volume};
-use crate::files;
 use crate::machine::durable::{DatabaseResult, Durable, Failure, FailureKind, catch_panic};
 use crate::machine::progress::Progress;
+use crate::system::disk::{evidence, volume};
+use crate::system::files;
 
 /// The subdirectory of the data directory that holds a scratch database.
 const SCRATCH: &str = "autopilot-scratch.tmp";

@@ -6,7 +6,7 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
-use crate::codec::{self, Encoder};
+use crate::machine::codec::{self, Encoder};
 use crate::machine::durable::{Durable, Failure};
 use crate::machine::store::Header;
 

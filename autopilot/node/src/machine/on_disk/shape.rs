@@ -9,7 +9,7 @@ use raft::EntryId;
 use serde::{Deserialize, Serialize};
 
 use super::rows;
-use crate::codec::{self, Encoder, Fields};
+use crate::machine::codec::{self, Encoder, Fields};
 use crate::machine::durable::Durable;
 
 /// Sampling delays a stop, so it ends at either of these limits.

@@ -12,7 +12,7 @@ use super::database::{Database, discard};
 use super::rows;
 use super::scan::{self, Scan};
 use super::shape::Shape;
-use crate::codec;
+use crate::machine::codec;
 use crate::machine::durable::{self, Durable, Failure, FailureKind, catch_panic};
 use crate::machine::migration::{Migration, Outcome};
 use crate::machine::progress::Progress;

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 
 use super::database::Database;
 use super::rows;
-use crate::codec;
-use crate::disk::volume;
+use crate::machine::codec;
 use crate::machine::durable::{self, Durable, Failure};
 use crate::machine::replicated::Context;
+use crate::system::disk::volume;
 
 pub(crate) struct Tried {
     /// The disk space that the import took.

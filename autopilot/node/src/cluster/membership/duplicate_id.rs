@@ -1,0 +1,81 @@
+//! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
+//! older server keeps running.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::cluster::peer_client::{Peer, cluster_of};
+use crate::cluster::replica::Replica;
+
+/// The timeout and retry interval for probing the other server. After an address change, peers briefly still list this
+/// server at the old address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Resolves with advice for the operator once an older duplicate is found. Cancel safe.
+pub(crate) async fn detect(replica: &Replica) -> String {
+    let mut duplicates = replica.cluster.members.duplicate();
+    loop {
+        let Ok(duplicate) = duplicates.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone())
+        else {
+            // Gossip has ended.
+            return std::future::pending().await;
+        };
+        // A process's generation is derived from its start time, so the lower one belongs to the older process.
+        let own_generation =
+            replica.cluster.members.member(replica.cluster.id.as_str()).map_or(0, |own| own.generation());
+        let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);
+        if let Some((duplicate, address)) =
+            older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
+            && describe(replica, address)
+                .await
+                .is_some_and(|it| is_process(&it, duplicate.gossip, duplicate.generation()))
+        {
+            return format!(
+                "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, move \
+                 it aside to join as a new server, or make it a separate cluster with `autopilot operator raft detach`; \
+                 if both have the same --node-id, choose another",
+                duplicate.profile.name,
+                replica.cluster.id,
+                replica.config.data_dir.display()
+            );
+        }
+        tokio::time::sleep(PROBE_TIMEOUT).await;
+    }
+}
+
+/// Asks the server at an HTTP address to describe itself.
+async fn describe(replica: &Replica, http: SocketAddr) -> Option<Value> {
+    let peer = Peer { id: None, http };
+    let response = replica
+        .cluster
+        .peers
+        .get_ok(cluster_of(&replica.raft), &peer, "/v1/agent/self", PROBE_TIMEOUT)
+        .await?;
+    serde_json::from_slice(&response).ok()
+}
+
+/// The address alone proves nothing: it may be this server's previous one, which another has been given since. Releases
+/// up to 0.1.2 report no generation.
+fn is_process(description: &Value, gossip: SocketAddr, generation: u64) -> bool {
+    let field = |name: &str| description["DebugConfig"][name].as_str();
+    field("GossipAddr").is_some_and(|it| it.parse() == Ok(gossip))
+        && field("Generation").is_none_or(|it| it.parse() == Ok(generation))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn other_process_at_the_same_address_is_no_duplicate() {
+        let address = "10.0.0.1:8301";
+        for (generation, expected) in [(Some("7"), true), (Some("8"), false), (None, true)] {
+            let description = json!({"DebugConfig": {"GossipAddr": address, "Generation": generation}});
+            assert_eq!(is_process(&description, address.parse().unwrap(), 7), expected);
+        }
+    }
+}

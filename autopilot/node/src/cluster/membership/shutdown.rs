@@ -1,0 +1,60 @@
+//! Delays a shutdown until the cluster can do without this server.
+
+use std::time::Duration;
+
+use super::{Membership, requests, transfer};
+use crate::network::gossip::{Liveness, MemberView};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns once the leader has approved the stop or no other server depends on this one, or after `limit`.
+pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
+    if tokio::time::timeout(limit, request_approval(membership)).await.is_err() {
+        tracing::warn!("stopping without approval after {limit:?}; the cluster may lose its quorum");
+    }
+}
+
+/// Returns whether this server is a member, and another one may be running.
+fn has_peers(membership: &Membership) -> bool {
+    let (cluster, metrics) = (&membership.cluster, membership.cluster.raft.current_metrics());
+    // Gossip alone may be blocked.
+    let is_in_quorum =
+        metrics.leader.is_some() && metrics.configuration.voters().any(|it| it.id != cluster.id);
+    let is_live_peer =
+        |it: &MemberView| it.liveness == Liveness::Alive && it.profile.id != cluster.id.as_str();
+    metrics.configuration.server(&cluster.id).is_some()
+        && (is_in_quorum || cluster.members.list().iter().any(is_live_peer))
+}
+
+/// Asks the leader until it approves.
+async fn request_approval(membership: &Membership) {
+    let mut logged = false;
+    while has_peers(membership) {
+        let blocked = match requests::approve_stop(membership).await {
+            Ok(stop) if stop.safe => return,
+            Ok(stop) if stop.reasons.iter().all(|reason| reason.code == "is-leader") => {
+                match transfer::to_best_candidate(
+                    &membership.cluster.raft,
+                    membership.supervisor.current().as_ref(),
+                )
+                .await
+                {
+                    Ok(()) => continue,
+                    Err(error) => error.to_string(),
+                }
+            }
+            Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
+                match requests::prepare_stop(membership).await {
+                    Ok(()) => return,
+                    Err(error) => error.to_string(),
+                }
+            }
+            Ok(stop) => stop.reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join("; "),
+            Err(error) => error.to_string(),
+        };
+        if !std::mem::replace(&mut logged, true) {
+            tracing::info!("waiting until it is safe to stop: {blocked}");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,224 @@
+//! The leader's side of a proposal: it appends a command once every running member can decode it.
+//!
+//! Only members with another build id need to be asked. Small commands are packed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use autopilot_operator::clock::unix_ms;
+use autopilot_operator::http::ApiError;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raft::sessions::Session;
+use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
+
+use super::batch::{self, Outbox, Outcome};
+use crate::cluster::disk_guard::DiskGuard;
+use crate::cluster::formats::Formats;
+use crate::cluster::replica::Replica;
+use crate::cluster::reports::builds;
+use crate::cluster::reports::report;
+use crate::machine::CommandCheck;
+use crate::machine::command_meta::CommandMeta;
+use crate::machine::packed::{self, PACKED};
+use crate::server::Server;
+
+/// The largest encoded command, in bytes.
+pub const COMMAND_BYTES_MAX: usize = 1 << 20;
+
+/// Enough that a command does not wait for earlier ones on a slow disk or link.
+const ENTRIES_IN_FLIGHT_MAX: usize = 256;
+/// A larger command gains nothing from sharing an entry.
+const PACKED_BYTES_MAX: usize = 4096;
+
+/// The period in which a leader task may propose: until its server loses leadership, or a restore replaces the state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fence {
+    pub(super) term: Term,
+    restored: LogIndex,
+}
+
+impl Fence {
+    /// Returns `None` unless the server leads.
+    pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
+        (metrics.role == Role::Leader)
+            .then_some(Self { term: metrics.term, restored: metrics.restored_index })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Local,
+    LeaderTask(Fence),
+    /// From a server with this build; 0 if that is unknown.
+    Forwarded {
+        build_id: u32,
+    },
+}
+
+pub(super) struct Appender {
+    replica: Arc<Replica>,
+    formats: Arc<Formats>,
+    disk: Arc<DiskGuard>,
+    check: CommandCheck,
+    /// Commands that the members with another build must first try to decode.
+    to_check: Outbox,
+    /// Commands that may share a log entry: those proposed here, and forwarded ones.
+    local_to_pack: Outbox,
+    forwarded_to_pack: Outbox,
+}
+
+impl Appender {
+    pub(super) fn start(server: &Server, check: CommandCheck) -> Self {
+        let replica = Arc::clone(&server.replica);
+        let (to_check, task) = Outbox::new(batch::REQUESTS_MAX, {
+            let replica = Arc::clone(&replica);
+            move |body, length| check_on_members(Arc::clone(&replica), body, length)
+        });
+        server.spawn(task);
+        let packer = || {
+            let raft = replica.raft.clone();
+            Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
+        };
+        let ((local_to_pack, local_task), (forwarded_to_pack, forwarded_task)) = (packer(), packer());
+        // Each runs on its callers' runtime, so that they fill its batch while it yields. Both outlast a stop, so that
+        // the commands in flight get their responses.
+        server.runtimes.application.spawn(local_task);
+        server.runtimes.node.handle.spawn(forwarded_task);
+        Self {
+            replica,
+            formats: Arc::clone(&server.membership.formats),
+            disk: Arc::clone(&server.disk),
+            check,
+            to_check,
+            local_to_pack,
+            forwarded_to_pack,
+        }
+    }
+
+    /// Fails unless this server can apply the command.
+    pub(super) fn validate(&self, command: &[u8]) -> Result<(), ApiError> {
+        check_size(command)?;
+        (self.check)(command).map_err(|error| {
+            let name = &self.replica.config.node_name;
+            ApiError::BadRequest(format!(
+                "server {name} cannot decode the command, so it was not proposed: {error}"
+            ))
+        })
+    }
+
+    /// Appends an entry that another server has forwarded.
+    pub(super) async fn accept(&self, data: Bytes, extensions: Bytes) -> Outcome {
+        if [crate::machine::control::CONTROL_MARKER, crate::machine::typed::INITIAL_STATE, PACKED]
+            .contains(&&*extensions)
+        {
+            return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
+        }
+        let (session, meta) = CommandMeta::split(&extensions);
+        let build_id = meta.map_or(0, |meta| meta.build_id);
+        if build_id != 0 && build_id == self.replica.application.build_id {
+            check_size(&data)?;
+        } else if !Session::is_opening(session) {
+            self.validate(&data)?;
+        }
+        self.append(data, session, Origin::Forwarded { build_id }).await
+    }
+
+    /// Appends a command that this server can apply.
+    pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
+        let Replica { application, config, progress, raft, .. } = &*self.replica;
+        let reports = &self.replica.cluster.reports;
+        self.disk.check()?;
+        if application.is_typed()
+            && !progress.is_initialized.load(Ordering::Acquire)
+            && !self.formats.initial_state_proposed.load(Ordering::Acquire)
+        {
+            return Err(ApiError::Unavailable("the leader has not stored the initial state yet".to_owned()));
+        }
+        if application.checks_commands
+            && !reports.all_same_build.load(Ordering::Acquire)
+            && !Session::is_opening(session)
+        {
+            let checked = self.to_check.send(data.clone(), Bytes::new()).await;
+            checked.unwrap_or_else(|| Err(self.replica.halted_error()))?;
+        }
+        let (build_id, to_pack) = match origin {
+            Origin::Forwarded { build_id } => (build_id, &self.forwarded_to_pack),
+            Origin::Local | Origin::LeaderTask(_) => (application.build_id, &self.local_to_pack),
+        };
+        let extensions = match application.is_typed() {
+            true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
+            false => Bytes::copy_from_slice(session),
+        };
+        // Once an entry has set the format, every member can read packed entries.
+        let may_pack = application.is_typed()
+            && progress.has_format_entry.load(Ordering::Acquire)
+            && data.len() <= PACKED_BYTES_MAX
+            && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
+        match origin {
+            Origin::LeaderTask(Fence { term, restored }) => {
+                outcome(raft.propose_fenced(term, restored, data, extensions).await)
+            }
+            // A request to open a session needs its own entry, whose index becomes the session id.
+            _ if may_pack && !Session::is_opening(session) => {
+                let outcome = to_pack.send(data, extensions).await;
+                outcome
+                    .unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.replica.halted_error().to_string())))
+            }
+            _ => outcome(raft.propose_with(data, extensions).await),
+        }
+    }
+}
+
+async fn append_packed(raft: Raft, body: Bytes, length: usize) -> Vec<Outcome> {
+    match outcome(raft.propose_with(body, Bytes::from_static(PACKED)).await) {
+        Ok(joined) => packed::split_responses(joined).map(Ok).collect(),
+        Err(error) => vec![Err(error); length],
+    }
+}
+
+fn outcome(applied: Result<Applied, ProposeError>) -> Outcome {
+    match applied {
+        Ok(applied) => Ok(applied.response),
+        Err(error @ ProposeError::TooLarge { .. }) => Err(ApiError::BadRequest(error.to_string())),
+        // Another leader may accept it.
+        Err(error) => Err(match error.into() {
+            ApiError::Failed(text) => ApiError::Unavailable(text),
+            error => error,
+        }),
+    }
+}
+
+pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
+    if command.len() > COMMAND_BYTES_MAX {
+        Err(ApiError::TooLarge { limit: COMMAND_BYTES_MAX })
+    } else {
+        Ok(())
+    }
+}
+
+/// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals.
+///
+/// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes.
+/// If it cannot decode a command later, it stops with its data intact.
+async fn check_on_members(replica: Arc<Replica>, body: Bytes, length: usize) -> Vec<Outcome> {
+    let checks = builds::other_builds(&replica).into_iter().map(async |(id, member)| {
+        let peer = replica.cluster.leader.http_of(&member)?;
+        let response =
+            replica.cluster.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
+        if response.is_err() {
+            replica.cluster.reports.record_failure(id, member.generation(), BTreeMap::new());
+        }
+        Some(batch::outcomes(Ok(response.ok()?), length))
+    });
+    let mut outcomes = vec![Ok(Bytes::new()); length];
+    for verdicts in join_all(checks).await.into_iter().flatten() {
+        for (outcome, verdict) in outcomes.iter_mut().zip(verdicts) {
+            if matches!(verdict, Err(ApiError::BadRequest(_))) {
+                *outcome = verdict;
+            }
+        }
+    }
+    outcomes
+}

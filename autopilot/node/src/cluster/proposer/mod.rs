@@ -1,0 +1,255 @@
+//! Proposes a command on any server and applies it exactly once.
+//!
+//! Each command goes through a client [`Session`], so it can be sent again after a failover. The session is named in
+//! the log entry's extensions. A session carries one command at a time, and the server keeps a bounded pool of them.
+
+mod appender;
+mod batch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::http::{ApiError, Endpoint, Permission, Place, Routes};
+use axum::http::Method;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft::sessions::{Session, SessionError, SessionRequest};
+use raft::{Metrics, Role};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::Instant;
+
+pub use self::appender::COMMAND_BYTES_MAX;
+pub(crate) use self::appender::Fence;
+use self::appender::{Appender, Origin};
+use self::batch::{Outbox, Outcome};
+use crate::cluster::peer_client::LeaderClient;
+use crate::cluster::replica::Replica;
+use crate::machine::CommandCheck;
+use crate::machine::command_meta::CommandMeta;
+use crate::server::Server;
+
+/// How long a proposal or a read is retried.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Proposals in flight on one server. Further ones wait. The cluster remembers 4,096 sessions.
+const SESSIONS_MAX: usize = 256;
+
+pub(crate) struct Proposer {
+    replica: Arc<Replica>,
+    metrics: watch::Receiver<Arc<Metrics>>,
+    appender: Appender,
+    /// At least one permit per proposal in flight.
+    permits: Semaphore,
+    /// The pool of sessions that are not in use.
+    idle: Mutex<Vec<Session>>,
+    /// Batches the entries that this server forwards to the leader.
+    to_forward: Outbox,
+}
+
+/// A session from the pool, which goes back even if the proposal is cancelled.
+struct PooledSession<'a>(&'a Mutex<Vec<Session>>, Option<Session>);
+
+impl Drop for PooledSession<'_> {
+    fn drop(&mut self) {
+        self.0.lock().extend(self.1.take());
+    }
+}
+
+/// The progress of one proposal.
+#[derive(Default)]
+struct Attempts {
+    /// Whether an attempt may have been applied.
+    uncertain: bool,
+    last_error: Option<ApiError>,
+}
+
+impl Proposer {
+    /// Returns the proposer, and the endpoints at which other servers forward and check commands.
+    pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
+        let replica = Arc::clone(&server.replica);
+        let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.status_changes());
+        let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
+            forward(leader.clone(), metrics.clone(), body, length)
+        });
+        server.spawn(task);
+        let proposer = Arc::new(Self {
+            metrics: replica.raft.status_changes(),
+            replica,
+            appender: Appender::start(server, check),
+            permits: Semaphore::new(SESSIONS_MAX),
+            idle: Mutex::default(),
+            to_forward,
+        });
+        let accept = async |proposer: Arc<Self>, call| {
+            batch::serve(call, |data, extensions| proposer.appender.accept(data, extensions)).await
+        };
+        let check = async |proposer: Arc<Self>, call| {
+            batch::serve(call, |data, _| {
+                std::future::ready(proposer.appender.validate(&data).map(|()| Bytes::new()))
+            })
+            .await
+        };
+        let routes = Routes::new(Arc::clone(&proposer))
+            .route(Method::POST, "/v1/agent/propose", Place::Local, Permission::Server, accept)
+            .body_limit(Some(batch::BODY_BYTES_MAX))
+            .route(Method::POST, "/v1/agent/check", Place::Local, Permission::Server, check)
+            .body_limit(Some(batch::BODY_BYTES_MAX));
+        (proposer, routes.finish())
+    }
+
+    /// With a `fence`, the command is appended only by this server, within that period.
+    pub(crate) async fn propose(&self, command: Bytes, fence: Option<Fence>) -> Outcome {
+        // If the application uses serde types, encoding the command has already checked that it decodes.
+        if self.replica.application.is_typed() {
+            appender::check_size(&command)?;
+        } else {
+            self.appender.validate(&command)?;
+        }
+        let mut attempts = Attempts::default();
+        let attempt = async {
+            match fence {
+                Some(fence) => self.fenced(command, fence, &mut attempts).await,
+                None => self.exactly_once(command, &mut attempts).await,
+            }
+        };
+        let result = tokio::time::timeout_at(Instant::now() + DEADLINE, attempt).await;
+        let timed_out = || {
+            attempts
+                .last_error
+                .unwrap_or_else(|| ApiError::Unavailable("the command was not committed in time".to_owned()))
+        };
+        result.unwrap_or_else(|_| Err(timed_out())).map_err(|error| match error {
+            ApiError::OutcomeUnknown(text) if !attempts.uncertain => ApiError::Unavailable(text),
+            ApiError::OutcomeUnknown(_) => error,
+            _ if attempts.uncertain => ApiError::OutcomeUnknown(error.to_string()),
+            _ => error,
+        })
+    }
+
+    /// Waits until the proposals in flight leave a session, and fit in an eighth of the memory budget.
+    async fn admit(&self, command: &[u8]) -> Option<SemaphorePermit<'_>> {
+        let permit_bytes = self.replica.memory.bytes() / 8 / SESSIONS_MAX;
+        let count = command.len().div_ceil(permit_bytes).clamp(1, SESSIONS_MAX);
+        self.permits.acquire_many(u32::try_from(count).ok()?).await.ok()
+    }
+
+    /// Appends the command only within the period of `fence`. It needs no session, because it never retries an
+    /// attempt that may have been appended.
+    async fn fenced(&self, command: Bytes, fence: Fence, attempts: &mut Attempts) -> Outcome {
+        let Replica { raft, halted, .. } = &*self.replica;
+        let _permit = self.admit(&command).await;
+        while !halted.is_cancelled() {
+            if Fence::of(&raft.current_metrics()) != Some(fence) {
+                let term = fence.term;
+                return Err(ApiError::Conflict(format!(
+                    "the command was not applied: it is from the leader task of term {term}, which has ended"
+                )));
+            }
+            attempts.uncertain = true;
+            let result = self.appender.append(command.clone(), &[], Origin::LeaderTask(fence)).await;
+            attempts.uncertain = matches!(result, Err(ApiError::OutcomeUnknown(_)));
+            match result {
+                Err(error) if error.may_be_retried() => attempts.last_error = Some(error),
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Err(self.replica.halted_error())
+    }
+
+    async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
+        let _permit = self.admit(&command).await;
+        let mut pooled = PooledSession(&self.idle, self.idle.lock().pop());
+        loop {
+            let session = match &mut pooled.1 {
+                Some(session) => session,
+                none => none.insert(self.open(attempts).await?),
+            };
+            let extensions = session.request(Bytes::new()).extensions();
+            let response =
+                self.retry(&command, &extensions, &mut attempts.uncertain, &mut attempts.last_error).await?;
+            match SessionRequest::decode(&response) {
+                Ok(response) => return Ok(response),
+                Err(SessionError::AnswerNotKept) => {
+                    attempts.uncertain = false;
+                    return Err(ApiError::applied_but(
+                        "its response was lost in a failover; do not propose it again",
+                    ));
+                }
+                // The session has expired, or a later request has overtaken this one. A restore or newer sessions have
+                // evicted this session from the cluster's table, and probably the idle ones too.
+                Err(SessionError::Expired | SessionError::Overtaken) if !attempts.uncertain => {
+                    pooled.1 = None;
+                }
+                Err(error) => {
+                    (pooled.1, attempts.uncertain) = (None, true);
+                    return Err(ApiError::OutcomeUnknown(error.to_string()));
+                }
+            }
+        }
+    }
+
+    async fn open(&self, attempts: &mut Attempts) -> Result<Session, ApiError> {
+        let nonce = rand::random();
+        // Opening a second session does no harm.
+        let response =
+            self.retry(&Bytes::new(), &Session::opening(nonce), &mut false, &mut attempts.last_error).await?;
+        Session::opened(nonce, &response).map_err(|error| ApiError::Unavailable(error.to_string()))
+    }
+
+    /// Sends an entry until it is applied or finally refused. On success `uncertain` describes the earlier attempts.
+    async fn retry(
+        &self,
+        data: &Bytes,
+        extensions: &Bytes,
+        uncertain: &mut bool,
+        last_error: &mut Option<ApiError>,
+    ) -> Result<Bytes, ApiError> {
+        while !self.replica.halted.is_cancelled() {
+            // The deadline may cancel the attempt.
+            let before = std::mem::replace(uncertain, true);
+            let result = self.send(data.clone(), extensions).await;
+            let unknown = matches!(result, Err(ApiError::OutcomeUnknown(_)));
+            *uncertain = before || unknown;
+            match result {
+                Err(error) if unknown || error.may_be_retried() => *last_error = Some(error),
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Err(self.replica.halted_error())
+    }
+
+    /// Appends the entry on the leader, or forwards it there. For an application with serde types, a forwarded entry
+    /// carries this server's build id: servers with the same id need not check that it decodes.
+    async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
+        let application = &self.replica.application;
+        if self.metrics.borrow().role == Role::Leader {
+            return self.appender.append(data, session, Origin::Local).await;
+        }
+        let extensions = match application.is_typed() {
+            true => CommandMeta { build_id: application.build_id, unix_ms: 0 }.append_to(session),
+            false => session.clone(),
+        };
+        let outcome = self.to_forward.send(data, extensions).await;
+        outcome.unwrap_or_else(|| Err(ApiError::OutcomeUnknown(self.replica.halted_error().to_string())))
+    }
+}
+
+async fn forward(
+    leader: LeaderClient,
+    mut metrics: watch::Receiver<Arc<Metrics>>,
+    body: Bytes,
+    length: usize,
+) -> Vec<Outcome> {
+    let before = metrics.borrow().leader.clone();
+    let response = tokio::select! {
+        biased;
+        response = leader.post("/v1/agent/propose", body) => response,
+        // A partitioned leader neither responds nor closes the connection.
+        _ = metrics.wait_for(|metrics| metrics.leader != before || metrics.storage_failed) => {
+            Err(ApiError::OutcomeUnknown("the leader changed".to_owned()))
+        }
+    };
+    batch::outcomes(response, length)
+}

@@ -1,0 +1,94 @@
+//! The local copy of the replicated state: what backups, repairs and proposals work on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::http::ApiError;
+use parking_lot::Mutex;
+use raft::{Raft, ServerId};
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::client::ClusterClient;
+use crate::config::AgentConfig;
+use crate::config::application::Application;
+use crate::machine::control::Control;
+use crate::machine::on_disk::trial::RestoreTrial;
+use crate::machine::progress::Progress;
+use crate::machine::work;
+use crate::network::address::Addresses;
+use crate::system::disk::budget::Budget;
+use crate::system::memory::MemoryBudget;
+
+pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
+
+pub(crate) struct Replica {
+    pub(crate) application: Application,
+    pub(crate) config: Arc<AgentConfig>,
+    pub(crate) addresses: Addresses,
+    pub(crate) raft: Raft,
+    pub(crate) control: Control,
+    pub(crate) progress: Arc<Progress>,
+    /// Set for a [`Durable`](crate::Durable) state.
+    pub(crate) restore_trial: Option<Arc<dyn RestoreTrial>>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) memory: Arc<MemoryBudget>,
+    pub(crate) cluster: Arc<ClusterClient>,
+    pub(crate) stopping: CancellationToken,
+    /// Cancelled once the server stops or has failed. It ends every waiting call.
+    pub(crate) halted: CancellationToken,
+}
+
+impl Replica {
+    /// Returns why this server cannot serve requests, if the cause lies with itself and not with the cluster.
+    pub(crate) fn fault(&self) -> Option<&'static str> {
+        let metrics = self.raft.current_metrics();
+        let faults = [
+            (self.progress.failure.get().is_some(), "the state machine has failed"),
+            (metrics.storage_failed, "storage has failed"),
+            (
+                metrics.superseded_by.is_some(),
+                "it is fenced: its cluster was replaced in a recovery, or is a copy",
+            ),
+            (metrics.conflict.is_some(), "its committed entries conflict with the leader's"),
+            (metrics.quarantined, QUARANTINED),
+        ];
+        let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));
+        fault.or(*self.progress.stall_reason.lock())
+    }
+
+    /// The error of a call that ends because the server has [halted](Self::halted).
+    pub(crate) fn halted_error(&self) -> ApiError {
+        ApiError::Unavailable(match self.progress.failure.get() {
+            Some(reason) => format!("this server has failed: {reason}"),
+            None if self.raft.current_metrics().storage_failed => {
+                "the storage of this server has failed".to_owned()
+            }
+            None => "this server has stopped".to_owned(),
+        })
+    }
+
+    /// Waits for `result`, and returns `None` once this member has handled no row for `patience`.
+    pub(crate) async fn while_working<T>(
+        &self,
+        member: &ServerId,
+        patience: Duration,
+        result: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (work, last) = (&self.progress.work, Mutex::new(None));
+        let count = || async {
+            if *member == self.cluster.id {
+                return Some(work.status().rows);
+            }
+            let rows = self.cluster.peers.work_of(&self.cluster.peer(member)?).await?.rows;
+            work.add_peer_rows(rows.saturating_sub(last.lock().replace(rows).unwrap_or(rows)));
+            Some(rows)
+        };
+        work::while_advancing(patience, count, result).await
+    }
+
+    /// Returns the build id, even if it was not needed at startup.
+    pub(crate) async fn build_id(&self) -> u32 {
+        let application = self.application.clone();
+        tokio::task::spawn_blocking(move || application.compute_build_id()).await.unwrap_or_default()
+    }
+}

@@ -1,0 +1,71 @@
+//! The leader's poll of the members' reports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use raft::{Role, ServerId};
+use tokio::time::MissedTickBehavior;
+
+use super::fetch::{fetch, infer_security};
+use super::report::Report;
+use crate::cluster::client::ClusterClient;
+use crate::cluster::replica::Replica;
+use crate::cluster::reports::builds;
+use crate::maintenance::backup::schedule::Schedule;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the server stops, and polls while it leads. A member that does not respond delays no other.
+pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_report: impl Fn() -> Report) {
+    let raft = &replica.raft;
+    let ClusterClient { reports, members, .. } = &*replica.cluster;
+    let (mut leadership, mut gossip, mut ticks) =
+        (raft.leadership(), members.watch(), tokio::time::interval(INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut running, mut pending, mut led) = (FuturesUnordered::new(), BTreeSet::new(), None);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                let metrics = raft.current_metrics();
+                let leads = (metrics.role == Role::Leader).then_some(metrics.term);
+                if std::mem::replace(&mut led, leads) != leads {
+                    running.clear();
+                    pending.clear();
+                    reports.retain(|_| false);
+                }
+                if leads.is_some() {
+                    let ids: BTreeSet<_> = metrics.configuration.all_servers().map(|server| &server.id).collect();
+                    reports.retain(|id| ids.contains(id));
+                    reports.record(0, own_report());
+                    let idle = ids.into_iter().filter(|id| **id != replica.cluster.id && pending.insert((*id).clone()));
+                    running.extend(idle.map(|id| poll(&replica.cluster, &schedule, id.clone())));
+                }
+            }
+            Some(id) = running.next() => drop(pending.remove(&id)),
+            Some(_) = leadership.next() => ticks.reset_immediately(),
+            () = reports.poll_now.notified() => ticks.reset_immediately(),
+            Ok(()) = gossip.changed() => {}
+        }
+        builds::update_all_same_build(&replica);
+    }
+}
+
+async fn poll(cluster: &ClusterClient, schedule: &Schedule, id: ServerId) -> ServerId {
+    let Some(generation) = cluster.members.member(id.as_str()).map(|member| member.generation()) else {
+        return id;
+    };
+    match fetch(cluster, &id).await {
+        Some(report) => {
+            let last_backup = report.backup.last.clone();
+            cluster.reports.record(generation, report);
+            schedule.record_backup(last_backup).await;
+        }
+        None => {
+            cluster.reports.record_failure(id.clone(), generation, infer_security(cluster, &id).await);
+        }
+    }
+    id
+}

@@ -1,0 +1,4 @@
+//! What exists only for earlier releases.
+
+pub(crate) mod cluster;
+pub(crate) mod deprecated;

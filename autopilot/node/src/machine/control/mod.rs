@@ -1,0 +1,20 @@
+//! The [`ControlState`], its commands and their encoding.
+//!
+//! The state is replicated in the application's log, so it survives a failover. A node wraps the application's state
+//! machine to hold it. This module is needed only by a state machine that stores the control state itself, to keep its
+//! own snapshot format: see [`Node::controlled_builder`](crate::Node::controlled_builder).
+
+#[doc(hidden)]
+pub mod encoding;
+
+mod client;
+mod command;
+mod state;
+mod store;
+
+pub use crate::compat::deprecated::control::*;
+pub(crate) use client::{CONTROL_MARKER, Control};
+pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
+pub use encoding::{DecodeError, Outcome};
+pub use state::{ControlState, KEPT_OUT_MAX};
+pub use store::{ControlStore, StagedBackup, StateError};

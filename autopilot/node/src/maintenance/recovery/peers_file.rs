@@ -1,0 +1,46 @@
+//! Keeps a manual recovery with `peers.json` from replacing a working cluster, or dropping entries that a running
+//! server holds.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft::{Configuration, EntryId};
+use serde_json::Value;
+
+use crate::cluster::peer_client::{PeerClient, known_peers};
+use crate::config::AgentConfig;
+use crate::network::discovery::Discovery;
+
+/// An empty file beside `peers.json` that allows it to drop entries, and is removed with it.
+pub(crate) const FORCE_FILE: &str = "peers.force";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Survivor {
+    pub(crate) leads: bool,
+    pub(crate) last: EntryId,
+    pub(crate) name: String,
+}
+
+/// Returns the leader among the reachable servers of this cluster, or else the one with the most complete log.
+pub(crate) async fn furthest_survivor(
+    config: &AgentConfig,
+    discovery: &Discovery,
+    peers: &PeerClient,
+    configuration: &Configuration,
+) -> Option<Survivor> {
+    let addresses: Vec<String> =
+        configuration.all_servers().map(|server| server.address.to_string()).collect();
+    let requests = known_peers::peers(config, discovery, &addresses).await.into_iter().map(async |peer| {
+        // Every release serves this, and a server of another cluster refuses it.
+        let body = peers.get_ok(configuration.cluster(), &peer, "/v1/agent/self", TIMEOUT).await?;
+        let description: Value = serde_json::from_slice(&body).ok()?;
+        let number = |key: &str| description["Stats"]["raft"][key].as_str()?.parse().ok();
+        Some(Survivor {
+            leads: description["Stats"]["raft"]["state"] == "Leader",
+            last: EntryId::new(number("last_log_term")?, number("last_log_index")?),
+            name: description["Config"]["NodeName"].as_str()?.to_owned(),
+        })
+    });
+    join_all(requests).await.into_iter().flatten().max()
+}

@@ -1,0 +1,117 @@
+//! Asks the servers that survived a quorum loss for their last log entry and configuration.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures_util::future::join_all;
+use raft::repair::plan::{Report, Response};
+use raft::{ServerAddress, ServerId};
+use serde_json::Value;
+use tokio::net::TcpStream;
+
+use crate::cluster::peer_client::{Peer, PeerClient};
+use crate::cluster::replica::Replica;
+use crate::network::gossip::Liveness;
+
+pub(super) const PATH: &str = "/v1/agent/recovery";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn own(replica: &Replica) -> Report {
+    let metrics = replica.raft.current_metrics();
+    let ids = metrics.configuration.all_servers().map(|server| &server.id).chain([&replica.cluster.id]);
+    Report {
+        id: replica.cluster.id.clone(),
+        address: replica.raft.address().clone(),
+        last: metrics.last,
+        configuration: metrics.configuration.clone(),
+        incarnation: metrics.incarnation,
+        leader: metrics.leader.as_ref().map(|leader| leader.id.clone()),
+        is_quarantined: metrics.quarantined,
+        is_superseded: metrics.superseded_by.is_some(),
+        records_ancestor: true,
+        names: ids.map(|id| (id.clone(), replica.cluster.name(id))).collect(),
+    }
+}
+
+/// Returns a server's last known HTTP endpoint, or else assumes this server's port on its Raft host.
+pub(super) fn peer(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Option<Peer> {
+    let members = &replica.cluster.members;
+    let addresses = &replica.addresses;
+    let guess = || {
+        Some(std::net::SocketAddr::new(
+            raft?.as_str().parse::<std::net::SocketAddr>().ok()?.ip(),
+            addresses.http.port(),
+        ))
+    };
+    let known = members
+        .member(id.as_str())
+        .and_then(|member| member.profile.http)
+        .or_else(|| members.known_peer(id.as_str())?.http);
+    Some(Peer { id: Some(id.to_string()), http: known.or_else(guess)? })
+}
+
+/// Asks one server for its report. The request carries no cluster id, because the server may already belong to the
+/// recovered cluster. `raft` is its Raft address, if known.
+pub(super) async fn fetch(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
+    if *id == replica.cluster.id {
+        return Response::Report(own(replica).into());
+    }
+    let response = match peer(replica, id, raft) {
+        Some(peer) => fetch_from(&replica.cluster.peers, &peer).await,
+        None => Response::Unreachable,
+    };
+    let (Response::Unreachable, Some(raft)) = (&response, raft) else { return response };
+    let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect(raft.as_str())).await;
+    if matches!(connected, Ok(Ok(_))) { Response::Unidentified } else { response }
+}
+
+/// Only a response that shows the peer's id counts, because another server may have taken its address.
+pub(super) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
+    let Some((status, body)) = peers.get(None, peer, PATH, TIMEOUT).await else {
+        return Response::Unreachable;
+    };
+    if status == StatusCode::OK {
+        let report = serde_json::from_slice::<Box<Report>>(&body).ok();
+        return report
+            .filter(|it| Some(it.id.as_str()) == peer.id.as_deref())
+            .map_or(Response::Unreachable, Response::Report);
+    }
+    let description = peers.get_ok(None, peer, "/v1/agent/self", TIMEOUT).await;
+    let description = description.and_then(|body| serde_json::from_slice::<Value>(&body).ok());
+    let is_identified = peers.uses_tls()
+        || description.is_some_and(|it| it["Config"]["NodeID"].as_str() == peer.id.as_deref());
+    match status {
+        _ if !is_identified => Response::Unidentified,
+        StatusCode::NOT_FOUND => {
+            Response::Running("it runs an earlier version; upgrade it, or use peers.json")
+        }
+        _ => Response::Running("it refuses the request; compare the servers' tokens and certificates"),
+    }
+}
+
+/// Asks every server that gossip or the configuration of a survivor lists, unless an operator has removed it.
+pub(super) async fn collect(replica: &Replica) -> BTreeMap<ServerId, Response> {
+    let mut responses = BTreeMap::from([(replica.cluster.id.clone(), Response::Report(own(replica).into()))]);
+    let members = replica.cluster.members.list();
+    let removed = replica.control.state().kept_out;
+    let alive = members
+        .iter()
+        .filter(|it| it.liveness == Liveness::Alive && removed.get(&it.profile.id) != Some(&it.generation()));
+    let mut next: BTreeMap<ServerId, Option<ServerAddress>> =
+        alive.map(|member| (member.profile.id.as_str().into(), None)).collect();
+    loop {
+        let listed = responses
+            .values()
+            .filter_map(Response::report)
+            .flat_map(|report| report.configuration.all_servers());
+        next.extend(listed.map(|server| (server.id.clone(), Some(server.address.clone()))));
+        next.retain(|id, _| !responses.contains_key(id));
+        if next.is_empty() {
+            return responses;
+        }
+        let requests =
+            next.iter().map(async |(id, raft)| (id.clone(), fetch(replica, id, raft.as_ref()).await));
+        responses.extend(join_all(requests).await);
+    }
+}

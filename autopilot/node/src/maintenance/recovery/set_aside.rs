@@ -1,0 +1,87 @@
+//! Keeps the data of a server that moves to another history. Only an operator deletes it.
+//!
+//! `set-aside-TIME` is a data directory of its own, because the end of the log may hold acknowledged writes that the
+//! server does not know to be committed. `backup.snap` in it has the committed state.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use autopilot_operator::clock::unix_ms;
+use raft::EntryId;
+
+use crate::cluster::replica::Replica;
+use crate::config::application;
+use crate::maintenance::backup::archive;
+use crate::system::disk::volume;
+use crate::system::files;
+
+const PREFIX: &str = "set-aside-";
+/// The directory while it is written.
+const UNFINISHED: &str = "set-aside.tmp";
+
+pub(super) async fn newest(replica: &Replica) -> Option<PathBuf> {
+    let data_dir = replica.config.data_dir.clone();
+    files::unblock(move || Ok(children(&data_dir, |name| name.starts_with(PREFIX)).pop())).await.ok()?
+}
+
+/// Returns the new directory, which is durable. The log must not grow meanwhile.
+pub(super) async fn save(replica: &Replica) -> io::Result<PathBuf> {
+    let snapshot = archive::open_current(&replica.raft).await.map_err(io::Error::other)?;
+    replica.budget.make_room(snapshot.0.size).await?;
+    let data_dir = std::path::absolute(&replica.config.data_dir)?;
+    let (application, stopping) = (replica.application.clone(), replica.stopping.clone());
+    files::unblock(move || {
+        let now = unix_ms();
+        let path =
+            data_dir.join(format!("{PREFIX}{}-{:03}", archive::timestamp(now - now % 1000), now % 1000));
+        let unfinished = data_dir.join(UNFINISHED);
+        let write = || {
+            files::remove(&unfinished)?;
+            copy_raft_data(&data_dir, &unfinished, snapshot.0.last)?;
+            archive::write(&unfinished.join("backup.snap"), snapshot, &application, &stopping)?;
+            File::open(&unfinished)?.sync_all()?;
+            files::rename(&unfinished, &path)
+        };
+        write().inspect_err(|_| drop(files::remove(&unfinished))).map(|()| path)
+    })
+    .await
+}
+
+fn copy_raft_data(from: &Path, to: &Path, snapshot: EntryId) -> io::Result<()> {
+    copy_files(from, to, |name| ["identity", "fence", application::FILE].contains(&name))?;
+    copy_files(&from.join("log"), &to.join("log"), |name| name.ends_with(".log"))?;
+    let prefix = format!("{}-{}-", snapshot.term, snapshot.index);
+    for directory in
+        children(&from.join("snapshots"), |name| name.starts_with(&prefix) && !name.ends_with(".tmp"))
+    {
+        let target = to.join("snapshots").join(directory.file_name().unwrap_or_default());
+        // The copy has no database that would hold the snapshot.
+        copy_files(&directory, &target, |name| name != "applied")?;
+    }
+    File::open(to.join("snapshots"))?.sync_all()
+}
+
+fn copy_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for source in children(from, is_wanted) {
+        let target = to.join(source.file_name().unwrap_or_default());
+        // A snapshot's state never changes, so a link saves its space.
+        if source.ends_with("state.bin") && fs::hard_link(&source, &target).is_ok() {
+            continue;
+        }
+        match fs::copy(&source, &target) {
+            // Compaction has deleted a segment. The last one, which is copied later, records that.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            copied => copied.and_then(|_| File::open(&target)?.sync_all())?,
+        }
+    }
+    File::open(to)?.sync_all()
+}
+
+fn children(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let has_name = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(&is_wanted);
+    let mut paths: Vec<PathBuf> = volume::children(directory).filter(has_name).collect();
+    paths.sort();
+    paths
+}

@@ -1,0 +1,268 @@
+//! `/v1/operator/raft/keep` and `rejoin`: an operator chooses the side that continues, and moves servers to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::api::repair::{KeepPlan, Rejoined};
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use futures_util::future::join_all;
+use raft::fence::{Reason, Side};
+use raft::repair::plan::Action;
+use raft::repair::{Failure, PATIENCE_MAX};
+use raft::{Configuration, EntryId, Metrics, RepairError, Server, Suffrage};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::endpoints::{RETRY_PAUSE, Recoverer, Step, TIMEOUT, detached, refused};
+use super::meeting::{self, Introduction, Meeting};
+use super::relatives::describe_split;
+use super::report;
+use crate::cluster::peer_client::Peer;
+use crate::maintenance::repair::download::Download;
+use crate::maintenance::repair::events::Repair;
+use crate::maintenance::repair::handle::Request;
+use crate::maintenance::repair::transfer::SnapshotKind;
+
+const KEEP: &str = "/v1/operator/raft/keep";
+const REJOIN: &str = "/v1/operator/raft/rejoin";
+/// How long gossip may need to find the other side, as after a restart.
+const SEARCH_TIME: Duration = Duration::from_secs(6);
+
+type Servers = Vec<(Peer, Introduction)>;
+
+pub(crate) fn endpoints(recoverer: &Arc<Recoverer>) -> Vec<Endpoint> {
+    let show = async |it: Arc<Recoverer>, call: Arc<Call>| Ok(Reply::json(&call, &it.plan_keep().await?.0));
+    let routes = Routes::new(Arc::clone(recoverer))
+        .route(Method::GET, KEEP, Place::Local, Permission::Operate, show)
+        .route(Method::POST, KEEP, Place::Local, Permission::Operate, |it: Arc<Recoverer>, call| {
+            detached(it.keep(call))
+        })
+        .route(Method::POST, REJOIN, Place::Local, Permission::Operate, |it: Arc<Recoverer>, call| {
+            detached(it.rejoin(call))
+        });
+    [routes.finish(), meeting::endpoints(&recoverer.replica)].concat()
+}
+
+const fn is_shut_out(metrics: &Metrics) -> bool {
+    metrics.fence.is_some() || metrics.conflict.is_some()
+}
+
+/// A fenced server may still remember a conflict, but its other side is another cluster.
+const fn has_conflict(metrics: &Metrics) -> bool {
+    metrics.fence.is_none() && metrics.conflict.is_some()
+}
+
+const fn serves(server: &Introduction) -> bool {
+    server.side.has_leader && !server.is_fenced
+}
+
+impl Recoverer {
+    async fn side(&self) -> Result<Side, ApiError> {
+        self.replica.raft.side().await.map_err(|_| self.replica.halted_error())
+    }
+
+    async fn ask_all(&self, peers: Vec<Peer>) -> Servers {
+        let calls =
+            peers.into_iter().map(async |peer| meeting::ask(&self.replica, &peer).await.map(|it| (peer, it)));
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the responding servers of the other side. If that must exist, it waits a moment for one that serves.
+    async fn other_side(&self) -> Result<Servers, ApiError> {
+        let deadline = Instant::now() + SEARCH_TIME;
+        loop {
+            let (metrics, own) = (self.replica.raft.current_metrics(), self.side().await?);
+            let leader = metrics.leader.as_ref().filter(|it| it.id != self.replica.cluster.id);
+            let peers = match has_conflict(&metrics) {
+                true => Vec::from_iter(
+                    leader.and_then(|it| report::peer(&self.replica, &it.id, Some(&it.address))),
+                ),
+                false => self.relatives.peers.lock().clone(),
+            };
+            let mut others = self.ask_all(peers).await;
+            others.retain(|(_, other)| has_conflict(&metrics) || own.is_relative(&other.side));
+            if !is_shut_out(&metrics) || others.iter().any(|(_, it)| serves(it)) || Instant::now() >= deadline
+            {
+                return Ok(others);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the other members whose fence can be lifted, unless they and this server are no quorum.
+    async fn own_side(&self, members: &Configuration) -> Result<Servers, ApiError> {
+        let own_id = &self.replica.cluster.id;
+        let others = members.all_servers().filter(|it| it.id != *own_id);
+        let peers = others.filter_map(|it| report::peer(&self.replica, &it.id, Some(&it.address)));
+        let mut servers = self.ask_all(peers.collect()).await;
+        servers.retain(|(_, it)| {
+            it.members.cluster() == members.cluster() && (it.gossip.is_some() || !it.is_fenced)
+        });
+        let responds =
+            |voter: &&Server| voter.id == *own_id || servers.iter().any(|(_, it)| it.id == voter.id);
+        let has_quorum = members.quorum_sets().all(|set| {
+            let voters = || set.iter().filter(|it| it.suffrage == Suffrage::Voter);
+            2 * voters().filter(responds).count() > voters().count()
+        });
+        has_quorum.then_some(servers).ok_or_else(|| {
+            refused(
+                "this side could not elect a leader; start its other voters, with this release, or, if they are lost, stop \
+                 the other side, run `autopilot operator raft recover` here, start the other side without its clients, and \
+                 repeat this",
+            )
+        })
+    }
+
+    /// Returns the plan, the servers of the other side, and those of this one.
+    async fn plan_keep(&self) -> Result<(KeepPlan, Servers, Servers), ApiError> {
+        let others = self.other_side().await?;
+        let (metrics, own) = (self.replica.raft.current_metrics(), self.side().await?);
+        if others.is_empty() && !is_shut_out(&metrics) {
+            return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
+        }
+        let mut plan = KeepPlan::default();
+        plan.node.clone_from(&self.replica.config.node_name);
+        for (peer, other) in &others {
+            if other.gossip.is_none() && !other.is_fenced {
+                return Err(refused(&format!(
+                    "{} runs an earlier release; upgrade or stop it first",
+                    other.name
+                )));
+            }
+            let change = if other.is_fenced { "stays fenced" } else { "stops serving" };
+            let split = describe_split(&own, other);
+            plan.warnings.push(format!("The cluster of {} at {} {change}{split}.", other.name, peer.http));
+        }
+        if others.is_empty() {
+            plan.warnings
+                .push("The other side does not respond. If it runs, both serve until they meet.".to_owned());
+        }
+        plan.warnings
+            .push("Its servers keep their data, but its own writes are missing on this side.".to_owned());
+        if has_conflict(&metrics) {
+            plan.warnings.push(format!("{} continues as the only voter, until others rejoin it.", plan.node));
+            return Ok((plan, others, Vec::new()));
+        }
+        Ok((plan, others, self.own_side(&metrics.configuration).await?))
+    }
+
+    async fn keep(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
+        let (replica, by) = (&*self.replica, call.actor()?.to_string());
+        let _running = self.begin()?;
+        let (plan, others, members) = self.plan_keep().await?;
+        let incomplete = |cause: &str| {
+            ApiError::OutcomeUnknown(format!(
+                "the choice may have taken effect in part: {cause}; repeat it, which is safe"
+            ))
+        };
+        let metrics = replica.raft.current_metrics();
+        if has_conflict(&metrics) {
+            let id = replica.cluster.id.clone();
+            let alone = Configuration::new(vec![Server::voter(id.clone(), replica.raft.address().clone())]);
+            let step = Step { id, expected: metrics.last, by: by.clone(), action: Action::Bootstrap(alone) };
+            self.take_step(step).await.map_err(|failure| incomplete(&failure.text))?;
+        }
+        let sides: Vec<Side> = others.iter().chain(&members).map(|(_, it)| it.side.clone()).collect();
+        let choice = Meeting::relaying(self.side().await?.kept(&sides));
+        // The other side stops first. If one of its servers is missed, the others tell it.
+        for servers in [others, members] {
+            join_all(servers.iter().map(|(peer, _)| choice.send(replica, peer))).await;
+        }
+        choice.hold(replica).await?;
+        self.events.report_as(Repair::Kept, &by, &plan.warnings.join(" "));
+        match self.follows_leader().await {
+            true => Ok(Reply::json(&call, &plan)),
+            false => Err(incomplete("this side has not elected a leader yet")),
+        }
+    }
+
+    async fn follows_leader(&self) -> bool {
+        let mut metrics = self.replica.raft.metrics();
+        let follows =
+            metrics.wait_for(|metrics| metrics.leader.is_some() && metrics.has_current_term_entry());
+        matches!(timeout(TIMEOUT, follows).await, Ok(Ok(_)))
+    }
+
+    async fn rejoin_source(&self) -> Result<(Peer, Introduction), ApiError> {
+        let source = self.other_side().await?.into_iter().find(|(_, it)| serves(it));
+        let (raft, metrics) = (&self.replica.raft, self.replica.raft.current_metrics());
+        if !is_shut_out(&metrics) {
+            return Err(refused("this server is not fenced and has no conflict"));
+        }
+        let (peer, source) = source.ok_or_else(|| {
+            refused(
+                "no server of the other side responds and has a leader; if they have moved, name one to this server with \
+                 `autopilot join`, which reports another cluster, and repeat this",
+            )
+        })?;
+        if source.gossip.is_some() && has_conflict(&metrics) && source.side.history.last().term < metrics.term
+        {
+            return Err(refused(
+                "the leader has not committed an entry yet; if that lasts, it needs this server's vote: stop the servers that \
+                 have a conflict, run `autopilot operator raft recover` against another, start them, and repeat this",
+            ));
+        }
+        let is_copy =
+            metrics.fence.as_ref().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved));
+        match source.members.server(raft.id()).filter(|it| is_copy && it.address != *raft.address()) {
+            Some(Server { address, .. }) => Err(refused(&format!(
+                "this server has the id of the member at {address}; to add this machine as a new server, stop it, move its \
+                 data directory aside, and start it with join and another id"
+            ))),
+            None => Ok((peer, source)),
+        }
+    }
+
+    async fn rejoin(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
+        let (replica, by) = (&*self.replica, call.actor()?.to_string());
+        let _running = self.begin()?;
+        let (peer, source) = self.rejoin_source().await?;
+        let expected = replica.raft.current_metrics().last;
+        let saved = self.set_data_aside().await;
+        let path =
+            saved.map_err(|error| refused(&format!("its data cannot be set aside: {}", error.text)))?;
+        let mut result = Rejoined::default();
+        result.set_aside = path.display().to_string();
+        result.cluster = source.members.cluster().map(|id| id.to_string()).unwrap_or_default();
+        let download = Download {
+            budget: Arc::clone(&replica.budget),
+            peers: replica.cluster.peers.clone(),
+            cluster: source.members.cluster(),
+            from: peer,
+            patience: PATIENCE_MAX / 8,
+        };
+        let replaced = replica.stopping.run_until_cancelled(self.replace_data(&download, expected)).await;
+        replaced.unwrap_or_else(|| Err("this server is stopping".into())).map_err(
+            |Failure { text, .. }| {
+                let path = &result.set_aside;
+                ApiError::OutcomeUnknown(format!(
+                    "the rejoin is incomplete: {text}; the old data is in {path}; a retry is safe"
+                ))
+            },
+        )?;
+        self.repairer.send(Request::Recovered).await;
+        let text = format!("it took the state of {}; its old data is in {}", source.name, result.set_aside);
+        self.events.report_as(Repair::ChangedSides, &by, &text);
+        // Gossip refuses the join until it has learned the new cluster id.
+        let announce = async {
+            while let Some(gossip) = source.gossip
+                && replica.cluster.members.join(&gossip.to_string()).await.is_err()
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        result.admitted = tokio::join!(timeout(SEARCH_TIME, announce), self.follows_leader()).1;
+        Ok(Reply::json(&call, &result))
+    }
+
+    async fn replace_data(&self, download: &Download, expected: EntryId) -> Result<(), Failure> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let store = async |meta, state| Ok(self.replica.raft.rejoin(expected, meta, state).await);
+            match download.run(SnapshotKind::Current, store).await? {
+                Err(RepairError::Busy) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                result => return Ok(result?),
+            }
+        }
+    }
+}

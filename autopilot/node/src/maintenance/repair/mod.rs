@@ -1,0 +1,15 @@
+//! Repairs damaged files and diverged state. `raft::repair` makes the decisions, and `task` drives it.
+
+pub(crate) mod download;
+pub(crate) mod events;
+pub(crate) mod handle;
+pub(crate) mod identity;
+pub(crate) mod old_state;
+pub(crate) mod rebuild;
+pub(crate) mod record;
+pub(crate) mod rejoin;
+pub(crate) mod scrub;
+pub(crate) mod short_log;
+pub(crate) mod task;
+pub(crate) mod transfer;
+pub(crate) mod verify;

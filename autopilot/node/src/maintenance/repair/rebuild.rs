@@ -1,0 +1,76 @@
+//! Replaces this server's state with another's, while it keeps its log and its vote.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::http::{Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use raft::repair::{Failure, RebuildPlan, RebuildStep};
+use raft::{Role, ServerId};
+use tokio::sync::OnceCell;
+
+use super::download::{Download, within};
+use super::old_state;
+use super::transfer::SnapshotKind;
+use crate::cluster::client::ClusterClient;
+use crate::cluster::peer_client::cluster_of;
+use crate::cluster::replica::Replica;
+
+const BARRIER_PATH: &str = "/v1/agent/barrier";
+/// The time for a follower to apply what the leader has committed.
+const COMMIT_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns the description for the audit log. `evidence` says where the old state is, once that is saved.
+pub(super) async fn run(
+    replica: &Replica,
+    source: &ServerId,
+    patience: Duration,
+    evidence: &OnceCell<String>,
+) -> Result<String, Failure> {
+    let Replica { raft, budget, .. } = replica;
+    let ClusterClient { leader, peers, .. } = &*replica.cluster;
+    let from =
+        replica.cluster.peer(source).ok_or_else(|| format!("{} is down", replica.cluster.name(source)))?;
+    let barrier = || async {
+        within(patience, leader.call_ok(Method::PUT, BARRIER_PATH, ""))
+            .await?
+            .map(drop)
+            .map_err(Failure::from)
+    };
+    let commits = barrier().await;
+    let plan = RebuildPlan::new(raft.current_metrics().role == Role::Leader, commits)?;
+    let mut rebuild = None;
+    for step in plan.steps {
+        match step {
+            RebuildStep::SaveOldState => _ = evidence.get_or_init(|| old_state::save(replica)).await,
+            RebuildStep::Barrier => barrier().await?,
+            RebuildStep::Pause => rebuild = Some(raft.begin_rebuild().await?),
+            RebuildStep::WaitForSource => tokio::time::sleep(COMMIT_DELAY).await,
+        }
+    }
+    let rebuild = rebuild.ok_or("the state machine was not paused")?;
+    let kind = if plan.is_linearizable { SnapshotKind::Current } else { SnapshotKind::Applied };
+    let download = Download {
+        budget: Arc::clone(budget),
+        peers: peers.clone(),
+        cluster: cluster_of(raft),
+        from,
+        patience,
+    };
+    let store = async |meta: raft::core::SnapshotMeta, state| {
+        let (mut metrics, last) = (raft.metrics(), meta.last);
+        within(patience, metrics.wait_for(|it| it.commit_index >= last.index)).await??;
+        Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
+    };
+    let index = download.run(kind, store).await?;
+    let evidence = evidence.get().map_or("its old state could not be kept without a quorum", String::as_str);
+    Ok(format!("it took the state of {} at index {index}; {evidence}", replica.cluster.name(source)))
+}
+
+pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
+    let barrier =
+        async |replica: Arc<Replica>, _| Ok(replica.raft.barrier().await.map(|_| Reply::empty())?);
+    Routes::new(Arc::clone(replica))
+        .route(Method::PUT, BARRIER_PATH, Place::Leader, Permission::Server, barrier)
+        .finish()
+}

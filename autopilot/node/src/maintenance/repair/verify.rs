@@ -1,0 +1,326 @@
+//! The leader collects the members' digests, and delivers the verdicts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::api::Reason;
+use autopilot_operator::api::repair::{ReplicaDigest, Verification};
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use raft::digest::{Digest, Verdict};
+use raft::repair::{self, Comparison};
+use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
+
+use super::handle::{Repairer, Request, VERDICT_PATH};
+use crate::cluster::client::ClusterClient;
+use crate::cluster::peer_client::cluster_of;
+use crate::cluster::replica::Replica;
+use crate::cluster::reports::fetch::{fetch, fetch_all};
+use crate::system::notes;
+
+pub(crate) const PATH: &str = "/v1/operator/raft/verify";
+const DIGEST_PATH: &str = "/v1/agent/digest";
+/// How long a member may make no progress with its digest.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The default for a verification requested over HTTP, which must end before a forwarding server gives up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_DIGEST: &str = "no digest within";
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct Verifier {
+    replica: Arc<Replica>,
+    repairer: Repairer,
+    /// Held during a requested verification, because a member keeps only its latest digest.
+    requested: tokio::sync::Mutex<()>,
+    warnings: Mutex<Warnings>,
+}
+
+/// What this server has found as the leader of one term.
+#[derive(Clone, Default)]
+struct Warnings {
+    term: Term,
+    /// A difference that no rebuild resolves.
+    difference: Option<String>,
+    /// The members whose digest failed, or timed out twice in a row.
+    failures: Vec<String>,
+    /// The members whose last digest timed out.
+    timed_out: BTreeSet<String>,
+}
+
+type Digests = BTreeMap<ServerId, Result<Digest, String>>;
+
+/// Whether the state machine reported this error. Servers of all releases send it as text.
+fn has_failed(error: &str) -> bool {
+    error.contains(&DigestError::Failed(String::new()).to_string())
+}
+
+impl Verifier {
+    pub(crate) fn new(replica: Arc<Replica>, repairer: Repairer) -> Self {
+        Self { replica, repairer, requested: tokio::sync::Mutex::default(), warnings: Mutex::default() }
+    }
+
+    fn current_warnings(&self) -> Warnings {
+        let metrics = self.replica.raft.current_metrics();
+        Some(self.warnings.lock().clone())
+            .filter(|it| metrics.role == Role::Leader && it.term == metrics.term)
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
+        let Warnings { difference, failures, .. } = self.current_warnings();
+        let failures = failures.into_iter().map(|text| (notes::DIGEST_FAILS, text));
+        difference.map(|text| (notes::REPLICAS_DIFFER, text)).into_iter().chain(failures).collect()
+    }
+
+    pub(crate) fn replicas_differ(&self) -> bool {
+        self.current_warnings().difference.is_some()
+    }
+
+    /// Returns whether the verification took place, or `None` if no further one should be scheduled.
+    pub(super) async fn run_scheduled(&self) -> Option<bool> {
+        // Only a test cluster records commands. There, a rebuild would hide the bug that the test looks for.
+        if self.replica.progress.recording.is_some() {
+            return None;
+        }
+        drop(self.requested.lock().await);
+        match self.verify(TIMEOUT, None).await {
+            Err(ApiError::NotImplemented(_)) => None,
+            result => Some(result.is_ok()),
+        }
+    }
+
+    /// `keep` is the member whose state an operator has declared sound.
+    async fn verify(&self, timeout: Duration, keep: Option<&ServerId>) -> Result<Verification, ApiError> {
+        let raft = &self.replica.raft;
+        let requested = tokio::time::timeout(timeout, raft.request_digests()).await;
+        // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
+        let raft::EntryId { term, index } = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?;
+        if tokio::time::timeout(Duration::ZERO, raft.digest(index)).await == Ok(Err(DigestError::Unsupported))
+        {
+            return Err(ApiError::NotImplemented(
+                "this application has no digest; implement StateMachine::digest",
+            ));
+        }
+        let configuration = raft.configuration().configuration;
+        let requests = configuration.all_servers().map(async |server| {
+            let digest =
+                self.replica.while_working(&server.id, timeout, self.digest_of(&server.id, index)).await;
+            (
+                server.id.clone(),
+                digest.unwrap_or_else(|| {
+                    Err(format!("{NO_DIGEST} {} s of its last progress", timeout.as_secs()))
+                }),
+            )
+        });
+        let digests: Digests = join_all(requests).await.into_iter().collect();
+        let Comparison { result, verdicts } = self.compare(&configuration, index, &digests, keep).await?;
+        let verification = self.describe(index, &digests, &result);
+        self.record_warnings(term, &result, &verification);
+        let running = digests
+            .keys()
+            .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
+        let deliveries = running.map(async |id| {
+            let delivery = async { self.deliver(id, verdicts.get(id)?).await.then_some(()) };
+            let is_accepted = tokio::time::timeout(VERDICT_TIMEOUT, delivery).await == Ok(Some(()));
+            (!is_accepted).then(|| self.replica.cluster.name(id))
+        });
+        let missed: Vec<String> = join_all(deliveries).await.into_iter().flatten().collect();
+        // A member that misses its verdict gets one after the next verification, but that does not know the operator's choice.
+        if keep.is_some() && !missed.is_empty() {
+            return Err(ApiError::OutcomeUnknown(format!(
+                "the choice may not have reached {}; it is safe to repeat the command",
+                missed.join(", ")
+            )));
+        }
+        Ok(verification)
+    }
+
+    async fn compare(
+        &self,
+        configuration: &Configuration,
+        index: LogIndex,
+        digests: &Digests,
+        keep: Option<&ServerId>,
+    ) -> Result<Comparison, ApiError> {
+        let cluster = &self.replica.cluster;
+        let known =
+            digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
+        let comparison =
+            Comparison::new(&cluster.id, configuration, index, &known, keep).map_err(|reason| {
+                ApiError::Conflict(format!(
+                    "nothing was changed: that server's state cannot be kept: {reason}"
+                ))
+            })?;
+        if !digests.values().any(|digest| digest.as_ref().is_err_and(|error| has_failed(error))) {
+            return Ok(comparison);
+        }
+        let reports = fetch_all(cluster).await;
+        let reports = || reports.iter().flatten();
+        let unreadable = reports().filter(|it| it.is_unreadable && !known.contains_key(&it.id));
+        let unreadable = unreadable.filter_map(|it| Some((it.id.clone(), it.member.build?.into()))).collect();
+        let quarantined = reports().filter(|it| it.is_quarantined).map(|it| it.id.clone()).collect();
+        Ok(comparison.with_unreadable(&cluster.id, configuration, index, &known, &unreadable, &quarantined))
+    }
+
+    fn record_warnings(&self, term: Term, result: &Verdict, verification: &Verification) {
+        let Warnings { difference: previous, timed_out: timed_out_before, .. } = self.current_warnings();
+        let difference = match result {
+            Verdict::Agree | Verdict::Diverged(_) => None,
+            Verdict::Incomplete => previous.clone(),
+            _ => Some(verification.result.text.clone()),
+        };
+        if let (None, Some(text)) = (previous, &difference) {
+            tracing::error!("{text}");
+        }
+        let undecided = || verification.servers.iter().filter(|server| !server.diverged);
+        let timed_out: BTreeSet<String> =
+            undecided().filter(|it| it.error.starts_with(NO_DIGEST)).map(|it| it.id.clone()).collect();
+        let repeated = &timed_out & &timed_out_before;
+        let failures =
+            undecided().filter(|server| has_failed(&server.error) || repeated.contains(&server.id));
+        let failures =
+            failures.map(|server| format!("{} cannot be verified: {}", server.node, server.error)).collect();
+        *self.warnings.lock() = Warnings { term, difference, failures, timed_out };
+    }
+
+    async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
+        let raft = &self.replica.raft;
+        let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
+        if id == own {
+            let (build_id, state) = self.own_digest(index).await.map_err(|error| error.to_string())?;
+            return Ok(Digest::new(build_id, state).copied(self.repairer.is_copy()));
+        }
+        let peer = self.replica.cluster.live_peer(id).ok_or("it is down")?;
+        let (responder, (build_id, state)): (ServerId, _) = peers
+            .call(cluster_of(raft), &peer, Method::GET, &format!("{DIGEST_PATH}?at={index}"), &())
+            .await?;
+        if responder != *id {
+            return Err("another server has its address".to_owned());
+        }
+        // The report must be newer than the digest, because the state may just have been copied.
+        let is_independent =
+            fetch(&self.replica.cluster, id).await.is_some_and(|report| report.is_independent);
+        Ok(Digest::new(build_id, state).copied(!is_independent))
+    }
+
+    /// Returns the build id and the hash of the state.
+    async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
+        let Replica { raft, cluster, .. } = &*self.replica;
+        let state = self.replica.while_working(&cluster.id, 2 * TIMEOUT, raft.digest(index)).await;
+        let state = state.ok_or_else(|| ApiError::Unavailable("the digest makes no progress".to_owned()))?;
+        let state = state.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        Ok((self.replica.build_id().await.into(), state))
+    }
+
+    /// Returns whether the member has accepted its verdict.
+    async fn deliver(&self, id: &ServerId, verdict: &repair::Verdict) -> bool {
+        let cluster = &self.replica.cluster;
+        if *id == cluster.id {
+            return self.repairer.send(Request::Verdict(verdict.clone())).await;
+        }
+        let Some(peer) = cluster.live_peer(id) else { return false };
+        cluster
+            .peers
+            .call(cluster_of(&cluster.raft), &peer, Method::PUT, VERDICT_PATH, verdict)
+            .await
+            .unwrap_or(false)
+    }
+
+    /// Finds a member by its id or name.
+    fn member(&self, text: &str) -> Result<ServerId, ApiError> {
+        let configuration = self.replica.raft.configuration().configuration;
+        let ids = configuration.all_servers().map(|server| &server.id);
+        match ids
+            .filter(|id| id.as_str() == text || self.replica.cluster.name(id) == text)
+            .collect::<Vec<_>>()[..]
+        {
+            [id] => Ok(id.clone()),
+            _ => Err(ApiError::BadRequest(format!(
+                "nothing was changed: {text:?} is not the id or name of exactly one member"
+            ))),
+        }
+    }
+
+    fn describe(&self, index: LogIndex, digests: &Digests, verdict: &Verdict) -> Verification {
+        let mut verification = Verification::default();
+        let (mut groups, mut missing, mut diverged) =
+            (BTreeMap::<u64, Vec<String>>::new(), Vec::new(), Vec::new());
+        for (id, digest) in digests {
+            let mut server = ReplicaDigest::default();
+            (server.id, server.node) = (id.to_string(), self.replica.cluster.name(id));
+            server.diverged = matches!(verdict, Verdict::Diverged(ids) if ids.contains(id));
+            diverged.extend(server.diverged.then(|| server.node.clone()));
+            match digest {
+                Ok(digest) => {
+                    (server.digest, server.build) =
+                        (format!("{:016x}", digest.state), format!("{:08x}", digest.program));
+                    groups.entry(digest.state).or_default().push(server.node.clone());
+                }
+                Err(error) => {
+                    server.error.clone_from(error);
+                    missing.push(server.node.clone());
+                }
+            }
+            verification.servers.push(server);
+        }
+        verification.servers.sort_by(|one, other| one.node.cmp(&other.node));
+        let groups: Vec<String> = groups.into_values().map(|names| names.join(", ")).collect();
+        let differ =
+            format!("the states at index {index} differ ({}), and no server is rebuilt", groups.join(" / "));
+        let (missing, diverged) = (missing.join(", "), diverged.join(", "));
+        let (code, text) = match verdict {
+            Verdict::Agree => (notes::AGREE, format!("all members have the same state at index {index}")),
+            Verdict::Incomplete => (
+                notes::INCOMPLETE,
+                format!("the digests at index {index} show no difference, but there is none from {missing}"),
+            ),
+            Verdict::Diverged(_) => (
+                notes::DIVERGED,
+                format!(
+                    "quarantined until they are rebuilt, for a state that is damaged or differs from the sound one at index {index}: {diverged}"
+                ),
+            ),
+            Verdict::DifferIncomplete => {
+                (notes::DIFFER_INCOMPLETE, format!("{differ} without a digest from {missing}"))
+            }
+            Verdict::DifferAcrossPrograms => (
+                notes::DIFFER_ACROSS_VERSIONS,
+                format!(
+                    "{differ}, because the builds differ too, and a new field also changes the digest; run the same build on all, and verify again"
+                ),
+            ),
+            _ => (
+                notes::NO_MAJORITY,
+                format!(
+                    "{differ}, because no majority agrees, not counting fresh copies; fix apply if it is not deterministic, then name the sound replica: autopilot operator raft verify --keep NAME"
+                ),
+            ),
+        };
+        (verification.index, verification.result) = (index.0, Reason::new(code, &text));
+        verification
+    }
+
+    pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
+        let verify = async |verifier: Arc<Self>, call: Arc<Call>| {
+            let keep = call.params.get("keep").map(|text| verifier.member(text)).transpose()?;
+            let timeout = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));
+            let _requested = verifier.requested.lock().await;
+            Ok(Reply::json(&call, &verifier.verify(timeout, keep.as_ref()).await?))
+        };
+        let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
+            let index =
+                call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
+            Ok(Reply::json(
+                &call,
+                &(&verifier.replica.cluster.id, verifier.own_digest(LogIndex(index)).await?),
+            ))
+        };
+        Routes::new(Arc::clone(self))
+            .route(Method::POST, PATH, Place::Leader, Permission::OperateOrServer, verify)
+            .route(Method::GET, DIGEST_PATH, Place::Local, Permission::Server, digest)
+            .finish()
+    }
+}

@@ -1,0 +1,138 @@
+//! Authorization. Each endpoint declares a permission, which the caller must have.
+//!
+//! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
+//! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
+//! certificate, or else with a server token.
+
+use std::time::Instant;
+
+use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply};
+use axum::http::{HeaderMap, StatusCode};
+
+use crate::network::headers::{CLIENT, CLUSTER, HOPS, SERVER_TOKEN};
+use crate::network::security::Security;
+use crate::network::security::caller::{Caller, Remote, is_server_token};
+use crate::network::security::capacity::Limit;
+use crate::network::security::tokens::{ANONYMOUS, Authentication, Secret};
+
+/// Authorizes a request and records the principal.
+///
+/// # Errors
+/// A permission is missing. Nothing was read or changed.
+pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
+    // Verify the claim to be internal now: once forwarded, a client's claim would look like this server's.
+    let mut caller = Caller::read(call);
+    caller.is_internal &= caller.is_server(security);
+    if let Some(client) = call.header(CLIENT).and_then(|text| text.parse().ok())
+        && (caller.is_server(security) || !security.tokens().is_enabled())
+    {
+        caller.address = Some(client);
+    }
+    call.extensions.insert(caller.clone());
+    let tokens = security.tokens();
+    (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());
+    if !tokens.is_enabled() || matches!(required, Permission::None) {
+        return Ok(());
+    }
+    if caller.is_internal {
+        return match required {
+            Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
+            _ => Err(denied("servers may not make this request on their own behalf")),
+        };
+    }
+    let (name, permissions) = match tokens.authenticate(caller.token.as_ref()) {
+        Authentication::Disabled => return Ok(()),
+        Authentication::Known { name, permissions } => (name, permissions),
+        Authentication::Unknown => {
+            return Err(denied(
+                "this server does not know the token; every server needs a [[token]] entry for it",
+            ));
+        }
+        Authentication::MissingToken => {
+            return Err(denied(
+                "a token is required; send it in the X-Consul-Token header, or use --token-file",
+            ));
+        }
+    };
+    let missing = match required {
+        Permission::None | Permission::View => None,
+        Permission::Resources(resources) => {
+            resources(call)?.into_iter().find(|access| !permissions.allow(access)).map(|access| {
+                let right = if access.writes { "write" } else { "read" };
+                format!("has no {right} permission for key {:?}", access.key)
+            })
+        }
+        Permission::Operate | Permission::OperateOrServer => {
+            (!permissions.operate).then(|| "has no operate permission".to_owned())
+        }
+        Permission::Everything => {
+            let writes_all_keys = permissions.allow(&Access::new(true, String::new()));
+            (!permissions.operate || !writes_all_keys)
+                .then(|| "needs operate permission and write permission for all keys".to_owned())
+        }
+        _ => Some("is not a server token".to_owned()),
+    };
+    if let Some(missing) = missing {
+        return Err(denied(&format!("token {name:?} {missing}")));
+    }
+    (call.may_operate, call.may_write) = (permissions.operate, !permissions.write.is_empty());
+    call.principal = Some(name).filter(|name| name != ANONYMOUS);
+    Ok(())
+}
+
+/// Waits for the response to a blocking query, and ends the query as soon as its token no longer permits it.
+pub(super) async fn while_permitted(
+    security: &Security,
+    call: &Call,
+    required: Permission,
+    response: impl Future<Output = Result<Reply, ApiError>>,
+) -> Result<Reply, ApiError> {
+    let mut tokens = security.token_changes();
+    let mut response = std::pin::pin!(response);
+    let check = || admit(security, &mut call.clone(), required);
+    loop {
+        check()?;
+        tokio::select! {
+            response = &mut response => return check().and(response),
+            _ = tokens.changed() => {}
+        }
+    }
+}
+
+/// Uses Consul's wording, which clients recognize.
+fn denied(reason: &str) -> ApiError {
+    ApiError::Forbidden(format!("Permission denied: {reason}"))
+}
+
+/// Counts a client's request, and returns a rejection if it exceeds the limit.
+pub(super) fn rate_limit(
+    security: &Security,
+    remote: Remote,
+    headers: &HeaderMap,
+    over_connection_limit: bool,
+) -> Option<Reply> {
+    let has = |name: &str| headers.contains_key(name);
+    let is_server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
+        _ if remote.server => true,
+        Some(token) => is_server_token(security, &Secret::new(token)),
+        // Without authentication, trust the headers that only servers send.
+        None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
+    };
+    if is_server {
+        return None;
+    }
+    let wait = match security.limits.request(remote.from, Instant::now()) {
+        Ok(()) if !over_connection_limit => return None,
+        Ok(()) => 1,
+        Err(wait) => wait.as_secs() + 1,
+    };
+    let (limit, what) = match over_connection_limit {
+        true => (Limit::ClientConnections, "has too many connections"),
+        false => (Limit::ClientRate, "exceeded the rate limit"),
+    };
+    security.capacity.record_refusal(limit, remote.from);
+    let text = format!("your address {} {what}; retry later, or see [limits]", remote.from);
+    let reply = Reply::new(StatusCode::TOO_MANY_REQUESTS, "text/plain; charset=utf-8", text);
+    let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);
+    Some(if over_connection_limit { reply.with_header("connection", "close") } else { reply })
+}
