@@ -16,8 +16,9 @@ use tokio::time::Instant;
 use super::reports::report::Report;
 use super::reports::store::Reports;
 use crate::config::AgentConfig;
+use crate::machine::control::Control;
 use crate::system::disk::budget::Budget;
-use crate::system::disk::usage::Usage;
+use crate::system::disk::usage::{Demand, Usage};
 use crate::system::disk::volume;
 use crate::system::files;
 
@@ -92,6 +93,21 @@ impl DiskGuard {
 
     pub(crate) fn check(&self) -> Result<(), ApiError> {
         self.refusal().map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
+    }
+}
+
+/// Returns a function that tells what the server needs space for, if it keeps `retained` snapshots.
+pub(crate) fn demand(Control { raft, store, .. }: Control, retained: usize) -> impl Fn() -> Demand {
+    move || {
+        let metrics = raft.current_metrics();
+        Demand {
+            // The state is about to be replaced if it is behind the snapshot.
+            state: store.snapshot_bytes().filter(|_| metrics.applied_index >= metrics.snapshot_index),
+            log: metrics.bytes_since_snapshot as u64,
+            snapshots_retained: retained.max(2) as u64,
+            applied_index: metrics.applied_index.0,
+            has_checkpoint: metrics.checkpoint_index.0 > 0,
+        }
     }
 }
 

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use raft::StateMachine;
 
-use crate::cluster::proposer::Proposer;
 use crate::config::application::Application;
 use crate::config::{AgentConfig, ConfigError, Setup};
 use crate::machine::codec::{self, Encoder};
@@ -381,7 +380,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         };
         let (server, listener, state) =
             metrics.scope(Box::pin(server::start(spec, metrics.clone(), open))).await?;
-        let (proposer, mut all_endpoints) = Proposer::start(&server, check_command);
+        let (proposer, mut all_endpoints) = server.start_proposer(check_command);
         if is_controlled {
             // Do not accept forwarded proposals: this state machine can neither deduplicate nor validate them.
             all_endpoints.clear();

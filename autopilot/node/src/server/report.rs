@@ -61,9 +61,10 @@ impl Reporter {
     /// Runs until the server stops.
     pub(super) async fn run(self: Arc<Self>) {
         let cluster = || Arc::clone(&self.replica.cluster);
+        let record_backup = |backup| self.conditions.schedule.record_backup(backup);
         tokio::join!(
             links::run(cluster()),
-            poll::run(Arc::clone(&self.replica), Arc::clone(&self.conditions.schedule), || self.report()),
+            poll::run(Arc::clone(&self.replica), || self.report(), record_backup),
             compat::cluster::reports::push(
                 cluster(),
                 || self.disk.local_shortage(),

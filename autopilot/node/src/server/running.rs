@@ -22,8 +22,10 @@ use crate::cluster::disk_guard::{self, DiskGuard};
 use crate::cluster::membership::{
     Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog,
 };
+use crate::cluster::proposer::{Proposer, ServerParts};
 use crate::cluster::replica::Replica;
 use crate::config::ConfigError;
+use crate::machine::CommandCheck;
 use crate::server::http::{self, NodeGateway};
 use crate::server::integration::ledger_age::LedgerArrival;
 use crate::server::integration::{canary, ignored_settings};
@@ -67,6 +69,17 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    pub(crate) fn start_proposer(&self, check: CommandCheck) -> (Arc<Proposer>, Vec<Endpoint>) {
+        let parts = ServerParts {
+            replica: &self.replica,
+            formats: &self.membership.formats,
+            disk: &self.disk,
+            runtimes: &self.runtimes,
+            spawn: &|task| self.spawn(task),
+        };
+        Proposer::start(&parts, check)
+    }
+
     /// Serves HTTP, with the application's endpoints and routes, and starts the background tasks.
     pub(crate) async fn launch(
         self: &Arc<Self>,

@@ -27,7 +27,7 @@ use super::running::Server;
 use super::start_probes::StartProbes;
 use super::start_raft::RaftStart;
 use crate::cluster::client::ClusterClient;
-use crate::cluster::disk_guard::DiskGuard;
+use crate::cluster::disk_guard::{self, DiskGuard};
 use crate::cluster::formats::Formats;
 use crate::cluster::membership::Membership;
 use crate::cluster::membership::addresses::GossipAddresses;
@@ -247,7 +247,7 @@ async fn start_replica<T>(
     let gossip = gossip.with_partition(Arc::clone(partition));
     let members = start_gossip(settings, application, &raft, gossip, addresses, discovery).await?;
     address_provider.follow(&members);
-    budget.set_server(control.clone(), config.raft.snapshots_retained);
+    budget.set_demand(disk_guard::demand(control.clone(), config.raft.snapshots_retained));
     let replica = Arc::new(Replica {
         application: application.clone(),
         config: Arc::new(config.clone()),

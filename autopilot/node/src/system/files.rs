@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use autopilot_operator::clock::date_of_unix_ms;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -74,4 +75,9 @@ pub(crate) async fn unblock<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
+}
+
+/// Formats a time for a file name, as in `20260131T120000Z`.
+pub(crate) fn timestamp(unix_ms: u64) -> String {
+    date_of_unix_ms(unix_ms).unwrap_or_default().replace(['-', ':'], "")
 }

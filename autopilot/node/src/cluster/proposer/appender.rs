@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use raft::sessions::Session;
 use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
 
@@ -22,7 +22,7 @@ use crate::cluster::reports::report;
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
-use crate::server::Server;
+use crate::system::runtime::Runtimes;
 
 /// The largest encoded command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
@@ -57,6 +57,16 @@ pub(super) enum Origin {
     },
 }
 
+/// What proposals need from the server.
+pub(crate) struct ServerParts<'a> {
+    pub(crate) replica: &'a Arc<Replica>,
+    pub(crate) formats: &'a Arc<Formats>,
+    pub(crate) disk: &'a Arc<DiskGuard>,
+    pub(crate) runtimes: &'a Runtimes,
+    /// Runs a task that is cancelled when the server stops.
+    pub(crate) spawn: &'a dyn Fn(BoxFuture<'static, ()>),
+}
+
 pub(super) struct Appender {
     replica: Arc<Replica>,
     formats: Arc<Formats>,
@@ -70,13 +80,13 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    pub(super) fn start(server: &Server, check: CommandCheck) -> Self {
-        let replica = Arc::clone(&server.replica);
+    pub(super) fn start(server: &ServerParts<'_>, check: CommandCheck) -> Self {
+        let replica = Arc::clone(server.replica);
         let (to_check, task) = Outbox::new(batch::REQUESTS_MAX, {
             let replica = Arc::clone(&replica);
             move |body, length| check_on_members(Arc::clone(&replica), body, length)
         });
-        server.spawn(task);
+        (server.spawn)(Box::pin(task));
         let packer = || {
             let raft = replica.raft.clone();
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
@@ -88,8 +98,8 @@ impl Appender {
         server.runtimes.node.handle.spawn(forwarded_task);
         Self {
             replica,
-            formats: Arc::clone(&server.membership.formats),
-            disk: Arc::clone(&server.disk),
+            formats: Arc::clone(server.formats),
+            disk: Arc::clone(server.disk),
             check,
             to_check,
             local_to_pack,

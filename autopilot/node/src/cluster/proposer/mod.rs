@@ -19,14 +19,13 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
 pub use self::appender::COMMAND_BYTES_MAX;
-pub(crate) use self::appender::Fence;
 use self::appender::{Appender, Origin};
+pub(crate) use self::appender::{Fence, ServerParts};
 use self::batch::{Outbox, Outcome};
 use crate::cluster::peer_client::LeaderClient;
 use crate::cluster::replica::Replica;
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
-use crate::server::Server;
 
 /// How long a proposal or a read is retried.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
@@ -65,13 +64,13 @@ struct Attempts {
 
 impl Proposer {
     /// Returns the proposer, and the endpoints at which other servers forward and check commands.
-    pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
-        let replica = Arc::clone(&server.replica);
+    pub(crate) fn start(server: &ServerParts<'_>, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
+        let replica = Arc::clone(server.replica);
         let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.status_changes());
         let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
             forward(leader.clone(), metrics.clone(), body, length)
         });
-        server.spawn(task);
+        (server.spawn)(Box::pin(task));
         let proposer = Arc::new(Self {
             metrics: replica.raft.status_changes(),
             replica,

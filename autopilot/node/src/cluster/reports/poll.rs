@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot_operator::api::repair::Backup;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft::{Role, ServerId};
@@ -14,12 +15,16 @@ use super::report::Report;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
-use crate::maintenance::backup::schedule::Schedule;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops, and polls while it leads. A member that does not respond delays no other.
-pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_report: impl Fn() -> Report) {
+/// `record_backup` gets the latest backup that each member knows of.
+pub(crate) async fn run<F: Future<Output = ()>>(
+    replica: Arc<Replica>,
+    own_report: impl Fn() -> Report,
+    record_backup: impl Fn(Option<Backup>) -> F,
+) {
     let raft = &replica.raft;
     let ClusterClient { reports, members, .. } = &*replica.cluster;
     let (mut leadership, mut gossip, mut ticks) =
@@ -41,7 +46,7 @@ pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_repo
                     reports.retain(|id| ids.contains(id));
                     reports.record(0, own_report());
                     let idle = ids.into_iter().filter(|id| **id != replica.cluster.id && pending.insert((*id).clone()));
-                    running.extend(idle.map(|id| poll(&replica.cluster, &schedule, id.clone())));
+                    running.extend(idle.map(|id| poll(&replica.cluster, &record_backup, id.clone())));
                 }
             }
             Some(id) = running.next() => drop(pending.remove(&id)),
@@ -53,7 +58,11 @@ pub(crate) async fn run(replica: Arc<Replica>, schedule: Arc<Schedule>, own_repo
     }
 }
 
-async fn poll(cluster: &ClusterClient, schedule: &Schedule, id: ServerId) -> ServerId {
+async fn poll<F: Future<Output = ()>>(
+    cluster: &ClusterClient,
+    record_backup: &impl Fn(Option<Backup>) -> F,
+    id: ServerId,
+) -> ServerId {
     let Some(generation) = cluster.members.member(id.as_str()).map(|member| member.generation()) else {
         return id;
     };
@@ -61,7 +70,7 @@ async fn poll(cluster: &ClusterClient, schedule: &Schedule, id: ServerId) -> Ser
         Some(report) => {
             let last_backup = report.backup.last.clone();
             cluster.reports.record(generation, report);
-            schedule.record_backup(last_backup).await;
+            record_backup(last_backup).await;
         }
         None => {
             cluster.reports.record_failure(id.clone(), generation, infer_security(cluster, &id).await);

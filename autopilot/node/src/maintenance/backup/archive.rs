@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
+use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
 use raft::core::SnapshotMeta;
 use raft::transport::SnapshotState;
@@ -72,9 +72,4 @@ pub(super) fn write_with(
         Ok(file.metadata()?.len())
     };
     write().inspect_err(|_| drop(std::fs::remove_file(path)))
-}
-
-/// Formats a time for a file name, as in `20260131T120000Z`.
-pub(crate) fn timestamp(unix_ms: u64) -> String {
-    date_of_unix_ms(unix_ms).unwrap_or_default().replace(['-', ':'], "")
 }

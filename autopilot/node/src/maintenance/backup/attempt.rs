@@ -19,6 +19,7 @@ use super::directory::{Directory, lineage_file_of, marker_of};
 use super::lineage::{Lineage, Position};
 use super::{Meta, archive, command, unpack};
 use crate::cluster::replica::Replica;
+use crate::system::disk::budget::Backups;
 use crate::system::disk::volume;
 use crate::system::files;
 

@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use raft::{ClusterId, EntryId, History, Relation, ServerId};
 
-use super::archive;
 use super::lineage::{self, Branch, Lineage, Position};
 use super::unpack::peek;
 use crate::config::BackupConfig;
+use crate::system::disk::budget::Backups;
 use crate::system::disk::volume;
 use crate::system::files;
 
@@ -169,21 +169,9 @@ impl Directory {
         })
     }
 
-    /// Finds out whether it is on the data disk.
-    pub(crate) fn locate(&self, data_dir: &Path) -> bool {
-        let is_shared = volume::share_space(&self.config.dir, data_dir).unwrap_or(false);
-        self.is_on_data_disk.store(is_shared, Ordering::Relaxed);
-        is_shared
-    }
-
-    /// Returns the last result of [`Self::locate`], without blocking.
-    pub(crate) fn is_on_data_disk(&self) -> bool {
-        self.is_on_data_disk.load(Ordering::Relaxed)
-    }
-
     pub(super) fn path_of(&self, unix_ms: u64, index: u64) -> io::Result<PathBuf> {
         let name =
-            format!("{}-{}-{}-{index}.snap", self.application, self.cluster, archive::timestamp(unix_ms));
+            format!("{}-{}-{}-{index}.snap", self.application, self.cluster, files::timestamp(unix_ms));
         std::path::absolute(self.config.dir.join(name))
     }
 
@@ -319,22 +307,35 @@ impl Directory {
             )
         })
     }
+}
 
-    /// Returns the files of the backup that is being written or delivered.
-    pub(crate) fn in_progress(&self) -> Vec<PathBuf> {
+impl Backups for Directory {
+    fn path(&self) -> &Path {
+        &self.config.dir
+    }
+
+    fn locate(&self, data_dir: &Path) -> bool {
+        let is_shared = volume::share_space(&self.config.dir, data_dir).unwrap_or(false);
+        self.is_on_data_disk.store(is_shared, Ordering::Relaxed);
+        is_shared
+    }
+
+    fn is_on_data_disk(&self) -> bool {
+        self.is_on_data_disk.load(Ordering::Relaxed)
+    }
+
+    fn in_progress(&self) -> Vec<PathBuf> {
         let mut paths: Vec<_> = self.temporaries("").collect();
         let newest = self.list().own.pop().filter(|backup| backup.marker.is_some());
         paths.extend(newest.into_iter().flat_map(StoredBackup::into_paths));
         paths
     }
 
-    /// Keeps the backup at this index from giving way, until the next call.
-    pub(super) fn pin(&self, index: Option<u64>) {
+    fn pin(&self, index: Option<u64>) {
         self.pinned.store(index.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Returns the files that may give way to the server's data, in that order.
-    pub(crate) fn expendable(&self) -> Vec<PathBuf> {
+    fn expendable(&self) -> Vec<PathBuf> {
         let listing = self.list();
         let mut backups: Vec<_> = listing.forked_but_newest().chain(listing.own_but_best()).collect();
         backups.retain(|backup| backup.key.index != self.pinned.load(Ordering::Relaxed));

@@ -33,8 +33,7 @@ pub(super) async fn save(replica: &Replica) -> io::Result<PathBuf> {
     let (application, stopping) = (replica.application.clone(), replica.stopping.clone());
     files::unblock(move || {
         let now = unix_ms();
-        let path =
-            data_dir.join(format!("{PREFIX}{}-{:03}", archive::timestamp(now - now % 1000), now % 1000));
+        let path = data_dir.join(format!("{PREFIX}{}-{:03}", files::timestamp(now - now % 1000), now % 1000));
         let unfinished = data_dir.join(UNFINISHED);
         let write = || {
             files::remove(&unfinished)?;

@@ -16,8 +16,6 @@ use parking_lot::Mutex;
 
 use super::usage::{Demand, Usage};
 use super::{evidence, volume};
-use crate::machine::control::Control;
-use crate::maintenance::backup::directory::Directory;
 use crate::system::files;
 
 /// The space that a repair needs besides the snapshot, for the log and for metadata.
@@ -27,14 +25,34 @@ const FREEING_DELAY: Duration = Duration::from_secs(30);
 /// How long after a snapshot the space of the files that it replaces is still expected.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A directory of backups, which may share the data disk.
+pub(crate) trait Backups: Send + Sync {
+    fn path(&self) -> &Path;
+
+    /// Finds out whether it is on the data disk.
+    fn locate(&self, data_dir: &Path) -> bool;
+
+    /// Returns the last result of [`Self::locate`], without blocking.
+    fn is_on_data_disk(&self) -> bool;
+
+    /// Returns the files of the backup that is being written or delivered.
+    fn in_progress(&self) -> Vec<PathBuf>;
+
+    /// Keeps the backup at this index from giving way, until the next call.
+    fn pin(&self, index: Option<u64>);
+
+    /// Returns the files that may give way to the server's data, in that order.
+    fn expendable(&self) -> Vec<PathBuf>;
+}
+
 #[derive(Default)]
 pub(crate) struct Budget {
     pub(crate) data_dir: PathBuf,
     /// The newest file that a repair has set aside, as of the last scrub.
     pub(crate) newest_evidence: Mutex<Option<PathBuf>>,
-    /// Absent during a repair at startup. With it comes the number of snapshots retained.
-    server: OnceLock<(Control, usize)>,
-    backups: Mutex<Option<Arc<Directory>>>,
+    /// What the running server needs. Absent during a repair at startup.
+    demand: OnceLock<Box<dyn Fn() -> Demand + Send + Sync>>,
+    backups: Mutex<Option<Arc<dyn Backups>>>,
     /// The last measurement while a snapshot was written.
     during_snapshot: Mutex<Option<(Instant, Usage)>>,
     /// The lock also keeps two callers from deleting files for the same shortage.
@@ -76,12 +94,13 @@ impl Budget {
         Arc::new(Self { data_dir: data_dir.to_owned(), ..Self::default() })
     }
 
-    pub(crate) fn set_server(&self, control: Control, snapshots_retained: usize) {
-        self.server.get_or_init(|| (control, snapshots_retained));
+    pub(crate) fn set_demand(&self, demand: impl Fn() -> Demand + Send + Sync + 'static) {
+        self.demand.get_or_init(|| Box::new(demand));
     }
 
     /// Does not block, because the directory may hang.
-    pub(crate) fn set_backups(&self, directory: Option<Arc<Directory>>) {
+    pub(crate) fn set_backups(&self, directory: Option<Arc<impl Backups + 'static>>) {
+        let directory = directory.map(|directory| directory as Arc<dyn Backups>);
         self.backups.lock().clone_from(&directory);
         if let Some(directory) = directory {
             let data_dir = self.data_dir.clone();
@@ -91,22 +110,12 @@ impl Budget {
     }
 
     /// Never touches a directory on another disk.
-    pub(crate) fn backups(&self) -> Option<Arc<Directory>> {
+    pub(crate) fn backups(&self) -> Option<Arc<dyn Backups>> {
         self.backups.lock().clone().filter(|directory| directory.is_on_data_disk())
     }
 
     pub(crate) fn measure(&self) -> io::Result<Usage> {
-        let demand = self.server.get().map(|(Control { raft, store, .. }, retained)| {
-            let metrics = raft.current_metrics();
-            Demand {
-                // The state is about to be replaced if it is behind the snapshot.
-                state: store.snapshot_bytes().filter(|_| metrics.applied_index >= metrics.snapshot_index),
-                log: metrics.bytes_since_snapshot as u64,
-                snapshots_retained: (*retained).max(2) as u64,
-                applied_index: metrics.applied_index.0,
-                has_checkpoint: metrics.checkpoint_index.0 > 0,
-            }
-        });
+        let demand = self.demand.get().map(|demand| demand());
         let mut during_snapshot = self.during_snapshot.lock();
         let mut usage = volume::measure(&self.data_dir, demand.unwrap_or_default())?;
         during_snapshot
@@ -254,7 +263,7 @@ impl Budget {
     pub(crate) fn database_bytes(&self) -> u64 {
         let mut others = evidence::list(&self.data_dir);
         others.extend(["log", "snapshots", volume::RESERVE_FILE].map(|name| self.data_dir.join(name)));
-        others.extend(self.backups().map(|directory| directory.config.dir.clone()));
+        others.extend(self.backups().map(|directory| directory.path().to_owned()));
         let database: Vec<_> = volume::children(&self.data_dir)
             .filter(|path| !others.contains(path) && !evidence::is_set_aside(path))
             .collect();

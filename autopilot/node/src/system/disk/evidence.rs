@@ -10,7 +10,6 @@ use autopilot_operator::clock::unix_ms;
 use raft::storage::{FileSystem, StdFileSystem};
 
 use super::volume;
-use crate::maintenance::backup::archive;
 use crate::system::files;
 
 const KINDS: [&str; 2] = ["damaged", "replaced"];
@@ -29,7 +28,7 @@ pub(crate) fn replaced_suffix() -> String {
 
 fn suffix(kind: &str) -> String {
     let now = unix_ms();
-    format!("{kind}-{}-{:03}", archive::timestamp(now - now % 1000), now % 1000)
+    format!("{kind}-{}-{:03}", files::timestamp(now - now % 1000), now % 1000)
 }
 
 /// Returns the directory for evidence from `log` or `snapshots`. Neither a rename nor a link can leave a volume.
