@@ -7,6 +7,8 @@
 #[doc(hidden)]
 pub mod encoding;
 
+pub(crate) mod fields;
+
 mod client;
 mod command;
 mod state;
@@ -14,7 +16,8 @@ mod store;
 
 pub use crate::compat::deprecated::control::*;
 pub(crate) use client::{CONTROL_MARKER, Control};
-pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
+pub use command::ControlCommand;
 pub use encoding::{DecodeError, Outcome};
+pub use fields::{KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 pub use state::{ControlState, KEPT_OUT_MAX};
 pub use store::{ControlStore, StagedBackup, StateError};

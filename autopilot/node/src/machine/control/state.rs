@@ -6,10 +6,9 @@ use std::sync::Arc;
 use autopilot_operator::settings::{AutopilotSettings, Policy, Versioned};
 use bytes::{BufMut, Bytes};
 
-use super::command::{
-    ControlCommand, ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings,
-};
+use super::command::ControlCommand;
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
+use super::fields::{ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings};
 
 /// How many servers that an operator removed are remembered in `kept_out`. Beyond that, the one whose process started
 /// first is forgotten.

@@ -1,16 +1,16 @@
 //! Exchanges sides with another server, of this cluster or a related one. `raft::fence` makes the decisions.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use raft::fence::{Contact, Side};
-use raft::{Configuration, History, Role, ServerAddress, ServerId};
+use raft::{History, Role};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::introduction::Introduction;
 use super::report;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
@@ -20,20 +20,6 @@ const PATH: &str = "/v1/agent/side";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit for each of the two steps in which a leader gathers its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What a server says about itself.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Introduction {
-    pub(super) id: ServerId,
-    pub(super) name: String,
-    pub(super) raft: ServerAddress,
-    /// `None` if it runs an earlier release, which cannot be told about fences.
-    pub(super) gossip: Option<SocketAddr>,
-    pub(super) members: Configuration,
-    pub(super) is_fenced: bool,
-    pub(super) side: Side,
-}
 
 /// Another server's side, and how it was met. See [`Contact`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

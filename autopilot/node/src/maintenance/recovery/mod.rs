@@ -2,6 +2,7 @@
 
 pub(crate) mod detach;
 pub(crate) mod endpoints;
+pub(crate) mod introduction;
 pub(crate) mod meeting;
 pub(crate) mod peers_file;
 pub(crate) mod relatives;

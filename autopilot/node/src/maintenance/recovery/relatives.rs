@@ -13,7 +13,8 @@ use raft::fence::{Contact, Fence, Side};
 use raft::{LogIndex, Observation};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::meeting::{self, Introduction, Meeting};
+use super::introduction::Introduction;
+use super::meeting::{self, Meeting};
 use super::{report, set_aside};
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;

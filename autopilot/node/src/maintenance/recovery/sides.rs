@@ -14,7 +14,8 @@ use raft::{Configuration, EntryId, Metrics, RepairError, Server, Suffrage};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoints::{RETRY_PAUSE, Recoverer, Step, TIMEOUT, detached, refused};
-use super::meeting::{self, Introduction, Meeting};
+use super::introduction::Introduction;
+use super::meeting::{self, Meeting};
 use super::relatives::describe_split;
 use super::report;
 use crate::cluster::peer_client::Peer;

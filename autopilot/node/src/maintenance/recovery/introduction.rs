@@ -1,0 +1,20 @@
+//! What a server says about itself when it meets another.
+
+use std::net::SocketAddr;
+
+use raft::fence::Side;
+use raft::{Configuration, ServerAddress, ServerId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Introduction {
+    pub(crate) id: ServerId,
+    pub(crate) name: String,
+    pub(crate) raft: ServerAddress,
+    /// `None` if it runs an earlier release, which cannot be told about fences.
+    pub(crate) gossip: Option<SocketAddr>,
+    pub(crate) members: Configuration,
+    pub(crate) is_fenced: bool,
+    pub(crate) side: Side,
+}
