@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use autopilot::config::Intervals;
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::Policy;
 
@@ -12,6 +11,7 @@ use super::error::ConfigError;
 use super::extra::ExtraFile;
 use super::name::check_name;
 use super::security::SecurityConfig;
+use crate::compat;
 use crate::network::gossip::Keyring;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -91,14 +91,13 @@ impl ServerConfig {
         self.memory_budget_mib.unwrap_or(MEMORY_BUDGET_MIB) << 20
     }
 
-    /// Up to 0.1.1, `reconcile_interval` decided this and [`Self::check_interval`]. It still does where they are not set.
     pub(crate) fn fast_repair(&self) -> bool {
-        self.fast_repair.unwrap_or(self.base.reconcile_interval == Intervals::default().reconcile)
+        self.fast_repair.unwrap_or(compat::config::fast_repair(self.base.reconcile_interval))
     }
 
     pub(crate) fn check_interval(&self) -> Duration {
-        let implied =
-            self.base.reconcile_interval.saturating_mul(3).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
+        let implied = compat::config::check_interval(self.base.reconcile_interval)
+            .clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
         self.check_interval.unwrap_or(implied)
     }
 

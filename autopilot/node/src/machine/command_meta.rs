@@ -1,5 +1,5 @@
 //! A trailer with the proposer's build id and the leader's time. It is appended to the extensions of each log entry for
-//! a typed state. Release 0.1.0 ignores it.
+//! a typed state.
 //!
 //! ```text
 //! build_id:u32le unix_ms:u64le "APt1"

@@ -93,7 +93,6 @@ impl<S: Replicated> Store for MemoryStore<S> {
     }
 
     fn initialize(&mut self, initial: Option<&[u8]>) -> io::Result<()> {
-        // Release 0.1.0 stored no initial state.
         let Some(initial) = initial.map(|bytes| self.decode(&bytes.into())).transpose()? else {
             return Ok(());
         };

@@ -26,7 +26,7 @@ pub(crate) struct Progress {
     pub(crate) index: AtomicU64,
     /// The format in force.
     pub(crate) format: AtomicU32,
-    /// Whether a log entry has set the format, which shows that no member runs release 0.1.0.
+    /// Whether a log entry has set the format, which shows that every member can read packed entries.
     pub(crate) has_format_entry: AtomicBool,
     /// Whether the state comes from the log or a snapshot, and no longer from this program's initial value.
     pub(crate) is_initialized: AtomicBool,

@@ -5,8 +5,7 @@
 //! initial state   0xc1, then the value if the state is in memory; the extensions are "APi1"
 //! response        the value, then index:u64le if the command has metadata; or 0xc1 and the text of an error
 //! ```
-//! Values are encoded as `MessagePack`, in which no value starts with 0xc1. Release 0.1.0 neither reads nor writes the
-//! bytes that follow a value.
+//! Values are encoded as `MessagePack`, in which no value starts with 0xc1. The bytes that follow a value are optional.
 
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -143,7 +142,7 @@ pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R
     }
 }
 
-/// Returns the index of the command that has this response; `None` if the leader runs release 0.1.0.
+/// Returns the index of the command that has this response; `None` if the response has none.
 pub(crate) fn index_of_response(bytes: &[u8]) -> Option<CommandIndex> {
     codec::trailing_bytes(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
-use crate::machine::{CommandIndex, Durable, OnDisk, Replicated, TypedState};
+use crate::machine::{CommandIndex, Durable, OnDisk, TypedState};
 
 impl<S: TypedState> Node<S> {
     /// Replicates a command and returns the response. It works on any server, retries across a failover for up to 15 s,
@@ -147,14 +147,6 @@ impl<D: Durable> Node<OnDisk<D>> {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => Err(self.server.replica.halted_error()),
         })
-    }
-}
-
-impl<S: Replicated> Node<S> {
-    /// Like [`Node::try_read_stale`], but also returns a state that is known to be wrong.
-    #[deprecated = "use `try_read_stale`, which fails on a quarantined server"]
-    pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
-        query(&self.state.read())
     }
 }
 

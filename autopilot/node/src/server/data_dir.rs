@@ -41,8 +41,8 @@ pub(super) fn open(
         }
     };
     match security.check_server_identity(config.expects_peers() || !discovery.is_empty()) {
-        // A server with tokens must be able to authenticate to its peers. Earlier releases did not require that, and an
-        // upgrade must not stop an existing member, so the error is only logged for one.
+        // A server with tokens must be able to authenticate to its peers. An upgrade must not stop an existing member,
+        // so the error is only logged for one.
         Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),
         checked => checked?,
     }

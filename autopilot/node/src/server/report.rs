@@ -13,7 +13,6 @@ use crate::cluster::replica::Replica;
 use crate::cluster::reports::report::{PATH, Problems, Report};
 use crate::cluster::reports::{links, poll};
 use crate::compat;
-use crate::compat::cluster::reports::Condition;
 use crate::machine::work;
 use crate::maintenance::conditions::Conditions;
 use crate::server::monitor::SecurityMonitor;
@@ -34,7 +33,8 @@ impl Reporter {
         member.low_disk_space = self.disk.local_shortage();
         member.security = self.monitor.posture().by_name();
         (member.build, member.format) = (Some(application.build_id), application.format);
-        let Condition { quarantine, backup } = self.condition();
+        let quarantine = self.conditions.repairer.quarantine();
+        let backup = self.conditions.schedule.status();
         let snapshot_failure = raft.current_metrics().snapshot_failure.clone();
         let problems =
             Problems { quarantine, snapshot_failure, certificate_expiry: self.monitor.security.expires() };
@@ -49,13 +49,6 @@ impl Reporter {
         report.is_unreadable = progress.unreadable.lock().is_some();
         report.migration = progress.migrations.latest().filter(|attempt| attempt.format > progress.format());
         Report { applied_index, is_independent: !self.conditions.repairer.is_copy(), ..report }
-    }
-
-    fn condition(&self) -> Condition {
-        Condition {
-            quarantine: self.conditions.repairer.quarantine(),
-            backup: self.conditions.schedule.status(),
-        }
     }
 
     /// Runs until the server stops.
@@ -84,11 +77,8 @@ impl Reporter {
         let own = Routes::new(Arc::clone(self))
             .route(Method::GET, PATH, Place::Local, Permission::Server, report)
             .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress);
-        let reporter = Arc::clone(self);
-        [
-            own.finish(),
-            compat::cluster::reports::endpoints(&self.replica.cluster, move || reporter.condition()),
-        ]
-        .concat()
+        let conditions = Arc::clone(&self.conditions);
+        let condition = move || (conditions.repairer.quarantine(), conditions.schedule.status());
+        [own.finish(), compat::cluster::reports::endpoints(&self.replica.cluster, condition)].concat()
     }
 }

@@ -17,6 +17,7 @@ use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
 use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
 use crate::cluster::client::ClusterClient;
+use crate::compat;
 use crate::network::discovery::Found;
 use crate::network::gossip::{JoinError, Liveness, MemberView};
 
@@ -362,10 +363,11 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     for other in &others {
         let objection = match responses.get(&other.profile.id).cloned() {
             Some(BootstrapResponse::Agrees) => continue,
-            // Earlier versions bootstrap with exactly the expected servers, without asking.
-            Some(BootstrapResponse::Unsupported) if candidate_ids.len() == expect as usize => continue,
             Some(BootstrapResponse::Unsupported) => {
-                "its version bootstraps only with exactly the expected number of servers".to_owned()
+                match compat::cluster::bootstrap_objection(candidate_ids.len(), expect as usize) {
+                    Some(objection) => objection.to_owned(),
+                    None => continue,
+                }
             }
             Some(BootstrapResponse::Objects(why)) => why,
             None => "it does not respond over HTTP; check its HTTP port and TLS settings".to_owned(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::gossip::{Liveness, MemberView};
 
-/// An initiator's request to bootstrap. The serde names are those that earlier releases send.
+/// An initiator's request to bootstrap. The serde names are part of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct BootstrapRequest {

@@ -56,8 +56,7 @@ async fn describe(replica: &Replica, http: SocketAddr) -> Option<Value> {
     serde_json::from_slice(&response).ok()
 }
 
-/// The address alone proves nothing: it may be this server's previous one, which another has been given since. Releases
-/// up to 0.1.2 report no generation.
+/// The address alone proves nothing: it may be this server's previous one, which another has been given since.
 fn is_process(description: &Value, gossip: SocketAddr, generation: u64) -> bool {
     let field = |name: &str| description["DebugConfig"][name].as_str();
     field("GossipAddr").is_some_and(|it| it.parse() == Ok(gossip))

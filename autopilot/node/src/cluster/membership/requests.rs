@@ -36,14 +36,12 @@ pub(super) async fn leave(membership: &Membership, wait: Duration) -> Result<(),
     request_leave(membership, &format!("wait={}ms", wait.as_millis())).await
 }
 
-/// Asks the leader to make room for this server's stop, and to approve it. A leader of release 0.1.2 or earlier removes
-/// the server instead.
+/// Asks the leader to make room for this server's stop, and to approve it.
 pub(super) async fn prepare_stop(membership: &Membership) -> Result<(), LeaveError> {
     request_leave(membership, "urgent=true").await
 }
 
 async fn request_leave(membership: &Membership, options: &str) -> Result<(), LeaveError> {
-    // A leader that runs the project's first release ignores `leave` and removes the server at once.
     let query = format!("{}&leave&{options}", self_query(membership));
     let reply =
         membership.cluster.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {

@@ -19,6 +19,7 @@ use raft::{ClusterId, Raft, Role};
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
 use crate::cluster::read::{EFFECTIVE_CONSISTENCY, READ_BY};
+use crate::compat::cluster::responses;
 use crate::machine::work;
 use crate::network::gossip::{ClusterMismatch, Liveness, MemberView, Members};
 use crate::network::headers::{CLIENT, CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
@@ -54,16 +55,6 @@ const FORWARDED_HEADERS: [&str; 9] = [
     NOT_APPLIED,
     "x-content-type-options",
     "content-security-policy",
-];
-
-/// How a leader of an earlier release, which sends no [`OUTCOME`] header, describes an unknown outcome.
-const LEGACY_UNKNOWN_OUTCOME: [&str; 6] = [
-    "the change may have been made",
-    "it may be applied yet",
-    "was restored while the command waited",
-    "the outcome is not known",
-    "was stopped while the request was under way",
-    "before you restore it again",
 ];
 
 /// Where the leader is, as this server sees it.
@@ -377,23 +368,19 @@ impl LeaderClient {
         let (parts, body, rest) = response.ok_or_else(|| interrupted(call, to, "timed out"))??;
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
-            return Err(
-                if parts.status == StatusCode::INTERNAL_SERVER_ERROR && text == "No cluster leader" {
-                    ApiError::NoLeader
-                } else {
-                    ApiError::Unavailable(text)
-                },
-            );
+            return Err(if responses::is_no_leader(parts.status, &text) {
+                ApiError::NoLeader
+            } else {
+                ApiError::Unavailable(text)
+            });
         }
         if parts.status == StatusCode::INTERNAL_SERVER_ERROR && call.method != Method::GET {
             let text = String::from_utf8_lossy(&body);
-            if parts.headers.contains_key(OUTCOME)
-                || LEGACY_UNKNOWN_OUTCOME.iter().any(|phrase| text.contains(phrase))
-            {
+            if parts.headers.contains_key(OUTCOME) || responses::is_unknown_outcome(&text) {
                 return Err(ApiError::OutcomeUnknown(text.into_owned()));
             }
         }
-        let body = missing_route(parts.status, &body, call, peer).unwrap_or(body);
+        let body = responses::missing_route(parts.status, &body, &call.path, to).unwrap_or(body);
         let mut reply = Reply::empty().with_status(parts.status);
         for name in FORWARDED_HEADERS {
             if let Some(value) = parts.headers.get(name).and_then(|value| value.to_str().ok()) {
@@ -419,17 +406,6 @@ fn with_caller(mut request: request::Builder, caller: &Caller) -> request::Build
         request = request.header(CLIENT, address.to_string());
     }
     request
-}
-
-/// Explains the response of a leader that lacks a route which this server has. All releases word it alike.
-fn missing_route(status: StatusCode, body: &[u8], call: &Call, leader: &Peer) -> Option<Bytes> {
-    (status == StatusCode::NOT_FOUND && body.starts_with(b"there is no endpoint ")).then(|| {
-        Bytes::from(format!(
-            "there is no endpoint {} on the leader at {}, which runs another release; nothing was changed: retry once \
-             the leader is upgraded",
-            call.path, leader.http
-        ))
-    })
 }
 
 fn internal_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
@@ -498,18 +474,6 @@ fn interrupted(call: &Call, to: SocketAddr, reason: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn missing_route_is_told_apart_from_missing_key() {
-        let call = internal_call(Method::GET, "/new", "").unwrap();
-        let leader = Peer { id: None, http: ([127, 0, 0, 1], 8500).into() };
-        let response = autopilot_operator::http::not_found(axum::extract::Request::default()).await;
-        let (status, body) =
-            (response.status(), axum::body::to_bytes(response.into_body(), 1024).await.unwrap());
-        let text = missing_route(status, &body, &call, &leader).unwrap();
-        assert!(text.starts_with(b"there is no endpoint /new on the leader"), "{text:?}");
-        assert_eq!(missing_route(status, b"", &call, &leader), None);
-    }
 
     #[test]
     fn blocking_query_outlasts_leader_failures() {

@@ -16,13 +16,12 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use crate::compat::cluster::RECEIVED_ENTRIES_MAX;
 use crate::machine::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::machine::packed::COMMANDS_MAX;
 
 /// A batch takes no further entry once it has this many bytes, or [`COMMANDS_MAX`] entries.
 const BATCH_BYTES: usize = 1 << 20;
-/// The limit for received batches. It is higher, because release 0.1.0 sends longer ones.
-const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
 /// Batches in flight to another server.
 pub(super) const REQUESTS_MAX: usize = 2;

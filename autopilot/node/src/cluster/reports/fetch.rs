@@ -18,7 +18,6 @@ pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Repo
     let peer = cluster.peer(id)?;
     let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, PATH, TIMEOUT).await? {
         (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
-        // An earlier release passes an unknown path to the application's routes, so any status is possible.
         _ => compat::cluster::reports::fetch(cluster, id, &peer).await?,
     };
     (report.id == *id).then_some(report)

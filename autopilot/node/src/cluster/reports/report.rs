@@ -31,7 +31,6 @@ pub(crate) struct Report {
     pub(crate) is_independent: bool,
     #[serde(default)]
     pub(crate) backup: BackupStatus,
-    /// `None` from earlier releases.
     pub(crate) applied_index: Option<u64>,
     /// Whether it keeps failing to read its database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

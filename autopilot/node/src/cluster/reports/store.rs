@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use raft::ServerId;
 
 use super::report::Report;
+use crate::compat::cluster::pushed::Pushed;
 
 /// One server's round trips to the others; `None` for a member that it cannot reach.
 pub(crate) type RoundTrips = BTreeMap<ServerId, Option<Duration>>;
@@ -26,13 +27,6 @@ pub(crate) struct Reports {
     /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
     pub(crate) all_same_build: AtomicBool,
     pub(crate) pushed: Pushed,
-}
-
-/// The latest messages from members of earlier releases, with the time of their arrival.
-#[derive(Debug, Default)]
-pub(crate) struct Pushed {
-    pub(crate) low_disk_space: Mutex<BTreeMap<ServerId, (Instant, String)>>,
-    pub(crate) certificate_expiry: Mutex<BTreeMap<ServerId, (Instant, u64)>>,
 }
 
 /// The result of the latest poll of a member.
@@ -77,8 +71,8 @@ impl Reports {
         self.members.lock().get(id)?.report.clone()
     }
 
-    /// Returns the index that the member is known to have applied. `None` if it cannot say, because it runs an earlier
-    /// release or has other security settings.
+    /// Returns the index that the member is known to have applied. `None` if it cannot say, because its report lacks
+    /// it or it has other security settings.
     pub(crate) fn applied_index(&self, id: &ServerId) -> Option<u64> {
         match self.members.lock().get(id) {
             Some(Polled { report: Some(report), .. }) => report.applied_index,

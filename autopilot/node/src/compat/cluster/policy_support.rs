@@ -12,7 +12,7 @@ pub(crate) fn policy_incompatibility(replica: &Replica) -> Option<String> {
     let others = configuration.servers().iter().filter(|server| server.id != replica.cluster.id);
     let (mut old, mut unknown) = (Vec::new(), Vec::new());
     for server in others {
-        match replica.cluster.members.runs_earlier_version(server.id.as_str()) {
+        match runs_earlier_version(replica, &server.id) {
             Some(false) => {}
             Some(true) => old.push(replica.cluster.members.name(server.id.as_str()).unwrap_or_default()),
             None => unknown.push(server.id.to_string()),
@@ -28,8 +28,13 @@ pub(crate) fn policy_incompatibility(replica: &Replica) -> Option<String> {
 
 /// Returns why a server cannot join, if it cannot read the log.
 pub(crate) fn refusal(replica: &Replica, id: &ServerId) -> Option<&'static str> {
-    let cannot_read = replica.control.state().policy.is_some()
-        && replica.cluster.members.runs_earlier_version(id.as_str()) == Some(true);
+    let cannot_read =
+        replica.control.state().policy.is_some() && runs_earlier_version(replica, id) == Some(true);
     cannot_read
         .then_some("its version cannot read this cluster's policy; upgrade it, keeping its settings and data")
+}
+
+/// Such a server says nothing about its cluster in gossip. Returns `None` if gossip does not list it.
+fn runs_earlier_version(replica: &Replica, id: &ServerId) -> Option<bool> {
+    replica.cluster.members.advertises_cluster(id.as_str()).map(|advertises| !advertises)
 }

@@ -45,12 +45,13 @@ const HEARS_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Condition {
-    pub(crate) quarantine: Option<String>,
-    pub(crate) backup: BackupStatus,
+struct Condition {
+    quarantine: Option<String>,
+    backup: BackupStatus,
 }
 
-/// Assembles the report of a member that has none.
+/// Assembles the report of a member that has none. Such a member passes the request for it to the application's
+/// routes, so any status is possible.
 pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId, peer: &Peer) -> Option<Report> {
     let (description, condition) = tokio::join!(
         get::<Value>(cluster, peer, "/v1/agent/self"),
@@ -133,12 +134,15 @@ pub(crate) async fn push(
     }
 }
 
-/// Returns the routes that earlier releases call. `condition` describes this server.
+/// Returns the routes that earlier releases call. `condition` gives this server's quarantine and backups.
 pub(crate) fn endpoints<F>(cluster: &Arc<ClusterClient>, condition: F) -> Vec<Endpoint>
 where
-    F: Fn() -> Condition + Send + Sync + 'static,
+    F: Fn() -> (Option<String>, BackupStatus) + Send + Sync + 'static,
 {
-    let describe = async |condition: Arc<F>, call: Arc<Call>| Ok(Reply::json(&call, &condition()));
+    let describe = async |condition: Arc<F>, call: Arc<Call>| {
+        let (quarantine, backup) = condition();
+        Ok(Reply::json(&call, &Condition { quarantine, backup }))
+    };
     let own = Routes::new(Arc::new(condition)).route(
         Method::GET,
         CONDITION,

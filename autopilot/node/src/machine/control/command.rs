@@ -1,24 +1,22 @@
 //! The commands that change the control state, and their encoding.
 //!
-//! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store. A
-//! server stops at a command that it cannot decode, so a release must read a new form before any release writes it.
+//! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store, and
+//! `compat` has further ones. A server stops at a command that it cannot decode, so a release must read a new form
+//! before any release writes it.
 
 use autopilot_operator::settings::{AutopilotSettings, Policy};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::encoding::{DecodeError, Reader, put_bytes, put_cas};
 use super::fields::{ID_BYTES_MAX, KeptLedger, put_ledger, put_policy, put_settings};
+use crate::compat;
+use crate::compat::machine::Field;
 
 /// The version of this encoding. Unrelated to the application's format in [`ControlCommand::RaiseFormat`].
 const ENCODING_VERSION: u8 = 1;
-/// Settings without [`Groups`]; no longer written.
-const CONFIGURE_LEGACY: u8 = 4;
 const EXCLUDE_SERVER: u8 = 5;
 const CONFIGURE: u8 = 6;
-/// A ledger without [`LedgerVersion`]; no longer written.
-const STORE_LEDGER_LEGACY: u8 = 7;
 const STORE_LEDGER: u8 = 9;
-/// Settings with a policy, which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
 const RAISE_FORMAT: u8 = 32;
 
@@ -89,12 +87,8 @@ impl ControlCommand {
         let mut reader = Reader::new(bytes.clone());
         reader.expect("format", ENCODING_VERSION)?;
         let command = match reader.u8()? {
-            tag @ (CONFIGURE_LEGACY | CONFIGURE | CONFIGURE_WITH_POLICY) => Self::Configure {
-                settings: Box::new(if tag == CONFIGURE_LEGACY {
-                    reader.plain_settings()?
-                } else {
-                    reader.settings()?
-                }),
+            tag @ (CONFIGURE | CONFIGURE_WITH_POLICY) => Self::Configure {
+                settings: Box::new(reader.settings()?),
                 policy: if tag == CONFIGURE_WITH_POLICY {
                     Box::new(reader.policy()?)
                 } else {
@@ -102,12 +96,15 @@ impl ControlCommand {
                 },
                 cas: reader.cas()?,
             },
-            tag @ (STORE_LEDGER | STORE_LEDGER_LEGACY) => {
-                Self::KeepLedger(reader.ledger(tag == STORE_LEDGER)?)
-            }
+            STORE_LEDGER => Self::KeepLedger(reader.ledger()?),
             EXCLUDE_SERVER => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
             RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
-            value => return Err(DecodeError::Unknown { what: "command", value }),
+            tag => match compat::machine::command(tag, &mut reader)? {
+                Field::Settings(settings) => {
+                    Self::Configure { settings, policy: Box::default(), cas: reader.cas()? }
+                }
+                Field::Ledger(ledger) => Self::KeepLedger(ledger),
+            },
         };
         reader.finish()?;
         Ok(command)

@@ -28,7 +28,7 @@ struct Groups {
 /// Orders ledgers: a later one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LedgerVersion {
-    /// The term of the leader that wrote it; 0 if an earlier release did not record it.
+    /// The term of the leader that wrote it; 0 if it is unknown.
     pub term: u64,
     /// How many ledgers that leader's process had written before.
     pub sequence: u64,
@@ -81,14 +81,12 @@ fn put_plain_settings(out: &mut impl BufMut, settings: &AutopilotSettings) {
 
 /// The fields of control commands and records.
 impl Reader {
-    /// Reads a ledger, which is followed by a [`LedgerVersion`] if `has_version`.
-    pub(super) fn ledger(&mut self, has_version: bool) -> Result<KeptLedger, DecodeError> {
-        let (ledger, unix_ms) = (self.bytes("ledger", LEDGER_BYTES_MAX)?, self.u64()?);
-        let version = match has_version {
-            true => LedgerVersion { term: self.u64()?, sequence: self.u64()? },
-            false => LedgerVersion::default(),
-        };
-        Ok(KeptLedger { ledger, unix_ms, made: version })
+    pub(super) fn ledger(&mut self) -> Result<KeptLedger, DecodeError> {
+        Ok(KeptLedger {
+            ledger: self.bytes("ledger", LEDGER_BYTES_MAX)?,
+            unix_ms: self.u64()?,
+            made: LedgerVersion { term: self.u64()?, sequence: self.u64()? },
+        })
     }
 
     pub(super) fn settings(&mut self) -> Result<AutopilotSettings, DecodeError> {
@@ -97,7 +95,6 @@ impl Reader {
         Ok(AutopilotSettings { health, removal, changes, ..plain })
     }
 
-    /// Reads a policy. `unpacked` extracts newer settings, which are stored inside an older field for compatibility.
     pub(super) fn policy(&mut self) -> Result<Policy, DecodeError> {
         self.json("policy", POLICY_BYTES_MAX).map(Policy::unpacked)
     }
@@ -108,7 +105,7 @@ impl Reader {
             .map_err(|error| DecodeError::Malformed { what, problem: error.to_string() })
     }
 
-    pub(super) fn plain_settings(&mut self) -> Result<AutopilotSettings, DecodeError> {
+    pub(crate) fn plain_settings(&mut self) -> Result<AutopilotSettings, DecodeError> {
         Ok(AutopilotSettings {
             cleanup_dead_servers: self.flag("cleanup_dead_servers")?,
             last_contact_threshold: Duration::from_nanos(self.u64()?),

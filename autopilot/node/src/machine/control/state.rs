@@ -9,17 +9,16 @@ use bytes::{BufMut, Bytes};
 use super::command::ControlCommand;
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 use super::fields::{ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings};
+use crate::compat;
+use crate::compat::machine::Field;
 
 /// How many servers that an operator removed are remembered in `kept_out`. Beyond that, the one whose process started
 /// first is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
 
-/// Settings without the `health`, `removal` and `changes` tables; no longer written.
-const RECORD_SETTINGS_LEGACY: u8 = 2;
+// `compat` has further tags.
 const RECORD_EXCLUDED_SERVER: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
-/// A ledger without [`LedgerVersion`]; no longer written.
-const RECORD_LEDGER_LEGACY: u8 = 6;
 const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
 const RECORD_FORMAT: u8 = 9;
@@ -126,22 +125,18 @@ impl ControlState {
     pub fn restore_record(&mut self, record: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Bytes::copy_from_slice(record));
         match reader.u8()? {
-            tag @ (RECORD_SETTINGS | RECORD_SETTINGS_LEGACY) => {
-                let value =
-                    if tag == RECORD_SETTINGS { reader.settings()? } else { reader.plain_settings()? };
-                let (create_index, modify_index) = (reader.u64()?, reader.u64()?);
-                self.autopilot = Some(Arc::new(Versioned { value, create_index, modify_index }));
-            }
+            RECORD_SETTINGS => self.autopilot = Some(with_indexes(reader.settings()?, &mut reader)?),
             RECORD_FORMAT => self.format = Some(reader.u32()?),
             RECORD_POLICY => self.policy = Some(Arc::new(reader.policy()?)),
-            tag @ (RECORD_LEDGER | RECORD_LEDGER_LEGACY) => {
-                self.ledger = Some(reader.ledger(tag == RECORD_LEDGER)?);
-            }
+            RECORD_LEDGER => self.ledger = Some(reader.ledger()?),
             RECORD_EXCLUDED_SERVER => {
                 let id = reader.text("id", ID_BYTES_MAX)?;
                 Arc::make_mut(&mut self.kept_out).insert(id, reader.u64()?);
             }
-            value => return Err(DecodeError::Unknown { what: "record", value }),
+            tag => match compat::machine::record(tag, &mut reader)? {
+                Field::Settings(settings) => self.autopilot = Some(with_indexes(*settings, &mut reader)?),
+                Field::Ledger(ledger) => self.ledger = Some(ledger),
+            },
         }
         reader.finish()
     }
@@ -155,4 +150,8 @@ impl ControlState {
         let format = self.format.max(backup.format);
         Self { autopilot: source.autopilot.clone(), policy: source.policy.clone(), format, ..self.clone() }
     }
+}
+
+fn with_indexes<T>(value: T, reader: &mut Reader) -> Result<Arc<Versioned<T>>, DecodeError> {
+    Ok(Arc::new(Versioned { value, create_index: reader.u64()?, modify_index: reader.u64()? }))
 }

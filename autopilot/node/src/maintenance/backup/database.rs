@@ -88,7 +88,7 @@ pub(super) async fn wait_for_quorum(replica: &Replica, index: LogIndex) -> Resul
 }
 
 async fn applied(replica: &Replica, member: &ServerId, index: LogIndex) {
-    // An earlier release does not report its index.
+    // A member that reports no index is not waited for.
     while fetch(&replica.cluster, member)
         .await
         .is_none_or(|it| it.applied_index.is_some_and(|at| at < index.0))

@@ -156,7 +156,6 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
 
 /// Fails unless every member can read a backup with this control state and format.
 async fn check_members(replica: &Replica, control: &ControlState, format: u32) -> Result<(), ApiError> {
-    // Older versions cannot decode a policy.
     if control.policy.is_some()
         && let Some(incompatibility) = policy_support::policy_incompatibility(replica)
     {

@@ -3,7 +3,7 @@
 use raft::{History, Relation};
 use serde::{Deserialize, Serialize};
 
-/// Where a scheduled backup comes from. Earlier releases did not record it.
+/// Where a scheduled backup comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Lineage {

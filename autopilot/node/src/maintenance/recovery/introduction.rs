@@ -12,7 +12,7 @@ pub(crate) struct Introduction {
     pub(crate) id: ServerId,
     pub(crate) name: String,
     pub(crate) raft: ServerAddress,
-    /// `None` if it runs an earlier release, which cannot be told about fences.
+    /// `None` if it cannot be told about fences.
     pub(crate) gossip: Option<SocketAddr>,
     pub(crate) members: Configuration,
     pub(crate) is_fenced: bool,

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
+use raft::Role;
 use raft::fence::{Contact, Side};
-use raft::{History, Role};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::introduction::Introduction;
-use super::report;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
+use crate::compat;
 
 const PATH: &str = "/v1/agent/side";
 /// The limit for one exchange, and for how long a leader continues while it tries to meet a recovered member.
@@ -83,24 +83,12 @@ async fn record_proof(Replica { raft, .. }: &Replica) {
     let _ = timeout(PROOF_TIMEOUT, raft.record_acknowledgements(Vec::new())).await;
 }
 
-/// Asks a server of any release to introduce itself.
+/// Asks a server to introduce itself.
 pub(super) async fn ask(replica: &Replica, peer: &Peer) -> Option<Introduction> {
     if let Some(introduction) = exchange(replica, peer, Method::GET, &Meeting::default()).await {
         return Some(introduction);
     }
-    let peers = &replica.cluster.peers;
-    // Without its history, a copy would pass for a successor, so a mere failure must not lead here.
-    peers.get(None, peer, PATH, TIMEOUT).await.filter(|(status, _)| status.as_u16() == 404)?;
-    let report = report::fetch_from(peers, peer).await.report()?.clone();
-    Some(Introduction {
-        name: report.names.get(&report.id).cloned().unwrap_or_else(|| report.id.to_string()),
-        side: Side::new(History::new(report.configuration.cluster(), report.last), report.leader.is_some()),
-        id: report.id,
-        raft: report.address,
-        gossip: None,
-        members: report.configuration,
-        is_fenced: report.is_superseded,
-    })
+    compat::maintenance::introduction(&replica.cluster.peers, peer, PATH, TIMEOUT).await
 }
 
 async fn exchange(replica: &Replica, to: &Peer, method: Method, meeting: &Meeting) -> Option<Introduction> {

@@ -6,8 +6,8 @@ pub(crate) mod introduction;
 pub(crate) mod meeting;
 pub(crate) mod peers_file;
 pub(crate) mod relatives;
+pub(crate) mod report;
 
-mod report;
 mod set_aside;
 pub(crate) mod sides;
 mod summary;

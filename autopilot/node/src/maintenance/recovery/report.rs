@@ -67,7 +67,7 @@ pub(super) async fn fetch(replica: &Replica, id: &ServerId, raft: Option<&Server
 }
 
 /// Only a response that shows the peer's id counts, because another server may have taken its address.
-pub(super) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
+pub(crate) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
     let Some((status, body)) = peers.get(None, peer, PATH, TIMEOUT).await else {
         return Response::Unreachable;
     };

@@ -125,7 +125,7 @@ impl<'a> Response<'a> {
                 self.unread = frame.into_data().unwrap_or_default();
                 self.received += self.unread.len();
             } else {
-                // Release 0.1.1 starts over instead, which the checksum reveals.
+                // If the source starts over instead, the checksum reveals it.
                 let EntryId { term, index } = resumable.take().ok_or("the connection broke")?;
                 self.body = self
                     .download

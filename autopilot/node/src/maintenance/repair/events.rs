@@ -130,7 +130,7 @@ pub(crate) async fn deliver(replica: Arc<Replica>, mut events: mpsc::Receiver<Ev
         let mut metrics = replica.raft.status_changes();
         let handed_over = metrics.wait_for(|it| !it.quarantined || it.role != Role::Leader);
         drop(tokio::time::timeout(TRANSFER_TIMEOUT, handed_over).await);
-        // Retry only transient errors. Any other error means that the leader runs an earlier version.
+        // Retry only transient errors.
         while let Err(ApiError::NoLeader | ApiError::Unavailable(_) | ApiError::OutcomeUnknown(_)) =
             replica.cluster.leader.call_ok(Method::PUT, PATH, &query).await
         {

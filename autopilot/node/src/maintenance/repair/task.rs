@@ -18,6 +18,7 @@ use super::verify::Verifier;
 use super::{rebuild, record};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
+use crate::compat;
 use crate::system::files;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -106,7 +107,11 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         build,
         snapshot: EntryId { term: metrics.snapshot_term, index: metrics.snapshot_index },
         restored: metrics.restored_index,
-        superseded: metrics.configuration.cluster().zip(metrics.superseded_by).map(record::for_rollback),
+        superseded: metrics
+            .configuration
+            .cluster()
+            .zip(metrics.superseded_by)
+            .map(compat::maintenance::fence_for_rollback),
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),

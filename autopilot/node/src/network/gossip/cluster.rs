@@ -1,8 +1,7 @@
 //! Carries each member's cluster id in gossip.
 //!
-//! The id is stored under a reserved metadata key in the member's profile, so that older versions can decode and
-//! forward it, and is stripped before the profile is exposed. A server without an id has an empty disk or data from an
-//! older version; any cluster accepts it. A server without the key runs an older version.
+//! The id is stored under a reserved metadata key in the member's profile, and is stripped before the profile is
+//! exposed. Any cluster accepts a server without an id, such as one with an empty disk.
 
 use std::collections::BTreeMap;
 use std::fmt;

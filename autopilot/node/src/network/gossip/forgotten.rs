@@ -1,7 +1,6 @@
 //! Marks a member as forgotten, so that every server prunes it from its member list.
 //!
-//! Like the cluster id, the mark is stored in the metadata so that older versions can decode and forward it. They
-//! show such a member as left.
+//! Like the cluster id, the mark is stored in the metadata, which every member can decode and forward.
 
 use super::cluster;
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};

@@ -1,7 +1,6 @@
 //! Carries two labels of a member in gossip: its cluster name and the highest format that it supports.
 //!
-//! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward
-//! them.
+//! Like the cluster id, they are stored under reserved metadata keys, which every member can decode and forward.
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 

@@ -280,10 +280,9 @@ impl Members {
         self.published.clusters.borrow().get(id).copied().flatten()
     }
 
-    /// Returns whether this Raft server runs an older version, which cannot decode all current commands, or `None` if
-    /// it is not in the member list.
-    pub(crate) fn runs_earlier_version(&self, id: &str) -> Option<bool> {
-        self.member(id).map(|_| !self.published.clusters.borrow().contains_key(id))
+    /// Returns whether a server advertises its cluster id or its lack of one, or `None` if it is not in the member list.
+    pub(crate) fn advertises_cluster(&self, id: &str) -> Option<bool> {
+        self.member(id).map(|_| self.published.clusters.borrow().contains_key(id))
     }
 
     /// Returns the last known HTTP address for this Raft id and address, even if gossip no longer lists the server.

@@ -133,7 +133,7 @@ pub(super) struct Gossip {
     peers: watch::Sender<Arc<[KnownPeer]>>,
 }
 
-/// The cluster id that each member advertises, by server id. Older versions have no entry.
+/// The cluster id that each member advertises, by server id.
 pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 
 /// The watch channels that the gossip task publishes.

@@ -19,8 +19,9 @@ use tokio::sync::oneshot;
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
 use self::reload_socket::ReloadSocket;
+use crate::compat;
 use crate::config::application::Application;
-use crate::config::{AgentConfig, ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
+use crate::config::{ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
 use crate::node::Node;
 use crate::node::builder::Builder;
 use crate::server::reload;
@@ -132,21 +133,10 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self.run(&args.unwrap_or_else(|error| redact_usage_error(error).exit()))
     }
 
-    /// Release 0.1.0 ignored the builder's data directory here, so the data may be in the default one. A server must
-    /// not start empty next to its own data.
     fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
-        let (default, chosen) = (AgentConfig::default().data_dir, &setup.config.data_dir);
-        let holds_data = |path| {
-            Application::owner(path, false).ok().flatten().as_ref() == Some(&self.spec.application.name)
-        };
-        let is_from_builder =
-            args.setup.agent.settings.data_dir.is_none() && *chosen == self.spec.setup.config.data_dir;
-        if is_from_builder && holds_data(&default) && !holds_data(chosen) {
-            let (default, chosen) = (default.display(), chosen.display());
-            let message = format!(
-                "the program sets {chosen}, but its data is in {default}; move the data, or choose with --data-dir"
-            );
-            return Err(ConfigError::Value { key: "data_dir", message });
+        let chosen = &setup.config.data_dir;
+        if args.setup.agent.settings.data_dir.is_none() && *chosen == self.spec.setup.config.data_dir {
+            compat::node::check_builder_data_dir(&self.spec.application.name, chosen)?;
         }
         Ok(setup)
     }

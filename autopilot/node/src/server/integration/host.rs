@@ -65,8 +65,6 @@ impl Host for NodeHost {
         index: u64,
     ) -> Result<bool, ApiError> {
         let control = &self.membership.replica.control;
-        // A server of an earlier release cannot decode a policy, so the first one is refused while there may be such a
-        // member.
         if !policy.is_default()
             && control.state().policy.is_none()
             && let Some(incompatibility) = policy_support::policy_incompatibility(&self.membership.replica)

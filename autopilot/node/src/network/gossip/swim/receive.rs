@@ -184,7 +184,7 @@ impl Gossip {
 
     /// Strips updates about servers of other clusters, which a sender without a cluster may relay. If the member
     /// table is full and an update is about an unknown member, keeps only the header. Also drops updates beyond the
-    /// size limit, as older versions fill datagrams completely; they will be gossiped again.
+    /// size limit, as a sender may fill datagrams completely; they will be gossiped again.
     fn filter_updates<'a>(&self, datagram: &'a [u8], header: usize, full: bool) -> Cow<'a, [u8]> {
         // A malformed datagram is rejected as a whole later.
         let Ok(updates) = decode_updates(&datagram[header..]) else { return datagram.into() };

@@ -14,8 +14,7 @@ use super::Gossip;
 /// Marks an announcement as a reconnection attempt: it is sent as the `version` of the recipient's identity, where a
 /// join has 0. Both use generation 0, because the sender does not know the recipient's real generation.
 const RECONNECT: u32 = 1;
-/// The reply that carries only an identity. The message has no other use, and older versions take it as
-/// proof that its sender is alive.
+/// The reply that carries only an identity. The message has no other use.
 const IDENTIFY: Message<Identity> = Message::Broadcast;
 /// Limit on the addresses that are tracked to log each only once.
 const LOGGED_ADDRESSES_MAX: usize = 64;
@@ -59,7 +58,7 @@ impl Gossip {
         if is_known || is_join_target || dst.generation() == own.generation() {
             return true;
         }
-        // An older version's reconnection attempt looks like a join.
+        // A reconnection attempt may look like a join.
         if names.0.is_some() && names.1.is_none() && cluster::advertised_id(src).is_some() {
             self.log_ignored(
                 src,
