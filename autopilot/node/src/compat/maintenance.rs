@@ -42,3 +42,22 @@ pub(crate) async fn introduction(
         is_fenced: report.is_superseded,
     })
 }
+
+/// Whether a member's error comes from its state machine. Earlier releases say so only in these words, and as leaders
+/// look for them.
+pub(crate) fn is_digest_failure(text: &str) -> bool {
+    text.contains("the digest failed: ")
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::DigestError;
+
+    use super::*;
+
+    #[test]
+    fn failed_digest_has_the_words_that_earlier_leaders_expect() {
+        assert!(is_digest_failure(&DigestError::Failed("a bad page".to_owned()).to_string()));
+        assert!(!is_digest_failure(&DigestError::Skipped.to_string()));
+    }
+}

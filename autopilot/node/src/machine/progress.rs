@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::migration::Migrations;
 use super::pauses::Pauses;
-use super::replicated::Context;
+use super::replicated::{Context, MissingApply};
 use crate::machine::work::Work;
 
 /// A [`Recording`] ends with the batch that reaches this many commands.
@@ -95,6 +95,9 @@ impl Progress {
 }
 
 pub(super) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    if let Some(missing) = panic.downcast_ref::<MissingApply>() {
+        return &missing.message;
+    }
     let message = panic.downcast_ref::<String>().map(String::as_str);
     message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

@@ -1,6 +1,8 @@
 //! The trait of a state machine whose commands, responses and state are serde types instead of bytes.
 
+use std::any::{TypeId, type_name};
 use std::fmt;
+use std::panic::{catch_unwind, resume_unwind};
 use std::time::SystemTime;
 
 use raft::{LogIndex, Term};
@@ -32,7 +34,7 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// By default. The node calls it only if `apply_with` is not implemented, and then gives the proposer an error.
     fn apply(&mut self, command: Self::Command) -> Self::Response {
         drop(command);
-        panic!("{}", missing_apply::<Self>())
+        MissingApply::raise::<Self>()
     }
 
     /// Like [`apply`](Self::apply), with the command's position, format and time. By default it calls `apply`.
@@ -67,8 +69,20 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn after_load(&mut self) {}
 }
 
-pub(super) fn missing_apply<S>() -> String {
-    format!("{} must implement `apply` or `apply_with`", std::any::type_name::<S>())
+/// The panic payload of the default [`Replicated::apply`].
+pub(super) struct MissingApply {
+    /// One state may call the `apply` of another, after it has changed itself.
+    pub(super) state: TypeId,
+    pub(super) message: String,
+}
+
+impl MissingApply {
+    fn raise<S: 'static>() -> ! {
+        let message = format!("{} must implement `apply` or `apply_with`", type_name::<S>());
+        // The panic hook prints only a payload that is text.
+        let _: Result<(), _> = catch_unwind(|| panic!("{message}"));
+        resume_unwind(Box::new(Self { state: TypeId::of::<S>(), message }))
+    }
 }
 
 /// What every server knows about a command. It is the same on all of them, and when the log is replayed.

@@ -7,6 +7,7 @@
 //! ```
 //! Values are encoded as `MessagePack`, in which no value starts with 0xc1. The bytes that follow a value are optional.
 
+use std::any::TypeId;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use serde::de::DeserializeOwned;
 use super::command_meta::CommandMeta;
 use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
-use super::replicated::{CommandIndex, Context, missing_apply};
+use super::replicated::{CommandIndex, Context, MissingApply};
 use super::store::{Header, Store, TypedState};
 use crate::machine::codec::{self, Encoder};
 
@@ -76,9 +77,11 @@ impl Applier {
             if shares_entry { (self.index.get() + 1).into() } else { CommandIndex::first_in(entry.id.index) };
         // After a panic the server stops, and the next start rebuilds the state.
         catch_unwind(AssertUnwindSafe(|| self.decode_and_apply::<S>(target, entry))).unwrap_or_else(|panic| {
-            match panic.downcast_ref::<String>() {
+            match panic.downcast_ref::<MissingApply>() {
                 // It has changed nothing, on any server.
-                Some(text) if *text == missing_apply::<S::Target>() => Ok(error_response(text)),
+                Some(missing) if missing.state == TypeId::of::<S::Target>() => {
+                    Ok(error_response(&missing.message))
+                }
                 _ => Err(self.progress.panicked(&self.location(), &*panic, S::IS_ON_DISK)),
             }
         })

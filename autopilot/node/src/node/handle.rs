@@ -26,7 +26,7 @@ use crate::network::gossip::Members;
 
 use crate::cluster::formats;
 use crate::cluster::membership::departure::Stage;
-use crate::cluster::membership::duplicate_id;
+use crate::cluster::membership::{duplicate_id, no_leader};
 use crate::cluster::proposer::{Fence, Proposer};
 use crate::machine::{Controlled, Raw};
 use crate::network::security::caller::client_address;
@@ -99,12 +99,12 @@ impl<S> Node<S> {
         if error != ApiError::NoLeader {
             return error;
         }
-        match self.server.membership.no_leader() {
-            ApiError::Unavailable(text) if text == error.to_string() => ApiError::Unavailable(format!(
-                "{text} responded to this server, although most voters are alive; check its network and disk, or ask another server"
-            )),
-            other => other,
-        }
+        ApiError::Unavailable(match no_leader::cause(&self.server.membership) {
+            Some(cause) => format!("{error}: {cause}"),
+            None => format!(
+                "{error} responded to this server, although most voters are alive; check its network and disk, or ask another server"
+            ),
+        })
     }
 
     /// Returns the health of the cluster and of each server, as the leader sees it. It works on any server.

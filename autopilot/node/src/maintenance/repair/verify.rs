@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use raft::digest::{Digest, Verdict};
 use raft::repair::{self, Comparison};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
+use serde::{Deserialize, Serialize};
 
 use super::handle::{Repairer, Request, VERDICT_PATH};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
+use crate::compat;
 use crate::system::notes;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
@@ -27,7 +29,6 @@ const DIGEST_PATH: &str = "/v1/agent/digest";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default for a verification requested over HTTP, which must end before a forwarding server gives up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const NO_DIGEST: &str = "no digest within";
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
@@ -50,11 +51,28 @@ struct Warnings {
     timed_out: BTreeSet<String>,
 }
 
-type Digests = BTreeMap<ServerId, Result<Digest, String>>;
+type Digests = BTreeMap<ServerId, Result<Digest, NoDigest>>;
 
-/// Whether the state machine reported this error. Servers of all releases send it as text.
-fn has_failed(error: &str) -> bool {
-    error.contains(&DigestError::Failed(String::new()).to_string())
+/// Why the leader has no digest from a member.
+#[derive(Debug, thiserror::Error)]
+enum NoDigest {
+    /// Its state machine reported an error.
+    #[error("{0}")]
+    Failed(String),
+    #[error("no digest within {} s of its last progress", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// A member's response, which follows its id.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum DigestResponse {
+    /// The build id and the hash of the state.
+    Digest(u64, u64),
+    /// Sent only if the request has the flag `failure`.
+    Failed { failure: String },
 }
 
 impl Verifier {
@@ -108,17 +126,12 @@ impl Verifier {
         let requests = configuration.all_servers().map(async |server| {
             let digest =
                 self.replica.while_working(&server.id, timeout, self.digest_of(&server.id, index)).await;
-            (
-                server.id.clone(),
-                digest.unwrap_or_else(|| {
-                    Err(format!("{NO_DIGEST} {} s of its last progress", timeout.as_secs()))
-                }),
-            )
+            (server.id.clone(), digest.unwrap_or(Err(NoDigest::TimedOut(timeout))))
         });
         let digests: Digests = join_all(requests).await.into_iter().collect();
         let Comparison { result, verdicts } = self.compare(&configuration, index, &digests, keep).await?;
         let verification = self.describe(index, &digests, &result);
-        self.record_warnings(term, &result, &verification);
+        self.record_warnings(term, &digests, &result, &verification);
         let running = digests
             .keys()
             .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
@@ -154,7 +167,7 @@ impl Verifier {
                     "nothing was changed: that server's state cannot be kept: {reason}"
                 ))
             })?;
-        if !digests.values().any(|digest| digest.as_ref().is_err_and(|error| has_failed(error))) {
+        if !digests.values().any(|digest| matches!(digest, Err(NoDigest::Failed(_)))) {
             return Ok(comparison);
         }
         let reports = fetch_all(cluster).await;
@@ -165,7 +178,7 @@ impl Verifier {
         Ok(comparison.with_unreadable(&cluster.id, configuration, index, &known, &unreadable, &quarantined))
     }
 
-    fn record_warnings(&self, term: Term, result: &Verdict, verification: &Verification) {
+    fn record_warnings(&self, term: Term, digests: &Digests, result: &Verdict, verification: &Verification) {
         let Warnings { difference: previous, timed_out: timed_out_before, .. } = self.current_warnings();
         let difference = match result {
             Verdict::Agree | Verdict::Diverged(_) => None,
@@ -175,31 +188,44 @@ impl Verifier {
         if let (None, Some(text)) = (previous, &difference) {
             tracing::error!("{text}");
         }
-        let undecided = || verification.servers.iter().filter(|server| !server.diverged);
-        let timed_out: BTreeSet<String> =
-            undecided().filter(|it| it.error.starts_with(NO_DIGEST)).map(|it| it.id.clone()).collect();
-        let repeated = &timed_out & &timed_out_before;
-        let failures =
-            undecided().filter(|server| has_failed(&server.error) || repeated.contains(&server.id));
-        let failures =
-            failures.map(|server| format!("{} cannot be verified: {}", server.node, server.error)).collect();
+        let mut timed_out = BTreeSet::new();
+        let mut failures = Vec::new();
+        for server in verification.servers.iter().filter(|server| !server.diverged) {
+            let has_failed = match digests.get(&ServerId::from(server.id.as_str())) {
+                Some(Err(NoDigest::Failed(_))) => true,
+                Some(Err(NoDigest::TimedOut(_))) => {
+                    timed_out.insert(server.id.clone());
+                    timed_out_before.contains(&server.id)
+                }
+                _ => false,
+            };
+            if has_failed {
+                failures.push(format!("{} cannot be verified: {}", server.node, server.error));
+            }
+        }
         *self.warnings.lock() = Warnings { term, difference, failures, timed_out };
     }
 
-    async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
+    async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, NoDigest> {
         let raft = &self.replica.raft;
         let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         if id == own {
-            let (build_id, state) = self.own_digest(index).await.map_err(|error| error.to_string())?;
+            let (build_id, state) = self.own_digest(index).await?;
             return Ok(Digest::new(build_id, state).copied(self.repairer.is_copy()));
         }
-        let peer = self.replica.cluster.live_peer(id).ok_or("it is down")?;
-        let (responder, (build_id, state)): (ServerId, _) = peers
-            .call(cluster_of(raft), &peer, Method::GET, &format!("{DIGEST_PATH}?at={index}"), &())
-            .await?;
-        if responder != *id {
-            return Err("another server has its address".to_owned());
-        }
+        let unavailable = |text: &str| NoDigest::Unavailable(text.to_owned());
+        let peer = self.replica.cluster.live_peer(id).ok_or_else(|| unavailable("it is down"))?;
+        let path = format!("{DIGEST_PATH}?at={index}&failure");
+        let response = peers.call::<(ServerId, _)>(cluster_of(raft), &peer, Method::GET, &path, &()).await;
+        let (build_id, state) = match response {
+            Ok((responder, DigestResponse::Digest(build_id, state))) if responder == *id => (build_id, state),
+            Ok((_, DigestResponse::Digest(..))) => return Err(unavailable("another server has its address")),
+            Ok((_, DigestResponse::Failed { failure })) => {
+                return Err(NoDigest::Failed(format!("{} responds: {failure}", peer.http)));
+            }
+            Err(text) if compat::maintenance::is_digest_failure(&text) => return Err(NoDigest::Failed(text)),
+            Err(text) => return Err(NoDigest::Unavailable(text)),
+        };
         // The report must be newer than the digest, because the state may just have been copied.
         let is_independent =
             fetch(&self.replica.cluster, id).await.is_some_and(|report| report.is_independent);
@@ -207,11 +233,14 @@ impl Verifier {
     }
 
     /// Returns the build id and the hash of the state.
-    async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
+    async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), NoDigest> {
         let Replica { raft, cluster, .. } = &*self.replica;
         let state = self.replica.while_working(&cluster.id, 2 * TIMEOUT, raft.digest(index)).await;
-        let state = state.ok_or_else(|| ApiError::Unavailable("the digest makes no progress".to_owned()))?;
-        let state = state.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        let state = state.ok_or_else(|| NoDigest::Unavailable("the digest makes no progress".to_owned()))?;
+        let state = state.map_err(|error| match error {
+            DigestError::Failed(_) => NoDigest::Failed(error.to_string()),
+            _ => NoDigest::Unavailable(error.to_string()),
+        })?;
         Ok((self.replica.build_id().await.into(), state))
     }
 
@@ -260,7 +289,7 @@ impl Verifier {
                     groups.entry(digest.state).or_default().push(server.node.clone());
                 }
                 Err(error) => {
-                    server.error.clone_from(error);
+                    server.error = error.to_string();
                     missing.push(server.node.clone());
                 }
             }
@@ -313,10 +342,14 @@ impl Verifier {
         let digest = async |verifier: Arc<Self>, call: Arc<Call>| {
             let index =
                 call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
-            Ok(Reply::json(
-                &call,
-                &(&verifier.replica.cluster.id, verifier.own_digest(LogIndex(index)).await?),
-            ))
+            let response = match verifier.own_digest(LogIndex(index)).await {
+                Ok((build_id, state)) => DigestResponse::Digest(build_id, state),
+                Err(NoDigest::Failed(failure)) if call.params.flag("failure") => {
+                    DigestResponse::Failed { failure }
+                }
+                Err(error) => return Err(ApiError::Unavailable(error.to_string())),
+            };
+            Ok(Reply::json(&call, &(&verifier.replica.cluster.id, response)))
         };
         Routes::new(Arc::clone(self))
             .route(Method::POST, PATH, Place::Leader, Permission::OperateOrServer, verify)
