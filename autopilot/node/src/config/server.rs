@@ -11,7 +11,7 @@ use super::error::ConfigError;
 use super::extra::ExtraFile;
 use super::name::check_name;
 use super::security::SecurityConfig;
-use crate::compat;
+use crate::compat::config as compat;
 use crate::network::gossip::Keyring;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -92,12 +92,12 @@ impl ServerConfig {
     }
 
     pub(crate) fn fast_repair(&self) -> bool {
-        self.fast_repair.unwrap_or(compat::config::fast_repair(self.base.reconcile_interval))
+        self.fast_repair.unwrap_or(compat::fast_repair(self.base.reconcile_interval))
     }
 
     pub(crate) fn check_interval(&self) -> Duration {
-        let implied = compat::config::check_interval(self.base.reconcile_interval)
-            .clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
+        let implied =
+            compat::check_interval(self.base.reconcile_interval).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
         self.check_interval.unwrap_or(implied)
     }
 

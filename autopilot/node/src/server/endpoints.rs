@@ -17,7 +17,7 @@ use crate::cluster::membership;
 use crate::cluster::membership::endpoints::agent::to_api_member;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
-use crate::compat;
+use crate::compat::cluster::reports as compat;
 use crate::maintenance::backup::endpoints::Backups;
 
 impl Server {
@@ -137,7 +137,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
-    let unreachable = compat::cluster::reports::leader_unreachable_in_term(&membership.cluster);
+    let unreachable = compat::leader_unreachable_in_term(&membership.cluster);
     let application = BTreeMap::from([
         ("format_in_force", membership.replica.progress.format().to_string()),
         ("stalled", membership.replica.fault().unwrap_or_default().to_owned()),

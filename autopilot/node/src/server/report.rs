@@ -12,7 +12,7 @@ use crate::cluster::disk_guard::DiskGuard;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::report::{PATH, Problems, Report};
 use crate::cluster::reports::{links, poll};
-use crate::compat;
+use crate::compat::cluster::reports as compat;
 use crate::machine::work;
 use crate::maintenance::conditions::Conditions;
 use crate::server::monitor::SecurityMonitor;
@@ -58,11 +58,7 @@ impl Reporter {
         tokio::join!(
             links::run(cluster()),
             poll::run(Arc::clone(&self.replica), || self.report(), record_backup),
-            compat::cluster::reports::push(
-                cluster(),
-                || self.disk.local_shortage(),
-                || self.monitor.security.expires()
-            )
+            compat::push(cluster(), || self.disk.local_shortage(), || self.monitor.security.expires())
         );
     }
 
@@ -79,6 +75,6 @@ impl Reporter {
             .route(Method::GET, work::PATH, Place::LeaderUnlessStale, Permission::OperateOrServer, progress);
         let conditions = Arc::clone(&self.conditions);
         let condition = move || (conditions.repairer.quarantine(), conditions.schedule.status());
-        [own.finish(), compat::cluster::reports::endpoints(&self.replica.cluster, condition)].concat()
+        [own.finish(), compat::endpoints(&self.replica.cluster, condition)].concat()
     }
 }

@@ -13,7 +13,7 @@ use super::cluster_name;
 use super::error::StartError;
 use super::raft_port::SharedTransport;
 use crate::cluster::peer_client::PeerClient;
-use crate::compat;
+use crate::compat::maintenance as compat;
 use crate::config::AgentConfig;
 use crate::maintenance::recovery::detach::{self, DetachError};
 use crate::maintenance::recovery::peers_file::{self, Survivor};
@@ -110,7 +110,7 @@ impl RaftStart {
     fn builder(&self, directory: &mut DataDirectory, machine: Machine) -> Result<RaftBuilder, StartError> {
         let failed = |cause| StartError::DataDir { path: self.config.data_dir.clone(), cause };
         let mut builder = Raft::builder(self.id.clone(), machine);
-        if let Some((cluster, successor)) = compat::maintenance::stored_fence(&self.config.data_dir) {
+        if let Some((cluster, successor)) = compat::stored_fence(&self.config.data_dir) {
             builder = builder.superseded(cluster, successor);
         }
         Ok(builder

@@ -17,7 +17,7 @@ use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
 use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
 use crate::cluster::client::ClusterClient;
-use crate::compat;
+use crate::compat::cluster as compat;
 use crate::network::discovery::Found;
 use crate::network::gossip::{JoinError, Liveness, MemberView};
 
@@ -364,7 +364,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         let objection = match responses.get(&other.profile.id).cloned() {
             Some(BootstrapResponse::Agrees) => continue,
             Some(BootstrapResponse::Unsupported) => {
-                match compat::cluster::bootstrap_objection(candidate_ids.len(), expect as usize) {
+                match compat::bootstrap_objection(candidate_ids.len(), expect as usize) {
                     Some(objection) => objection.to_owned(),
                     None => continue,
                 }

@@ -10,7 +10,7 @@ use raft::ServerId;
 use super::report::{PATH, Report, TIMEOUT};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
-use crate::compat;
+use crate::compat::cluster::reports as compat;
 use crate::network::security::posture::Posture;
 
 /// Returns `None` if the server does not respond with a report. It is asked whatever gossip says about its liveness.
@@ -18,7 +18,7 @@ pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Repo
     let peer = cluster.peer(id)?;
     let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, PATH, TIMEOUT).await? {
         (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
-        _ => compat::cluster::reports::fetch(cluster, id, &peer).await?,
+        _ => compat::fetch(cluster, id, &peer).await?,
     };
     (report.id == *id).then_some(report)
 }

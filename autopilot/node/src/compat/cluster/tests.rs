@@ -3,7 +3,7 @@
 use axum::http::Method;
 
 use crate::cluster::reports::fetch::fetch;
-use crate::compat;
+use crate::compat::cluster::reports as compat;
 use crate::node::Node;
 use crate::testing::TestCluster;
 use crate::testing::support::{keep_leader, tolerate_load, wait_until};
@@ -30,7 +30,7 @@ async fn report_assembled_from_earlier_routes_matches_the_real_one() {
     // The warning expires and a fetch can time out, so a stall of the machine needs another attempt.
     wait_until("both reports", async || {
         let _ = follower.leader.call_ok(Method::PUT, "/v1/agent/short-of-room", &query).await;
-        let assembled = compat::cluster::reports::fetch(leader, &follower.id, &peer).await;
+        let assembled = compat::fetch(leader, &follower.id, &peer).await;
         let assembled = assembled.filter(|report| report.member.low_disk_space.is_some());
         reports = assembled.zip(fetch(leader, &follower.id).await);
         reports.is_some()

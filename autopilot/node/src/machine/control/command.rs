@@ -9,8 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::encoding::{DecodeError, Reader, put_bytes, put_cas};
 use super::fields::{ID_BYTES_MAX, KeptLedger, put_ledger, put_policy, put_settings};
-use crate::compat;
-use crate::compat::machine::Field;
+use crate::compat::machine::{self as compat, Field};
 
 /// The version of this encoding. Unrelated to the application's format in [`ControlCommand::RaiseFormat`].
 const ENCODING_VERSION: u8 = 1;
@@ -99,7 +98,7 @@ impl ControlCommand {
             STORE_LEDGER => Self::KeepLedger(reader.ledger()?),
             EXCLUDE_SERVER => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
             RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
-            tag => match compat::machine::command(tag, &mut reader)? {
+            tag => match compat::command(tag, &mut reader)? {
                 Field::Settings(settings) => {
                     Self::Configure { settings, policy: Box::default(), cas: reader.cas()? }
                 }

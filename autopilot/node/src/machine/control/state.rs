@@ -9,8 +9,7 @@ use bytes::{BufMut, Bytes};
 use super::command::ControlCommand;
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 use super::fields::{ID_BYTES_MAX, KeptLedger, LedgerVersion, put_ledger, put_policy, put_settings};
-use crate::compat;
-use crate::compat::machine::Field;
+use crate::compat::machine::{self as compat, Field};
 
 /// How many servers that an operator removed are remembered in `kept_out`. Beyond that, the one whose process started
 /// first is forgotten.
@@ -133,7 +132,7 @@ impl ControlState {
                 let id = reader.text("id", ID_BYTES_MAX)?;
                 Arc::make_mut(&mut self.kept_out).insert(id, reader.u64()?);
             }
-            tag => match compat::machine::record(tag, &mut reader)? {
+            tag => match compat::record(tag, &mut reader)? {
                 Field::Settings(settings) => self.autopilot = Some(with_indexes(*settings, &mut reader)?),
                 Field::Ledger(ledger) => self.ledger = Some(ledger),
             },

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::introduction::Introduction;
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
-use crate::compat;
+use crate::compat::maintenance as compat;
 
 const PATH: &str = "/v1/agent/side";
 /// The limit for one exchange, and for how long a leader continues while it tries to meet a recovered member.
@@ -88,7 +88,7 @@ pub(super) async fn ask(replica: &Replica, peer: &Peer) -> Option<Introduction> 
     if let Some(introduction) = exchange(replica, peer, Method::GET, &Meeting::default()).await {
         return Some(introduction);
     }
-    compat::maintenance::introduction(&replica.cluster.peers, peer, PATH, TIMEOUT).await
+    compat::introduction(&replica.cluster.peers, peer, PATH, TIMEOUT).await
 }
 
 async fn exchange(replica: &Replica, to: &Peer, method: Method, meeting: &Meeting) -> Option<Introduction> {

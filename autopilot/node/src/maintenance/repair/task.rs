@@ -18,7 +18,7 @@ use super::verify::Verifier;
 use super::{rebuild, record};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
-use crate::compat;
+use crate::compat::maintenance as compat;
 use crate::system::files;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -111,7 +111,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
             .configuration
             .cluster()
             .zip(metrics.superseded_by)
-            .map(compat::maintenance::fence_for_rollback),
+            .map(compat::fence_for_rollback),
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),

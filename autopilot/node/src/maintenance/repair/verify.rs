@@ -20,7 +20,7 @@ use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
-use crate::compat;
+use crate::compat::maintenance as compat;
 use crate::system::notes;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
@@ -223,7 +223,7 @@ impl Verifier {
             Ok((_, DigestResponse::Failed { failure })) => {
                 return Err(NoDigest::Failed(format!("{} responds: {failure}", peer.http)));
             }
-            Err(text) if compat::maintenance::is_digest_failure(&text) => return Err(NoDigest::Failed(text)),
+            Err(text) if compat::is_digest_failure(&text) => return Err(NoDigest::Failed(text)),
             Err(text) => return Err(NoDigest::Unavailable(text)),
         };
         // The report must be newer than the digest, because the state may just have been copied.

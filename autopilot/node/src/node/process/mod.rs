@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 pub use self::go_flags::go_flags;
 pub use self::logging::Log;
 use self::reload_socket::ReloadSocket;
-use crate::compat;
+use crate::compat::node as compat;
 use crate::config::application::Application;
 use crate::config::{ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
 use crate::node::Node;
@@ -136,7 +136,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
         let chosen = &setup.config.data_dir;
         if args.setup.agent.settings.data_dir.is_none() && *chosen == self.spec.setup.config.data_dir {
-            compat::node::check_builder_data_dir(&self.spec.application.name, chosen)?;
+            compat::check_builder_data_dir(&self.spec.application.name, chosen)?;
         }
         Ok(setup)
     }
