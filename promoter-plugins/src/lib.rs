@@ -26,7 +26,7 @@
 //! assert_eq!(changes.demotions[0].server.as_str(), "n3");
 //! ```
 
-mod deprecated;
+mod compat;
 mod leader;
 mod notes;
 mod policies;
@@ -49,7 +49,7 @@ mod standbys;
 mod version;
 mod view;
 
-pub use deprecated::*;
+pub use compat::*;
 pub use leader::{LeaderPreference, Selector};
 pub use policies::{Policies, Spread};
 pub use read_replica::ReadReplicas;

@@ -85,8 +85,9 @@ pub mod testing;
 
 #[cfg(all(test, feature = "tokio"))]
 mod allocation_tests;
+#[cfg(not(feature = "tokio"))]
+mod compat;
 mod config;
-mod deprecated;
 #[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-pub use crate::deprecated::telemetry::*;
+pub use crate::compat::deprecated::telemetry::*;
 
 /// How often saturation (the fraction of time that a loop is busy) is reported. Also the resolution of the metric for
 /// the age of the oldest log entry.

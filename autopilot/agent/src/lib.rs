@@ -34,7 +34,7 @@ pub mod kv;
 
 mod agent;
 mod cli;
-mod deprecated;
+mod compat;
 mod dev;
 mod dispatch;
 mod notes;

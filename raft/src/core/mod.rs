@@ -70,7 +70,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use crate::config::Config;
 
-pub use crate::deprecated::core::*;
+pub use crate::compat::deprecated::core::*;
 pub use fetch::{Consumer, Fetch, FetchError, LogDamage};
 pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,

@@ -21,7 +21,7 @@ use raft_types::{EntryId, LogIndex, Term};
 use crate::core::{Entry, FetchError, HardState, SnapshotMeta, Write};
 use crate::fence;
 
-pub use crate::deprecated::storage::*;
+pub use crate::compat::deprecated::storage::*;
 pub use directory::DataDirectory;
 pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
 pub(crate) use lazy::Origin;

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta};
 
 #[doc(hidden)]
-pub use crate::deprecated::transport::*;
+pub use crate::compat::deprecated::transport::*;
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};

@@ -53,7 +53,7 @@ use super::convert::format_ids;
 use super::layer::{Accepted, ByteStream, Handshake, StreamLayer};
 use crate::core::Peer;
 
-pub use crate::deprecated::tls::*;
+pub use crate::compat::deprecated::tls::*;
 
 pub use revocable::{Revocable, Revocation};
 pub use tokio_rustls::rustls;

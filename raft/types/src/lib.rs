@@ -6,8 +6,8 @@
 #[cfg(feature = "clock")]
 mod clock;
 mod cluster;
+mod compat;
 mod configuration;
-mod deprecated;
 mod history;
 mod ids;
 #[doc(hidden)]
@@ -19,10 +19,10 @@ mod time;
 #[cfg(feature = "clock")]
 pub use clock::Clock;
 pub use cluster::ClusterId;
+pub use compat::*;
 pub use configuration::{
     Configuration, ConfigurationChange, ConfigurationError, NAME_BYTES_MAX, Server, Suffrage, is_valid_name,
 };
-pub use deprecated::*;
 pub use history::{Fork, History, Relation};
 pub use ids::{EntryId, Incarnation, LogIndex, ServerAddress, ServerId, Term};
 pub use time::Time;

@@ -199,7 +199,7 @@ fn layers_import_only_lower_layers() {
             }
             for module in used_modules(&code, depth(&source.path)) {
                 // A module re-exports the deprecated names of its own items.
-                let is_alias = module == "deprecated";
+                let is_alias = module == "compat" || module == "deprecated";
                 if !is_alias && !layer.modules.contains(&"*") && !layer.modules.contains(&module.as_str()) {
                     violations.push(format!("{} uses crate::{module}", source.path));
                 }

@@ -22,7 +22,7 @@
 
 // Ordered from the lowest layer up.
 mod client;
-mod deprecated;
+mod compat;
 mod error;
 mod notes;
 mod options;
@@ -42,7 +42,7 @@ mod policy;
 mod watcher;
 
 pub use cluster::EtcdCluster;
-pub use deprecated::*;
+pub use compat::*;
 pub use error::OptionsError;
 pub use member_metrics::Database;
 pub use options::Options;

@@ -7,7 +7,9 @@
 //! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
 //! read a new format of a command or of the ledger one release before any server writes it.
 
-pub use crate::deprecated::kv::*;
+#[doc(hidden)]
+#[allow(deprecated, reason = "the alias gives the warning")]
+pub use autopilot_node::control::Made;
 pub use autopilot_node::control::encoding::{DecodeError, Outcome};
 use autopilot_node::control::encoding::{Reader, put_bytes, put_cas};
 use autopilot_node::control::{ControlCommand, KeptLedger};

@@ -18,7 +18,9 @@ pub mod transaction;
 mod view;
 mod watches;
 
-pub use crate::deprecated::kv::*;
+#[doc(hidden)]
+#[allow(deprecated, reason = "the alias gives the warning")]
+pub use autopilot_node::control::Made;
 pub use command::{AutopilotSettings, Command, LedgerVersion, Outcome};
 pub use store::{Entry, KeptLedger, KvMachine, KvStore, Versioned};
 pub use transaction::{Operation, TransactionOutcome};

@@ -1,7 +1,4 @@
-//! The legacy peer API of hashicorp/raft, which identifies servers by address, for ported programs.
-//!
-//! As in hashicorp/raft, the id of a server added this way is its address. New code should use
-//! [`Raft::add_voter`] and the related methods.
+//! Membership changes by address.
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 

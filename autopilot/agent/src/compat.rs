@@ -3,12 +3,6 @@
 use crate::Agent;
 use crate::kv::KvStore;
 
-pub(crate) mod kv {
-    #[doc(hidden)]
-    #[allow(deprecated, reason = "the alias gives the warning")]
-    pub use autopilot_node::control::Made;
-}
-
 impl Agent {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `duplicate_id`")]
