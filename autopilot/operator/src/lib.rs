@@ -31,6 +31,7 @@ pub mod settings;
 pub mod typed;
 
 mod capacity;
+mod compat;
 mod endpoints;
 mod events;
 mod history;

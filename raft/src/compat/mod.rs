@@ -8,6 +8,7 @@ mod peers;
 
 // Forms that are kept only for earlier releases of this crate.
 pub(crate) mod deprecated;
+mod short_log;
 
 #[cfg(feature = "tokio")]
 pub use peers::{add_peer, remove_peer, set_peers};

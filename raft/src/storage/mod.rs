@@ -353,9 +353,6 @@ pub enum StorageError {
     },
 }
 
-/// How the detail of a short log begins. It has no variant of its own, because callers match on `Corrupt`.
-const SHORT_LOG: &str = "the log ends there, but had been synced";
-
 impl StorageError {
     /// Wraps an I/O error.
     pub fn io(action: &'static str, path: impl fmt::Display, source: io::Error) -> Self {
@@ -374,13 +371,6 @@ impl StorageError {
             }
             _ => false,
         }
-    }
-
-    /// Returns whether the only damage found is that the log has lost its end, as in a copy of a running server's files.
-    /// See [`accept_short_log`](crate::recovery::accept_short_log).
-    #[must_use]
-    pub fn is_short_log(&self) -> bool {
-        matches!(self, Self::Corrupt { detail, .. } if detail.starts_with(SHORT_LOG))
     }
 
     /// Returns whether the disk is full or the user's quota is exceeded.

@@ -12,20 +12,20 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
 pub(super) async fn run(service: Arc<Service>) {
-    let (raft, mut stored) = (service.node.raft(), service.enforced_format());
+    let (raft, mut stored) = (service.node.raft(), service.store.enforced_format());
     let work = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let in_use = service.store.format_in_use();
-            // Release 0.1.1, or its backup, may have left data without the marker.
-            if in_use > service.enforced_format()
+            // Existing data, or a restored backup, may lack the marker.
+            if in_use > service.store.enforced_format()
                 && raft.current_metrics().role == Role::Leader
                 && service.node.advertised_format() >= in_use
             {
                 let _ = service.raise_format(in_use).await;
             }
-            // With the marker only in the log, that release would start, and stop once it reaches the entry.
-            if std::mem::replace(&mut stored, service.enforced_format()) < stored {
+            // With the marker only in the log, an older release would start, and stop once it reaches the entry.
+            if std::mem::replace(&mut stored, service.store.enforced_format()) < stored {
                 let _ = raft.snapshot().await;
             }
         }

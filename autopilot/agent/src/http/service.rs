@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use autopilot_node::control::ControlStore;
 use autopilot_node::{Controlled, Node, read};
 use autopilot_operator::http::ApiError;
 use autopilot_operator::http::params::Consistency;
@@ -51,7 +50,7 @@ impl Service {
         ) else {
             return Ok(Outcome::Unknown.encode());
         };
-        if needs > 0 && needs > self.enforced_format() {
+        if needs > 0 && needs > self.store.enforced_format() {
             let dry_run = || Ok(self.store.dry_run(bytes.clone()));
             if let (Some(response), _) =
                 read::read(self.node.raft(), Consistency::Consistent, dry_run).await?
@@ -63,17 +62,8 @@ impl Service {
         self.append(bytes, extensions).await
     }
 
-    /// The format below which a release stops on this state. Release 0.1.1 stored details without raising it.
-    pub(super) fn enforced_format(&self) -> u32 {
-        if self.store.has_format_marker() {
-            format::DETAILS
-        } else {
-            self.store.format_in_use().min(format::SESSIONS)
-        }
-    }
-
     pub(super) async fn raise_format(&self, to: u32) -> Result<(), ApiError> {
-        if to <= self.enforced_format() {
+        if to <= self.store.enforced_format() {
             return Ok(());
         }
         self.node.check_support(to).await.map_err(|hint| {
@@ -84,7 +74,7 @@ impl Service {
         })?;
         // The first session raises the format by itself.
         if to == format::DETAILS {
-            self.append(format::raise_to_details().encode(), Bytes::new()).await?;
+            self.append(Command::raise_to_details().encode(), Bytes::new()).await?;
         }
         Ok(())
     }

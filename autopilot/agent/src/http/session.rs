@@ -10,7 +10,6 @@ use autopilot_operator::http::{ApiError, Call, Reply};
 use super::service::Service;
 use super::session_body::{self, SessionEntry};
 use super::{blocking, expiry};
-use crate::kv::format;
 use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
 use crate::kv::session_command::{INVALID_SESSION, LockRequest, SessionCommand};
 use crate::kv::{Outcome, Topic};
@@ -55,10 +54,9 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     session.owner = call.principal.clone().unwrap_or_default();
     bind_to_server(&service, &call, &mut session);
     service.node.check_disk_space()?;
-    // During an upgrade, clients get the older release's sessions rather than none. Only a long name cannot be dropped.
-    let (is_mixed, implied) =
-        (service.node.advertised_format() < format::DETAILS, session_body::implied_details(&session));
-    session.details.take_if(|details| *details == implied || (is_mixed && details.name_overflow.is_empty()));
+    let implied = session_body::implied_details(&session);
+    session.details.take_if(|details| *details == implied);
+    session.fit_to_format(service.node.advertised_format());
     let id = new_id();
     match Outcome::decode(
         &service.propose_session(&SessionCommand::Create { id: id.clone(), session }).await?,

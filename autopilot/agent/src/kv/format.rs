@@ -6,7 +6,6 @@
 use super::command::Command;
 use super::session::Session;
 use super::session_command::SessionCommand;
-use super::transaction::Operation;
 
 /// Adds sessions.
 pub(crate) const SESSIONS: u32 = 1;
@@ -14,7 +13,7 @@ pub(crate) const SESSIONS: u32 = 1;
 pub(crate) const DETAILS: u32 = 2;
 pub(crate) const LATEST: u32 = DETAILS;
 /// The longest key before [`DETAILS`].
-pub(super) const SHORT_KEY_BYTES_MAX: usize = 1024;
+pub(crate) const SHORT_KEY_BYTES_MAX: usize = 1024;
 
 /// Returns the oldest release that reads a format.
 pub(crate) const fn oldest_release(format: u32) -> &'static str {
@@ -23,12 +22,6 @@ pub(crate) const fn oldest_release(format: u32) -> &'static str {
         SESSIONS => "0.1.0",
         _ => "0.1.1",
     }
-}
-
-/// Returns a command that only raises the format to [`DETAILS`]. Release 0.1.1 must apply it in the same way, and a
-/// long key is all that raises the format there.
-pub(crate) fn raise_to_details() -> Command {
-    Command::Transaction(vec![Operation::CheckNotExists { key: "-".repeat(SHORT_KEY_BYTES_MAX + 1) }])
 }
 
 impl Command {

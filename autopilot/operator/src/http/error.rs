@@ -11,9 +11,6 @@ use raft::{ProposeError, ReadError};
 /// The documented phrase in every response whose outcome is unknown.
 pub const MAY_HAVE_BEEN_MADE: &str = "may have been made";
 
-/// Begins the text of an error after a command was applied. Released programs expect [`ApiError::Failed`] then.
-const WAS_APPLIED: &str = "the command was applied once, but ";
-
 /// What became of the command or change of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -62,16 +59,11 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// Creates an error whose outcome is [`CommandOutcome::Applied`].
-    pub fn applied_but(problem: impl fmt::Display) -> Self {
-        Self::Failed(format!("{WAS_APPLIED}{problem}"))
-    }
-
     /// Returns whether the command was applied.
     #[must_use]
     pub fn outcome(&self) -> CommandOutcome {
         match self {
-            Self::Failed(text) if text.starts_with(WAS_APPLIED) => CommandOutcome::Applied,
+            _ if self.was_applied() => CommandOutcome::Applied,
             Self::Failed(_) | Self::OutcomeUnknown(_) => CommandOutcome::Unknown,
             _ => CommandOutcome::NotApplied,
         }

@@ -9,8 +9,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::super::StorageError;
 use super::super::fs::{File, FileSystem, read_file, replace_file};
-use super::super::{SHORT_LOG, StorageError};
 
 /// A segment's sequence number, and an offset in it.
 type Position = (u64, u64);
@@ -94,7 +94,7 @@ pub(super) fn check(fs: &dyn FileSystem, last_segment: &Path, end: Position) -> 
         read => decode(&read.map_err(|error| StorageError::io("read", path.display(), error))?),
     };
     let Some((segment, offset)) = synced.filter(|synced| *synced > end) else { return Ok(()) };
-    let detail = format!("{SHORT_LOG} up to byte {offset} of segment {segment}");
+    let detail = StorageError::short_log_detail(segment, offset);
     Err(StorageError::Corrupt { path: last_segment.display().to_string(), offset: end.1, detail })
 }
 

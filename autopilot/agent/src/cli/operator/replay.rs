@@ -249,10 +249,9 @@ struct RoundMetadata {
     /// The wall-clock time. Absent in records from other programs.
     #[serde(default)]
     unix_ms: Option<u64>,
-    /// Absent in records from earlier versions, and for the defaults.
+    /// The defaults, if absent.
     #[serde(default)]
     rules: Rules,
-    /// Absent in records from earlier versions, whose inputs hold it.
     #[serde(default)]
     evidence: Option<Evidence>,
 }
