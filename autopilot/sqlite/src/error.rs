@@ -31,6 +31,14 @@ pub struct Rejected {
     pub message: String,
 }
 
+impl Rejected {
+    /// Whether SQLite may end the transaction because of this error.
+    pub(crate) fn explains_rollback(&self) -> bool {
+        // The stored form of a rejection has no result code, so `SQLITE_TOOBIG` is known only by its text.
+        self.kind == RejectedKind::Constraint || self.message == "string or blob too big"
+    }
+}
+
 /// What rejected a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

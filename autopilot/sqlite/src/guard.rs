@@ -99,13 +99,7 @@ impl Guard {
         match &result {
             _ if !run.is_rolled_back => result,
             Err(Error::Failed(_)) => result,
-            Err(Error::Rejected(rejected))
-                if !run.has_continued
-                    && (rejected.kind == RejectedKind::Constraint
-                        || rejected.message == "string or blob too big") =>
-            {
-                result
-            }
+            Err(Error::Rejected(rejected)) if !run.has_continued && rejected.explains_rollback() => result,
             _ if run.may_roll_back => {
                 Err(Error::rejected(RejectedKind::Constraint, "a ROLLBACK clause undid the command"))
             }

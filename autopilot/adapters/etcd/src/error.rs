@@ -86,7 +86,7 @@ fn hint(text: &str) -> &'static str {
 }
 
 impl CallError {
-    pub(crate) fn message_contains(&self, phrase: &str) -> bool {
+    fn message_contains(&self, phrase: &str) -> bool {
         matches!(self, Self::Etcd(text) if text.contains(phrase))
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use autopilot::input::{self, Kind, pem};
 use autopilot::redact;
-use tokio_rustls::rustls::Error as TlsError;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{CertificateError, Error as TlsError};
 use ureq::http::Uri;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
@@ -178,8 +178,8 @@ fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> 
             TlsError::InconsistentKeys(_) => {
                 unusable(key, &format!("the key does not go with {}: {error}", certificate.display()))
             }
-            TlsError::InvalidCertificate(cause)
-                if format!("{cause:?}").contains("UnsupportedCertVersion") =>
+            TlsError::InvalidCertificate(CertificateError::Other(cause))
+                if matches!(cause.0.downcast_ref(), Some(webpki::Error::UnsupportedCertVersion)) =>
             {
                 unusable(certificate, &OLD_CERTIFICATE)
             }

@@ -55,6 +55,17 @@ impl Status {
     pub(crate) fn is_leader(&self) -> bool {
         self.leader == self.header.member_id
     }
+
+    /// The active alarms, which etcd lists as text among other errors.
+    pub(crate) fn alarms(&self) -> impl Iterator<Item = Alarm<'_>> {
+        let alarms = self.errors.iter().filter(|text| text.contains("alarm"));
+        alarms.map(|text| Alarm { text: text.trim(), is_out_of_space: text.contains("NOSPACE") })
+    }
+}
+
+pub(crate) struct Alarm<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) is_out_of_space: bool,
 }
 
 #[derive(Debug, Deserialize)]

@@ -14,6 +14,7 @@ use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use super::access::{Credentials, FileError};
+use super::refusal::{NoLeader, Refusal};
 use super::render::{sanitize, truncate};
 
 /// Response size limit. Fits a listing of the whole store, but keeps a faulty server from exhausting memory.
@@ -85,6 +86,7 @@ pub(crate) enum RequestError {
         /// Method and path.
         endpoint: String,
         status: u16,
+        kind: Refusal,
         body: String,
     },
     /// The response does not match the API. A write may have been applied.
@@ -404,16 +406,16 @@ impl Client {
     pub(crate) fn refused(&self, request: &Request, response: &Response) -> RequestError {
         let text = String::from_utf8_lossy(&response.body);
         let text = sanitize(text.trim());
-        const NO_LEADER: &str = "no cluster leader";
-        if let Some(at) = text.to_ascii_lowercase().find(NO_LEADER).filter(|_| response.status >= 500) {
-            let detail = text[at + NO_LEADER.len()..].strip_prefix(": ").map(str::to_owned);
+        if let Some(NoLeader { detail }) = NoLeader::of(response.status, &text) {
             return RequestError::NoLeader { base_url: self.base_url.clone(), detail };
         }
+        let body = truncate(&text, ERROR_BODY_CHARS_MAX);
         RequestError::Refused {
             base_url: self.base_url.clone(),
             endpoint: request.method_and_path(),
             status: response.status,
-            body: truncate(&text, ERROR_BODY_CHARS_MAX),
+            kind: Refusal::of(response.status, &body),
+            body,
         }
     }
 

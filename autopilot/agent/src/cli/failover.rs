@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use super::client::{Client, Method, Request, RequestError, Response};
+use super::refusal::Refusal;
 
 /// A client that fails over between servers. Clones share the server list and the current server.
 #[derive(Clone)]
@@ -109,8 +110,7 @@ impl Failover {
 pub(super) fn is_permanent(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { status: 408 | 429, .. } => false,
-        // Consul returns 500 for an invalid TTL, although it is a client error.
-        RequestError::Refused { body, .. } if body.starts_with("Invalid Session TTL") => true,
+        RequestError::Refused { kind: Refusal::InvalidTtl, .. } => true,
         RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Malformed { .. } => true,
         _ => false,
     }

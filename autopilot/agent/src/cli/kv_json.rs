@@ -5,7 +5,6 @@
 use std::io;
 
 use autopilot::input::Kind;
-use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
 use autopilot_operator::http::params::encode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
@@ -14,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::data;
+use super::refusal::Refusal;
 use super::render::{sanitize, truncate};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
@@ -199,14 +199,12 @@ fn import_into(client: &Client, entries: &[ExportedEntry]) -> Outcome {
         if let Err(error) = client.fetch_when_admitted(&Request::new(Method::Put, "/txn").body(body)) {
             let done = entries.len() - rest.len();
             let (first, last) = (&rest[0].key, &rest[count - 1].key);
-            let outcome_unknown = match &error {
-                RequestError::TimedOut { .. } | RequestError::Broken { .. } => true,
-                // 502 and 504 come from a proxy, which does not know the outcome.
-                RequestError::Refused { status, body, .. } => {
-                    body.contains(MAY_HAVE_BEEN_MADE) || matches!(status, 502 | 504)
-                }
-                _ => false,
-            };
+            let outcome_unknown = matches!(
+                error,
+                RequestError::TimedOut { .. }
+                    | RequestError::Broken { .. }
+                    | RequestError::Refused { kind: Refusal::OutcomeUnknown, .. }
+            );
             let status_text =
                 if outcome_unknown { "may have been written (all or none)" } else { "were not written" };
             let stderr = format!(

@@ -29,6 +29,7 @@ pub(crate) mod outcome;
 pub(crate) mod output;
 mod progress;
 pub(crate) mod quorum;
+mod refusal;
 pub(crate) mod reload;
 pub(crate) mod render;
 pub(crate) mod security;

@@ -47,7 +47,6 @@ export async function perform({ label, method, action, server }) {
     return false;
   } catch (error) {
     show(failure(error, action, name));
-    // A request from a foreign origin gets 403 too, and no token helps with that.
-    return error.status === 401 || (error.denied === true && error.message.includes("token"));
+    return error instanceof HttpError && error.needsToken;
   }
 }

@@ -9,6 +9,8 @@ export class HttpError extends Error {
     super(body.trim() && !headers.get("Content-Type")?.includes("html") ? body.trim() : `HTTP status ${status}`);
     this.status = status;
     this.denied = status === 401 || status === 403;
+    // A request from a foreign origin gets 403 too, and no token helps with that.
+    this.needsToken = status === 401 || (status === 403 && this.message.includes("token"));
     // A 5xx response may come from a proxy that lost the server's response.
     this.outcomeUnknown = headers.get("X-Autopilot-Outcome") === "unknown" || (status >= 500 && !headers.has("X-Autopilot-Not-Applied"));
   }

@@ -150,15 +150,15 @@ impl ClusterStatus {
 
     /// Alarms are replicated, so one up-to-date member knows them all.
     fn alarm_notes(&self) -> impl Iterator<Item = Note> {
-        let alarms = self.source.errors.iter().filter(|error| error.contains("alarm")).map(|alarm| {
-            let remedy = if alarm.contains("NOSPACE") {
+        let alarms = self.source.alarms().map(|alarm| {
+            let remedy = if alarm.is_out_of_space {
                 "compact, run `etcdctl defrag --cluster`"
             } else {
                 "repair or replace that member"
             };
             let text = format!(
                 "etcd reports {} and refuses writes; {remedy}, then run `etcdctl alarm disarm`",
-                alarm.trim()
+                alarm.text
             );
             Note { code: notes::ALARM, text }
         });

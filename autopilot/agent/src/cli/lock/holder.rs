@@ -14,6 +14,7 @@ use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_permanent};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::kv;
+use crate::cli::refusal::is_invalid_session;
 use crate::cli::render::sanitize;
 use crate::http::entry::KvEntry;
 
@@ -218,7 +219,7 @@ impl<'a> LockClient<'a> {
             return Ok(entry);
         }
         let reason = outcome["Errors"][0]["What"].as_str().unwrap_or("the attempt was refused");
-        if reason.contains("invalid session") {
+        if is_invalid_session(reason) {
             session.mark_lost("its session has ended");
         }
         Err(AcquireError::Temporary(

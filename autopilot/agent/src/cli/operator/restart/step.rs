@@ -14,6 +14,7 @@ use crate::cli::client::{Method, Request, RequestError};
 use crate::cli::failover::{Failover, is_permanent};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::outcome::CommandError;
+use crate::cli::refusal::Refusal;
 use crate::cli::render::sanitize;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,7 +37,7 @@ enum AttemptError {
 impl From<RequestError> for AttemptError {
     fn from(error: RequestError) -> Self {
         match &error {
-            RequestError::Refused { status: 404, body, .. } if body.contains("endpoint") => {
+            RequestError::Refused { kind: Refusal::UnknownEndpoint, .. } => {
                 Self::Failed(format!("{error}; the servers' version does not support rolling restarts"))
             }
             error if is_permanent(error) => Self::Failed(error.to_string()),
