@@ -1,7 +1,4 @@
 //! Starting and stopping a run, its published state, and the supervisor.
-//!
-//! A test name that starts with an id such as `s2_` guards against that defect of hashicorp/raft-autopilot (listed in
-//! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -73,7 +70,7 @@ async fn unresponsive_voter_does_not_block_first_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn s2_stop_clears_state_and_restart_begins_fresh() {
+async fn stop_clears_state_and_restart_begins_fresh() {
     let (cluster, application, builder) = reference_fakes(1, 1);
     for _ in 0..20 {
         let autopilot = builder.start(TERM).await;
@@ -120,7 +117,7 @@ impl ApplicationIntegration for ReentrantApplication {
 }
 
 #[tokio::test(start_paused = true)]
-async fn s9_state_can_be_read_inside_notification() {
+async fn state_can_be_read_inside_notification() {
     let (cluster, inner, _) = reference_fakes(1, 0);
     let application = Arc::new(ReentrantApplication {
         inner,
@@ -137,7 +134,7 @@ async fn s9_state_can_be_read_inside_notification() {
 
 // The task that owns the state also computes on-demand states, and does not store them.
 #[tokio::test(start_paused = true)]
-async fn s8_on_demand_state_is_fresh_and_not_stored() {
+async fn on_demand_state_is_fresh_and_not_stored() {
     let (cluster, application, builder) = reference_fakes(1, 0);
     let autopilot = builder.start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());

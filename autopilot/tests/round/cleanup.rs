@@ -95,7 +95,7 @@ fn leader_outside_configuration_is_reported() {
 }
 
 #[test]
-fn s4_stale_voters_count_against_min_quorum() {
+fn stale_voters_count_against_min_quorum() {
     let situation =
         reference_cluster().voter("n4").voter("n5").stale("n4").stale("n5").config(|c| c.min_quorum = 5);
     assert_eq!(step(&situation), None);
@@ -103,7 +103,7 @@ fn s4_stale_voters_count_against_min_quorum() {
 }
 
 #[test]
-fn s4_dead_majority_is_not_removed() {
+fn dead_majority_is_not_removed() {
     let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").nonvoter("n5").nonvoter("n6");
     let situation = situation.stale("n2").stale("n3").stale("n4");
     let round = run(&situation);
@@ -113,7 +113,7 @@ fn s4_dead_majority_is_not_removed() {
 }
 
 #[test]
-fn s4_nonvoters_do_not_count_towards_quorum() {
+fn nonvoters_do_not_count_towards_quorum() {
     let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").voter("n5");
     let situation = situation.failed("n3").failed("n4").failed("n5").config(|config| config.min_quorum = 3);
     let situation = ["n6", "n7", "n8", "n9"].iter().fold(situation, |situation, id| situation.nonvoter(id));
@@ -140,7 +140,7 @@ impl Promoter for Ineligible {
 }
 
 #[test]
-fn s4_voters_count_even_if_promoter_deems_them_ineligible() {
+fn voters_count_even_if_promoter_deems_them_ineligible() {
     let situation = reference_cluster().voter("n4").voter("n5").voter("n6").voter("n7");
     let situation = situation.failed("n4").failed("n5").failed("n6").failed("n7");
     let round = situation.round(&Ineligible(&["n4", "n5", "n6", "n7"]));
@@ -149,7 +149,7 @@ fn s4_voters_count_even_if_promoter_deems_them_ineligible() {
 }
 
 #[test]
-fn l9_dead_voter_is_removed_regardless_of_node_type() {
+fn dead_voter_is_removed_regardless_of_node_type() {
     // The application reports no node types, and the promoter considers every server ineligible.
     let promoter = Ineligible(&["n1", "n2", "n3", "n4", "n5"]);
     let failed = reference_cluster().voter("n4").voter("n5").failed("n5").round(&promoter);
@@ -159,7 +159,7 @@ fn l9_dead_voter_is_removed_regardless_of_node_type() {
 }
 
 #[test]
-fn s4_leader_is_never_removed() {
+fn leader_is_never_removed() {
     for status in [NodeStatus::Failed, NodeStatus::Left, NodeStatus::Unknown] {
         let situation = reference_cluster().status("n1", status);
         assert_eq!(step(&situation), None, "{status}");
@@ -204,7 +204,7 @@ fn a08_responsive_server_stays_unless_left_or_requested() {
 }
 
 #[test]
-fn s4_incomplete_application_data_blocks_cleanup() {
+fn incomplete_application_data_blocks_cleanup() {
     let none_known = reference_cluster().nonvoter("n4").with(|inputs| inputs.known.servers.clear());
     assert_eq!(step(&none_known), None);
     assert_eq!(refused(&run(&none_known), "n4", Action::Remove), "application-knows-nobody");
@@ -217,19 +217,19 @@ fn s4_incomplete_application_data_blocks_cleanup() {
 }
 
 #[test]
-fn s4_stale_and_failed_voters_are_removed_alike() {
+fn stale_and_failed_voters_are_removed_alike() {
     assert_eq!(step(&reference_cluster().stale("n3")), removal("n3", DeadClass::StaleVoter));
     assert_eq!(step(&reference_cluster().failed("n3")), removal("n3", DeadClass::FailedVoter));
 }
 
 #[test]
-fn s4_failed_nonvoter_is_removed_despite_min_quorum() {
+fn failed_nonvoter_is_removed_despite_min_quorum() {
     let situation = reference_cluster().nonvoter("n4").failed("n4").config(|config| config.min_quorum = 4);
     assert_eq!(step(&situation), removal("n4", DeadClass::FailedNonvoter));
 }
 
 #[test]
-fn s4_cleanup_of_seven_voters_preserves_quorum() {
+fn cleanup_of_seven_voters_preserves_quorum() {
     let base = || reference_cluster().voter("n4").voter("n5").voter("n6").voter("n7");
     let (after, steps) = settle(base().failed("n5").stale("n6").failed("n7"), &StablePromoter);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (3, 4));

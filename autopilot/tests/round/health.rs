@@ -158,7 +158,7 @@ fn reasons_and_rounds_round_trip_through_json() {
 }
 
 #[test]
-fn s1_stable_since_resets_on_health_change() {
+fn stable_since_resets_on_health_change() {
     let mut situation = reference_cluster().nonvoter("n4").healthy_for("n4", Duration::from_secs(600));
     let mut since = Vec::new();
     for status in [NodeStatus::Alive, NodeStatus::Failed, NodeStatus::Failed, NodeStatus::Alive] {
@@ -177,7 +177,7 @@ fn s1_stable_since_resets_on_health_change() {
 }
 
 #[test]
-fn s3_server_without_fresh_stats_becomes_unhealthy() {
+fn server_without_fresh_stats_becomes_unhealthy() {
     let aged = |seconds: u64| {
         reference_cluster().nonvoter("n4").with(|inputs| {
             inputs.view.stats.remove(&"n4".into());
@@ -204,7 +204,7 @@ fn missing_stats_report_only_no_stats() {
 }
 
 #[test]
-fn s10_trailing_log_check_does_not_overflow() {
+fn trailing_log_check_does_not_overflow() {
     let situation = reference_cluster().config(|config| config.max_trailing_logs = u64::MAX);
     assert_eq!(health_code(&situation, "n2"), None);
     let ahead = reference_cluster().with(|inputs| {
@@ -214,7 +214,7 @@ fn s10_trailing_log_check_does_not_overflow() {
 }
 
 #[test]
-fn s11_nonvoting_leader_is_not_counted_as_voter() {
+fn nonvoting_leader_is_not_counted_as_voter() {
     let situation = reference_cluster().nonvoter("n4").with(|inputs| inputs.view.leader = Some("n4".into()));
     let state = run(&situation).state;
     assert_eq!((state.voters.len(), state.quorum), (3, 2));
@@ -223,7 +223,7 @@ fn s11_nonvoting_leader_is_not_counted_as_voter() {
 }
 
 #[test]
-fn l8_unhealthy_nonvoter_is_less_severe_than_voter() {
+fn unhealthy_nonvoter_is_less_severe_than_voter() {
     let severity = |situation: Situation| run(&situation).state.severity;
     let replica = reference_cluster().nonvoter("n4").failed("n4");
     assert!(!run(&replica).state.healthy, "`healthy` should match hashicorp/raft-autopilot");

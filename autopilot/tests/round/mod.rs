@@ -1,7 +1,5 @@
 //! The rules of a single round, and regression tests for the defects of hashicorp/raft-autopilot.
-//!
-//! A test name that starts with an id such as `s4_` guards against the defect of that id in `../reference/README.md`,
-//! and goes on to state the correct behaviour.
+//! `../reference/README.md` names the test for each defect.
 
 mod cleanup;
 mod health;

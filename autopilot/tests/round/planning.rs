@@ -61,7 +61,7 @@ fn failed_step_backs_off_while_others_proceed() {
 }
 
 #[test]
-fn s6_add_to_voterless_configuration_is_allowed() {
+fn add_to_voterless_configuration_is_allowed() {
     let plan = autopilot::core::plan_add(
         &autopilot::membership::Configuration::default(),
         None,
@@ -73,7 +73,7 @@ fn s6_add_to_voterless_configuration_is_allowed() {
 }
 
 #[test]
-fn l6_plan_has_one_step_and_configuration_index() {
+fn plan_has_one_step_and_configuration_index() {
     let round = run(&reference_cluster().nonvoter("n4").nonvoter("n5").failed("n3"));
     assert_eq!(round.plan.configuration_index, LogIndex(900));
     assert_eq!(round.plan.decisions.iter().filter(|d| d.verdict == Verdict::Chosen).count(), 1);

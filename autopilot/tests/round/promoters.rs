@@ -43,7 +43,7 @@ impl Promoter for Scripted {
 }
 
 #[test]
-fn s5_unhealthy_voter_is_demoted_once_before_promotion() {
+fn unhealthy_voter_is_demoted_once_before_promotion() {
     let promoter = Scripted { promote: &["n4"], demote: &["n3"], ..NO_CHANGES };
     let situation = reference_cluster().nonvoter("n4").failed("n3");
     let round = situation.round(&promoter);
@@ -57,7 +57,7 @@ fn s5_unhealthy_voter_is_demoted_once_before_promotion() {
 }
 
 #[test]
-fn s5_unsafe_demotions_and_transfers_are_refused() {
+fn unsafe_demotions_and_transfers_are_refused() {
     let demote = Scripted { demote: &["n1"], ..NO_CHANGES };
     assert_eq!(reference_cluster().round(&demote).plan.step.unwrap().step, Step::Transfer { id: id("n2") });
     assert_eq!(refused(&Situation::plain("n1").round(&demote), "n1", Action::Demote), "is-leader");
@@ -113,7 +113,7 @@ impl Promoter for Panics {
 }
 
 #[test]
-fn s7_invalid_promoter_output_is_reported_and_ignored() {
+fn invalid_promoter_output_is_reported_and_ignored() {
     let promoter = Scripted {
         promote: &["unknown1", "n4", "n4"],
         demote: &["unknown2"],
@@ -136,7 +136,7 @@ fn s7_invalid_promoter_output_is_reported_and_ignored() {
 }
 
 #[test]
-fn s7_promoter_panic_is_reported_and_blocks_removals() {
+fn promoter_panic_is_reported_and_blocks_removals() {
     let round = reference_cluster().failed("n3").round(&Panics);
     assert_eq!(round.plan.step, None);
     assert!(round.state.servers[&id("n2")].health.healthy, "the state should still be computed");
