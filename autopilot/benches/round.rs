@@ -67,7 +67,8 @@ fn time_with_reused_buffers(inputs: &Inputs, promoter: &dyn Promoter) -> Duratio
     time(|| {
         let round = Round::run_with(inputs, promoter, &mut buffers);
         assert_eq!(round.plan.step, None);
-        (buffers.state, buffers.memory) = (round.state, round.memory);
+        buffers.state = round.state;
+        buffers.memory = round.memory;
     })
 }
 

@@ -133,8 +133,8 @@ fn failure_domains_allocate_per_domain_not_per_server() {
 #[test]
 fn server_descriptions_share_one_allocation() {
     let replicas = NoopPromoter { nonvoters_are_read_replicas: true };
-    let (few, many) =
-        (allocations(1_000, DEFAULT_LAYOUT, &replicas), allocations(8_000, DEFAULT_LAYOUT, &replicas));
+    let few = allocations(1_000, DEFAULT_LAYOUT, &replicas);
+    let many = allocations(8_000, DEFAULT_LAYOUT, &replicas);
     // The list of server descriptions doubles a few times as it grows.
     assert!(many <= few + 4, "{few} for 1,000 servers, {many} for 8,000");
 }

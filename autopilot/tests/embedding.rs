@@ -81,7 +81,10 @@ async fn first_unstored_override_is_a_finding() {
 #[tokio::test(start_paused = true)]
 async fn cleanup_on_a_follower_names_the_leader() {
     let (cluster, _, builder) = fakes(3, 0);
-    cluster.edit(|view| (view.is_leader, view.leader) = (false, Some("n2".into())));
+    cluster.edit(|view| {
+        view.is_leader = false;
+        view.leader = Some("n2".into());
+    });
     let autopilot = builder.reconciliation(false).start(Term(0)).await;
     let expected = ClusterError::NotLeader { leader: Some("n2".into()) };
     assert_eq!(autopilot.remove_dead_servers().await, Err(expected.into()));

@@ -224,7 +224,9 @@ fn replay_follows_ledger_loaded_mid_run() {
         if second == 4 {
             // n2 flapped under the previous leader.
             let history = situation.inputs.memory.servers.get_mut(&id("n2")).unwrap();
-            (history.flaps, history.flaps_at, history.flapping) = (4_000, situation.inputs.now, true);
+            history.flaps = 4_000;
+            history.flaps_at = situation.inputs.now;
+            history.flapping = true;
         }
         let round = Round::run(&situation.inputs, &StablePromoter);
         records.push(Record { inputs: situation.inputs.clone(), step: round.plan.step });

@@ -83,7 +83,11 @@ async fn view_lagging_election_keeps_standby_stable() {
     let first = builder.start(TERM).await;
     sleep(seconds(21.0)).await;
     first.stop().await;
-    cluster.edit(|view| (view.term, view.is_leader, view.leader) = (Term(2), false, None));
+    cluster.edit(|view| {
+        view.term = Term(2);
+        view.is_leader = false;
+        view.leader = None;
+    });
     let (second, ()) = tokio::join!(builder.start(Term(2)), async {
         sleep(TICK).await;
         cluster.edit(|view| (view.is_leader, view.leader) = (true, Some("n1".into())));

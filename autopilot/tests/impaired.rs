@@ -43,7 +43,9 @@ fn hung(situation: Situation, id: &str) -> Situation {
 fn flapping(situation: Situation, id: &str) -> Situation {
     situation.with(|inputs| {
         let history = inputs.memory.servers.get_mut(&id.into()).unwrap();
-        (history.flaps, history.flaps_at, history.flapping) = (4_000, inputs.now, true);
+        history.flaps = 4_000;
+        history.flaps_at = inputs.now;
+        history.flapping = true;
     })
 }
 
@@ -102,7 +104,8 @@ fn preview_predicts_unreachable_threshold() {
 
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
-    let (four, five) = (three_atomic().voter("n4"), three_atomic().voter("n4").voter("n5"));
+    let four = three_atomic().voter("n4");
+    let five = three_atomic().voter("n4").voter("n5");
     assert_eq!(step(&hung(four.clone(), "n4")), demote("n4"));
     assert_eq!(step(&hung(hung(five.clone(), "n4"), "n5")), demote("n4"));
     assert_eq!(step(&hung(five, "n4")), None);

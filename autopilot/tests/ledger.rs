@@ -36,7 +36,8 @@ fn next_leader_restores_health_history() {
     assert_eq!(next.round(&StablePromoter).plan.step, None, "without history, probation should apply");
     let imported = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
     assert_eq!(imported.refused, None);
-    (next.inputs.memory, next.inputs.hand) = (imported.memory, imported.hand);
+    next.inputs.memory = imported.memory;
+    next.inputs.hand = imported.hand;
     assert!(next.inputs.overrides().cordoned.contains_key(&id("n2")));
     let round = next.round(&StablePromoter);
     assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }), "n4 has been healthy for an hour");

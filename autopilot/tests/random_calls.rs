@@ -139,7 +139,11 @@ async fn next_run(
     term: Term,
     context: &str,
 ) -> Autopilot {
-    cluster.edit(|view| (view.term, view.is_leader, view.leader) = (term, true, Some(view.id.clone())));
+    cluster.edit(|view| {
+        view.term = term;
+        view.is_leader = true;
+        view.leader = Some(view.id.clone());
+    });
     let old = application.ledger().filter(|_| rng.below(2) == 0);
     let age = Duration::from_secs(rng.below(120));
     application.set_ledger(old.map(|old| StoredLedger { ledger: old.encode(), age, age_min: age }));

@@ -463,7 +463,8 @@ fn tombstones_are_bounded() {
 /// Five stable voters, in a cluster that cleanup may shrink.
 fn shrinking() -> Situation {
     let mut situation = healthy(5, 0).config(|config| {
-        (config.removal.floor_from_size, config.removal.voter_after) = (false, None);
+        config.removal.floor_from_size = false;
+        config.removal.voter_after = None;
     });
     assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
     situation

@@ -27,7 +27,10 @@ fn replace_unhealthy() -> impl Promoter {
 
 /// Three voters, on a Raft implementation that cannot swap a voter atomically.
 fn three() -> Situation {
-    three_voters().with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
+    three_voters().with(|inputs| {
+        inputs.memory.stable_size = Some(3);
+        inputs.capabilities.atomic = false;
+    })
 }
 
 /// Three voters, with the removal budget and the rate limit on all changes used up. The removal cool-down has just

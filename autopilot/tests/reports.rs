@@ -100,7 +100,8 @@ impl Leader {
 
     fn round(&mut self, promoter: &dyn Promoter) -> Outcome {
         let inputs = &mut self.situation.inputs;
-        (inputs.now, inputs.view.last.index) = (inputs.now + INTERVAL, inputs.view.last.index.next());
+        inputs.now = inputs.now + INTERVAL;
+        inputs.view.last.index = inputs.view.last.index.next();
         for stats in inputs.view.stats.values_mut().filter(|it| it.last_contact < Some(ms(200))) {
             stats.last_index = inputs.view.last.index;
         }

@@ -80,7 +80,8 @@ fn time(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
         let start = Instant::now();
         let round = Round::run_with(&inputs, promoter, &mut buffers);
         fastest = fastest.min(start.elapsed());
-        (buffers.state, buffers.memory) = (round.state, round.memory);
+        buffers.state = round.state;
+        buffers.memory = round.memory;
     }
     fastest
 }

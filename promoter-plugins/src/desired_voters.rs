@@ -157,7 +157,8 @@ fn current_version_voter<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option
 
 /// How many failure domains there are. A server without one is a domain of its own.
 fn domains(servers: &[&ServerState], key: &str) -> usize {
-    let (mut named, mut unnamed) = (BTreeSet::new(), 0);
+    let mut named = BTreeSet::new();
+    let mut unnamed = 0;
     for server in servers {
         match tag(server, key) {
             Some(name) => _ = named.insert(name),

@@ -55,7 +55,8 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
     }
     // An upgrade stays halted even after all servers of the failed version are gone.
     if let Some(version) = versions.halted_without_servers().filter(|_| info.other.voters.is_empty()) {
-        (info.status, info.needs) = (UpgradeStatus::Halted, Some(halted_message(version)));
+        info.status = UpgradeStatus::Halted;
+        info.needs = Some(halted_message(version));
     }
     info
 }
@@ -97,7 +98,8 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
             (UpgradeStatus::AwaitNewServers, Some(needs))
         }
     };
-    (info.status, info.needs) = (status, needs);
+    info.status = status;
+    info.needs = needs;
     info.desired_voter_count = Some(migration.size);
     if let Canary::Failed(Some(canary)) = migration.canary {
         info.failed_canary = Some(canary.id.clone());

@@ -44,7 +44,8 @@ fn next(policies: &Policies, versions: &Versions<'_>, state: &State) -> RollingS
             _ => RollingStep::TransferLeadership,
         };
     };
-    let (tolerance, required) = (state.failure_tolerance, versions.upgrade.tolerance);
+    let tolerance = state.failure_tolerance;
+    let required = versions.upgrade.tolerance;
     if next.is_voter() && tolerance <= required {
         let id = &next.id;
         let why =

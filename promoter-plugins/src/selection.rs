@@ -185,7 +185,8 @@ impl<'a> Candidates<'a> {
         }
         let domains =
             self.eligible.iter().flat_map(|candidate| &candidate.domains).max().map_or(0, |max| max + 1);
-        let (counts, selected) = (vec![0; domains], BTreeSet::new());
+        let counts = vec![0; domains];
+        let selected = BTreeSet::new();
         let mut selection = Selection { candidates: self, target_count, counts, selected };
         let rest = pool.iter().filter(|at| Some(**at) != start);
         let (voters, nonvoters): (Vec<usize>, Vec<usize>) =

@@ -31,7 +31,8 @@ pub(crate) fn desired_voter_count(
     let old_voters = voters - new_voters;
     let count_eligible =
         |filter: fn(&Candidate<'_>) -> bool| candidates.eligible.iter().filter(|it| filter(it)).count();
-    let (new, old) = (count_eligible(|it| it.is_new()), count_eligible(|it| !it.is_new() && !it.retired));
+    let new = count_eligible(|it| it.is_new());
+    let old = count_eligible(|it| !it.is_new() && !it.retired);
     let old_nonvoters = count_eligible(|it| !it.is_new() && !it.retired && !it.server.is_voter());
     let all_old = old_voters + old_nonvoters;
 

@@ -138,8 +138,8 @@ pub struct VersionServers {
 impl VersionServers {
     /// Whether there are enough of these servers to replace `other`, including its read replicas.
     pub(crate) const fn can_replace(&self, other: &Self) -> bool {
-        let (these, others) =
-            (self.voters.len() + self.nonvoters.len(), other.voters.len() + other.nonvoters.len());
+        let these = self.voters.len() + self.nonvoters.len();
+        let others = other.voters.len() + other.nonvoters.len();
         these >= others && self.read_replicas.len() >= other.read_replicas.len()
     }
 }
@@ -214,7 +214,8 @@ impl<'a> Versions<'a> {
         if self.target == Some(text) {
             return VersionClass::New;
         }
-        let (version, configured) = (self.version(text), self.upgrade.configured_target());
+        let version = self.version(text);
+        let configured = self.upgrade.configured_target();
         // A target with build metadata (`+`) or a `git describe` commit (`-g`) matches only that exact string.
         let exact =
             configured.is_some_and(|configured| configured.contains('+') || configured.contains("-g"));

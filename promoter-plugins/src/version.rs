@@ -84,7 +84,8 @@ fn date(text: &str) -> Option<(Vec<u64>, &str)> {
         return None;
     }
     let text = text.strip_suffix('z').unwrap_or(text);
-    let (mut numbers, mut end) = (Vec::new(), 0);
+    let mut numbers = Vec::new();
+    let mut end = 0;
     for word in text.split(['-', 't', ':', '.', '_', ' ']) {
         let Ok(number) = word.parse() else { break };
         end += word.len() + usize::from(!numbers.is_empty());

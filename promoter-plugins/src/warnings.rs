@@ -248,7 +248,8 @@ impl<'a> Warnings<'a> {
     /// is a healthy voter, or has been healthy for the stabilization time and no operator override blocks its
     /// promotion.
     fn tolerance(&mut self, policies: &Policies) {
-        let (state, voters) = (self.state, self.state.voters.len());
+        let state = self.state;
+        let voters = self.state.voters.len();
         let may_vote_now = |server: &&ServerState| {
             server.is_healthy_voter() || (server.is_stable(state.at) && !View::from(state).is_blocked(server))
         };
@@ -269,7 +270,8 @@ impl<'a> Warnings<'a> {
             None
         };
         if let Some(cause) = cause {
-            let (now, best) = (state.failure_tolerance, possible / 2);
+            let now = state.failure_tolerance;
+            let best = possible / 2;
             let text = format!(
                 "the failure tolerance is {now} and could be {best} with {possible} voters, but {cause}"
             );

@@ -65,7 +65,8 @@ impl Layer {
 
 fn promoter(base: Base, wanted: usize, layers: &[Layer]) -> Box<dyn Promoter> {
     let mut policies = Policies::default();
-    (policies.target, policies.zones) = (Some(wanted), (base == Base::Zones).then(|| Zones::by("cost")));
+    policies.target = Some(wanted);
+    policies.zones = (base == Base::Zones).then(|| Zones::by("cost"));
     let inner: Box<dyn Promoter> =
         if base == Base::Cheapest { Box::new(Cheapest(wanted)) } else { Box::new(policies) };
     layers.iter().fold(inner, |inner, layer| layer.wrap(inner))
@@ -91,7 +92,10 @@ fn step(cluster: &mut Situation, promoter: &dyn Promoter, wanted: usize) {
     cluster.inputs.memory = round.memory;
     let view = &mut cluster.inputs.view;
     match round.plan.step.as_ref().map(|planned| &planned.step) {
-        Some(Step::Transfer { id }) => (view.id, view.leader) = (id.clone(), Some(id.clone())),
+        Some(Step::Transfer { id }) => {
+            view.id = id.clone();
+            view.leader = Some(id.clone());
+        }
         Some(step) => view.configuration = step.apply(&view.configuration).unwrap(),
         None => {}
     }

@@ -23,7 +23,8 @@ fn upgrade(mode: UpgradeMode) -> Upgrade {
 fn leader() -> LeaderPreference {
     let zone = |value: &str| Selector::Tagged { key: String::from("zone"), value: value.to_owned() };
     let mut leader = LeaderPreference::default();
-    (leader.preferred, leader.avoided) = (vec![zone("b")], vec![zone("a")]);
+    leader.preferred = vec![zone("b")];
+    leader.avoided = vec![zone("a")];
     leader
 }
 

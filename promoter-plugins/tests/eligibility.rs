@@ -27,8 +27,8 @@ fn with_maintenance(policies: Policies) -> impl Promoter {
 
 #[test]
 fn server_in_maintenance_gains_no_vote() {
-    let (mut cluster, promoter) =
-        (cluster().meta("n4", "maintenance", "kernel").failed("n3"), with_maintenance(three_voters()));
+    let mut cluster = cluster().meta("n4", "maintenance", "kernel").failed("n3");
+    let promoter = with_maintenance(three_voters());
     cluster.settle(&promoter);
     assert_eq!(cluster.voters(), ["n1", "n2", "n5"]);
     let blocked = cluster.state(&promoter).servers[&"n4".into()].blocked_by.clone().unwrap();

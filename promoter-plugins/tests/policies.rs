@@ -82,7 +82,8 @@ fn node_types_match_hashicorp_autopilot() {
 #[test]
 fn reused_buffers_keep_no_stale_descriptions() {
     let mut policies = zones();
-    (policies.read_replicas, policies.target) = (true, Some(3));
+    policies.read_replicas = true;
+    policies.target = Some(3);
     let replica = six_servers().meta("n4", "read_replica", "true");
     let situations = [
         six_servers(),
@@ -165,7 +166,9 @@ fn min_quorum_raises_voter_target() {
 #[test]
 fn nonvoter_details_name_the_responsible_policy() {
     let mut policies = zones();
-    (policies.read_replicas, policies.target, policies.upgrade) = (true, Some(3), Some(Upgrade::default()));
+    policies.read_replicas = true;
+    policies.target = Some(3);
+    policies.upgrade = Some(Upgrade::default());
     let situation =
         six_servers().nonvoter("n7").meta("n5", "read_replica", "true").with(versions(|id| id == "n6"));
     let state = situation.state(&policies);
@@ -368,7 +371,8 @@ fn upgrade_waits_for_min_quorum_new_servers() {
 #[test]
 fn refused_demotion_does_not_block_leader_preference() {
     let mut leader = LeaderPreference::default();
-    (leader.preferred, leader.settle) = (vec![Selector::Server("n2".into())], Duration::ZERO);
+    leader.preferred = vec![Selector::Server("n2".into())];
+    leader.settle = Duration::ZERO;
     let mut policies = Policies::from(leader);
     policies.read_replicas = true;
     let three = Situation::new("n1").voter("n2").voter("n3").meta("n3", "read_replica", "true");

@@ -7,7 +7,8 @@ use raft::core::{Effect, EntryKind, Input, Peer, Persisted, RaftCore, ReplyToken
 use raft::{Config, Configuration, Server, Time};
 
 fn main() {
-    let (mut now, mut effects) = (Time::ZERO, Vec::new());
+    let mut now = Time::ZERO;
+    let mut effects = Vec::new();
     let mut cores = ["0", "1", "2"].map(|id| {
         let disk = Persisted::default(); // the persisted state, initially empty
         let seed = id.parse().expect("a number");
@@ -18,7 +19,9 @@ fn main() {
     let configuration = Configuration::new(members.collect());
     let bootstrap = Input::Bootstrap { request: RequestId(0), configuration };
     let mut inputs = VecDeque::from([(0, bootstrap)]);
-    let (mut requests, mut logs, mut proposed) = (Vec::new(), [const { Vec::new() }; 3], false);
+    let mut requests = Vec::new();
+    let mut logs = [const { Vec::new() }; 3];
+    let mut proposed = false;
 
     while logs.iter().any(Vec::is_empty) {
         let Some((node, input)) = inputs.pop_front() else {
@@ -39,7 +42,8 @@ fn main() {
                 Effect::Persist(write) => inputs.push_back((node, Input::Persisted { through: write.id })),
                 // A transport must deliver `regard` with the request.
                 Effect::Send { to, sequence, request, regard } => {
-                    let (from, reply) = (cores[node].me().clone(), ReplyToken(requests.len() as u64));
+                    let from = cores[node].me().clone();
+                    let reply = ReplyToken(requests.len() as u64);
                     let to = to.id.as_str().parse().expect("a number");
                     requests.push((node, sequence));
                     inputs.push_back((to, Input::Request { from, request, reply, regard: Some(regard) }));

@@ -19,7 +19,8 @@ impl ElectionRpc for InMemoryRpc {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let (ids, rpc) = (["n1", "n2", "n3"], InMemoryRpc::default());
+    let ids = ["n1", "n2", "n3"];
+    let rpc = InMemoryRpc::default();
     for id in ids {
         let mut config = ElectionConfig::new(id, ids);
         config.heartbeat_timeout = Duration::from_millis(500);

@@ -446,7 +446,8 @@ pub fn snapshot_meta(data: &[u8]) {
 /// Arbitrary bytes as `held`, the progress file of a partly received snapshot. The transfer resumes after a valid
 /// prefix, or restarts.
 pub fn snapshot_part(data: &[u8]) {
-    let (source, last) = (MemoryFileSystem::new(), EntryId::new(2, 2));
+    let source = MemoryFileSystem::new();
+    let last = EntryId::new(2, 2);
     let meta = SnapshotMeta { last, size: STATE.len() as u64, ..SnapshotMeta::default() };
     store_snapshot(&source, &meta);
     let checksum = snapshots(&source).checksum(last).expect("in-memory I/O").expect("just written");

@@ -292,7 +292,13 @@ mod tests {
             (|c| c.proposal_queue = usize::MAX, "proposal_queue must be at most 1,048,576"),
             (|c| c.inflight_max = 0, "inflight_max must be at least 1"),
             (|c| c.uncommitted_bytes_max = 0, "uncommitted_bytes_max must be at least 1"),
-            (|c| (c.log_bytes_max, c.snapshot_threshold_bytes) = (0, 0), "log_bytes_max must be at least 1"),
+            (
+                |c| {
+                    c.log_bytes_max = 0;
+                    c.snapshot_threshold_bytes = 0;
+                },
+                "log_bytes_max must be at least 1",
+            ),
             (
                 |c| c.log_bytes_max = c.snapshot_threshold_bytes,
                 "log_bytes_max must be at least twice snapshot_threshold_bytes",

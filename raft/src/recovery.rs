@@ -345,7 +345,8 @@ fn read(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<Stored,
     let origin = log
         .origin(snapshots)?
         .map_err(|RestoreError { base, snapshot }| RecoverError::Gap { base, snapshot })?;
-    let (from, log_matches_snapshot) = (origin.last(), log.holds(origin.last()));
+    let from = origin.last();
+    let log_matches_snapshot = log.holds(origin.last());
     let Recovered { hard_state, entries, .. } = log.recent;
     let tail: Vec<Entry> =
         entries.into_iter().filter(|entry| log_matches_snapshot && entry.id.index > from.index).collect();

@@ -155,7 +155,8 @@ impl Saturation {
         if elapsed >= SATURATION_INTERVAL {
             let busy_fraction = 1.0 - self.idle.as_secs_f64() / elapsed.as_secs_f64();
             metrics::histogram!(self.name).record(busy_fraction.clamp(0.0, 1.0));
-            (self.last_reported, self.idle) = (now, Duration::ZERO);
+            self.last_reported = now;
+            self.idle = Duration::ZERO;
         }
     }
 }

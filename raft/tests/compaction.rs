@@ -236,8 +236,8 @@ async fn quorum_recovery_continues_from_a_checkpoint() {
             cluster.stop("a").await;
             let mut directory = cluster["a"].stores.directory();
             let mut machine = cluster["a"].machine.clone();
-            let (mut log, snapshots) =
-                (directory.log(LogOptions::default()).unwrap(), directory.snapshots(2).unwrap());
+            let mut log = directory.log(LogOptions::default()).unwrap();
+            let snapshots = directory.snapshots(2).unwrap();
             raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).unwrap();
             drop((directory, log, snapshots));
             cluster.resume("a").await.unwrap();

@@ -147,7 +147,8 @@ async fn only_a_persistent_io_error_is_damage() {
 async fn leader_repairs_the_damage_that_a_read_finds() {
     let (mut cluster, _) = start(Config::default()).await;
     let mut repairs = cluster["a"].raft.observe(|it| matches!(it, Observation::LogRepaired { .. }));
-    let (fs, directory) = (cluster["a"].stores.disk.clone().unwrap(), Path::new("data/log"));
+    let fs = cluster["a"].stores.disk.clone().unwrap();
+    let directory = Path::new("data/log");
     fs.flip(&directory.join(&fs.list(directory).unwrap()[0]), 3000, 1);
     add_follower(&mut cluster).await;
     assert!(catch_up(&cluster, 100).await);

@@ -29,7 +29,8 @@ use crate::support::{
 /// Starts a server with real files and a real socket. Peers dial `advertise` if it is given.
 async fn start(id: &'static str, dir: &Path, bind: &str, advertise: Option<String>) -> TestServer {
     let mut directory = DataDirectory::open(dir.join(id)).unwrap();
-    let (log, snapshots) = (directory.log(LogOptions::default()).unwrap(), directory.snapshots(2).unwrap());
+    let log = directory.log(LogOptions::default()).unwrap();
+    let snapshots = directory.snapshots(2).unwrap();
     let options = TcpOptions { advertise: advertise.map(Into::into), ..tcp_options() };
     let transport = TcpTransport::bind(bind, options).await.unwrap();
     let config = Config { trailing_logs: 0, disk_stall_limit: NEVER, ..Config::default() };

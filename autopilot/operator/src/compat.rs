@@ -57,7 +57,8 @@ impl Policy {
             let extension =
                 entry.strip_prefix(UPGRADE_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
             let Some(Extension { target, halted, canary }) = extension else { return true };
-            (upgrade.target_version, upgrade.halted_version) = (target, halted);
+            upgrade.target_version = target;
+            upgrade.halted_version = halted;
             // Any other value was set through a leader of an earlier version.
             if upgrade.canary == Some(GoDuration(FOREVER)) {
                 upgrade.canary = canary;

@@ -37,11 +37,13 @@ struct State {
 
 impl Clock {
     pub(crate) fn install(db: &Connection, guard: Guard) -> rusqlite::Result<Self> {
-        let (originals, pure, used) = (Connection::open_in_memory()?, BTreeSet::new(), BTreeSet::new());
+        let originals = Connection::open_in_memory()?;
+        let pure = BTreeSet::new();
+        let used = BTreeSet::new();
         let shared = Arc::new(Mutex::new(State { originals, guard, unix_seconds: 0.0, pure, used }));
         for name in FUNCTIONS {
-            let (state, flags) =
-                (Arc::clone(&shared), FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC);
+            let state = Arc::clone(&shared);
+            let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
             db.create_scalar_function(name, if name == "timediff" { 2 } else { -1 }, flags, move |call| {
                 state.lock().call(name, (0..call.len()).map(|index| call.get_raw(index)).collect())
             })?;

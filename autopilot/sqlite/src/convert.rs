@@ -29,7 +29,8 @@ pub fn write_backup<C: Command>(name: &str, migrations: u32, from: &Path, to: &P
 }
 
 fn load<C: Command>(copy: &Sqlite<C>, migrations: u32, from: &Path) -> DatabaseResult<View> {
-    let (mut transaction, mut context) = (copy.begin()?, Context::default());
+    let mut transaction = copy.begin()?;
+    let mut context = Context::default();
     context.format = migrations;
     Sqlite::<C>::migrate(&mut transaction, 0, &context)??;
     copy.commit(transaction, &[])?;

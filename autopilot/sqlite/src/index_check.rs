@@ -80,7 +80,9 @@ impl IndexCheck {
             }
         };
         let Some(mut statement) = statement else { return Ok(()) };
-        let (mut entries, mut sum, mut count) = (statement.raw_query(), 0_u64, 0_u64);
+        let mut entries = statement.raw_query();
+        let mut sum = 0_u64;
+        let mut count = 0_u64;
         while let Some(entry) = entries.next()? {
             sum = sum.wrapping_add(hash(entry, 0..columns.len())?);
             count += 1;

@@ -37,7 +37,8 @@ impl Values {
     }
 
     pub(crate) fn decode(&self) -> DatabaseResult<Vec<ValueRef<'_>>> {
-        let (mut input, mut values) = (&self.0[..], Vec::new());
+        let mut input = &self.0[..];
+        let mut values = Vec::new();
         while !input.is_empty() {
             values.push(take_value(&mut input).ok_or("the snapshot has a malformed value")?);
         }

@@ -116,7 +116,8 @@ pub(crate) fn verify(db: &Connection) -> Result<()> {
     statements(db)?.iter().try_for_each(|sql| copy.execute_batch(sql))?;
     let copied = tables(&copy)?;
     for table in tables(db)? {
-        let (name, from) = (&table.name, quote(&table.name));
+        let name = &table.name;
+        let from = quote(&table.name);
         if !copied.contains(&table) {
             return Err(Error::invalid(format!("the name {name} is reserved for a full-text table")));
         }

@@ -59,7 +59,8 @@ fn scan(
         quote(&table.name)
     ))?;
     let mut indexes = IndexCheck::all(db, table)?;
-    let (mut rows, mut values) = (statement.raw_query(), Values::default());
+    let mut rows = statement.raw_query();
+    let mut values = Values::default();
     while let Some(row) = rows.next()? {
         if values.0.len() >= GROUP_BYTES {
             let next = Values(Vec::with_capacity(2 * GROUP_BYTES));

@@ -147,9 +147,11 @@ impl Copier {
         let _ = self.file.sync_data();
         let rest = self.shared.pages.load(SeqCst) - copied;
         self.slow_passes += u32::from(rest > self.rest / 4 * 3);
-        (self.copied, self.rest) = (copied, rest);
+        self.copied = copied;
+        self.rest = rest;
         if rest <= REST_PAGES || self.slow_passes == SLOW_PASSES_MAX {
-            (self.rest, self.slow_passes) = (i32::MAX, 0);
+            self.rest = i32::MAX;
+            self.slow_passes = 0;
             self.shared.is_writers_turn.store(true, SeqCst);
         }
         true

@@ -60,7 +60,8 @@ impl Writer {
         db.set_prepared_statement_cache_capacity(256);
         wal.watch(&mut db)?;
         let guard = Guard::install(&mut db)?;
-        let (clock, schema) = (Clock::install(&db, guard.clone())?, schema::statements(&db)?);
+        let clock = Clock::install(&db, guard.clone())?;
+        let schema = schema::statements(&db)?;
         clock.load_schema(&schema)?;
         let has = |word| schema.iter().any(|sql| mentions(sql, word));
         let deferred_keys = has("deferred").then(|| DeferredKeys::attach(&db)).transpose()?;

@@ -105,7 +105,8 @@ impl Builder {
     /// [`Intervals::MAX`]. Setting it disables [`Builder::fast_repair`] by default.
     #[must_use]
     pub fn reconcile_interval(mut self, interval: Duration) -> Self {
-        (self.intervals.reconcile, self.custom_reconcile) = (interval, true);
+        self.intervals.reconcile = interval;
+        self.custom_reconcile = true;
         self
     }
 

@@ -144,7 +144,8 @@ impl SupervisorTask {
     async fn run(&mut self, source: impl LeadershipSource, cancel: &CancellationToken) {
         let (mut leadership, _reader) = spawn_reader(source);
         loop {
-            let (running, restart) = (self.running.clone(), self.restart);
+            let running = self.running.clone();
+            let restart = self.restart;
             tokio::select! {
                 () = cancel.cancelled() => return,
                 changed = leadership.changed() => {
@@ -168,7 +169,8 @@ impl SupervisorTask {
             return;
         }
         self.stop().await;
-        (self.term, self.restart) = (term, None);
+        self.term = term;
+        self.restart = None;
         if term.is_some() {
             self.start().await;
         }

@@ -78,7 +78,8 @@ impl Task {
         caller: &Caller,
         operator_approved: bool,
     ) -> Result<Option<LogIndex>, Reason> {
-        let (mut outcome, mut index) = (Outcome::Done, None);
+        let mut outcome = Outcome::Done;
+        let mut index = None;
         while let Some(operation) = self.with_latest(|run, latest| sequence.next(run, latest, &outcome)) {
             outcome = Outcome::Done;
             match operation {
@@ -174,8 +175,10 @@ impl Task {
         inputs: Inputs,
         evidence: &Arc<Evidence>,
     ) -> (Inputs, Round) {
-        let (inputs, shared_evidence) = (Arc::new(inputs), Arc::clone(evidence));
-        let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
+        let inputs = Arc::new(inputs);
+        let shared_evidence = Arc::clone(evidence);
+        let shared_inputs = inputs.clone();
+        let mut buffers = std::mem::take(&mut self.buffers);
         let result = self.promoter.call_and_record(&self.cx.external, move |promoter| {
             Round::decide(&shared_inputs, &shared_evidence, promoter, &mut buffers)
         });

@@ -200,7 +200,8 @@ impl<'a> PromoterInput<'a> {
     /// Returns the changes that make these servers the voters. An unhealthy or ineligible voter that is not among them
     /// loses its vote only if another server replaces it, or if the promoter wants fewer voters anyway.
     pub fn changes_to(&self, voters: impl IntoIterator<Item = &'a ServerState>, reason: &str) -> Changes {
-        let (mut changes, mut chosen) = (Changes::default(), BTreeSet::new());
+        let mut changes = Changes::default();
+        let mut chosen = BTreeSet::new();
         for server in voters {
             if chosen.insert(&server.id) && !server.is_voter() {
                 changes.promote(&server.id, reason);

@@ -77,7 +77,8 @@ impl Schema {
     ) -> Result<Value, SettingsError> {
         let current = path.iter().fold(&self.current, |value, key| &value[key]);
         let path_to = |key: &str| [path, &[key.to_owned()]].concat();
-        let (mut merged, mut given_as) = (current.clone(), BTreeMap::new());
+        let mut merged = current.clone();
+        let mut given_as = BTreeMap::new();
         for (key, update) in updates {
             let is_alias_of = |(name, value): &(&String, &Value)| {
                 self.fails_with(&path_to(&key), (*value).clone(), &format!("duplicate field `{name}`"))

@@ -221,7 +221,8 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (record, inner) = (self.replica.record(), self.inner.snapshot());
+        let record = self.replica.record();
+        let inner = self.inner.snapshot();
         Box::new(move |out| record.write_snapshot(out, inner))
     }
 

@@ -132,7 +132,8 @@ impl Conformance {
             check_memory(promoter, &situation);
             situation.settle(promoter);
         };
-        let (options, mut rng) = (KINDS.len() * 2, Lcg(1));
+        let options = KINDS.len() * 2;
+        let mut rng = Lcg(1);
         for others in 0..=OTHERS_MAX {
             for code in 0..2 * options.pow(u32::try_from(others).expect("a small number")) {
                 examine(

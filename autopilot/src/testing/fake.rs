@@ -266,7 +266,8 @@ impl Cluster for FakeCluster {
         if let Some(error) = inner.fail_next.take() {
             return Err(error);
         }
-        (inner.view.leader, inner.view.is_leader) = (Some(to), false);
+        inner.view.leader = Some(to);
+        inner.view.is_leader = false;
         Ok(())
     }
 }

@@ -28,7 +28,8 @@ impl Situation {
     pub(super) fn settle_counting(&mut self, promoter: &dyn Promoter) -> (Vec<PlannedStep>, usize) {
         let start = self.inputs.view.clone();
         let steps_max = start.configuration.servers().len() * 3;
-        let (mut steps, mut rounds) = (Vec::new(), 0);
+        let mut steps = Vec::new();
+        let mut rounds = 0;
         while steps.len() <= steps_max {
             let Some(planned) = self.step(promoter, &mut rounds) else { return (steps, rounds) };
             steps.push(planned);
@@ -54,7 +55,8 @@ impl Situation {
             let view = &mut self.inputs.view;
             if let Step::Transfer { id } = &planned.step {
                 // The new leader keeps the old one's history; only the leader's identity matters here.
-                (view.id, view.leader) = (id.clone(), Some(id.clone()));
+                view.id = id.clone();
+                view.leader = Some(id.clone());
             } else {
                 view.configuration =
                     planned.step.apply(&view.configuration).expect("safety allows only valid changes");
@@ -87,8 +89,9 @@ impl Situation {
         inputs.now = later_clock(inputs.now);
         *inputs.history_mut() = History::default();
         inputs.term = Term(inputs.term.0 + 1);
-        (inputs.view.id, inputs.view.leader, inputs.view.term) =
-            (leader.into(), Some(leader.into()), inputs.term);
+        inputs.view.id = leader.into();
+        inputs.view.leader = Some(leader.into());
+        inputs.view.term = inputs.term;
         let imported = Ledger::decode(&stored).and_then(|ledger| ledger.import(inputs, Duration::ZERO));
         let inherited = imported.expect("the ledger is of this cluster");
         inputs.history_mut().clone_from(inherited.history());

@@ -142,7 +142,8 @@ impl Situation {
     /// Brings a failed or stale member back. It has only just become healthy.
     #[must_use]
     pub fn recovered(mut self, id: &str) -> Self {
-        let (server, now) = (ServerId::from(id), self.inputs.now);
+        let server = ServerId::from(id);
+        let now = self.inputs.now;
         if let Some(member) = self.inputs.view.configuration.server(&server) {
             let alive = KnownServer::alive(server.clone(), member.address.clone());
             self.inputs.known.servers.entry(server.clone()).or_insert(alive);
@@ -151,8 +152,10 @@ impl Situation {
             stats.last_contact = Some(Duration::from_millis(10));
         }
         if let Some(history) = self.inputs.history_mut().servers.get_mut(&server) {
-            (history.healthy, history.since, history.credit, history.samples) =
-                (true, now, Duration::ZERO, 0);
+            history.healthy = true;
+            history.since = now;
+            history.credit = Duration::ZERO;
+            history.samples = 0;
         }
         self.status(id, NodeStatus::Alive)
     }
@@ -169,11 +172,13 @@ impl Situation {
     /// The member has given this report for a minute. A link on which it has no round trip is broken.
     #[must_use]
     pub fn report(mut self, id: &str, report: MemberReport) -> Self {
-        let (id, now, mut evidence) =
-            (ServerId::from(id), self.inputs.now, Evidence::embedded_in(&self.inputs));
+        let id = ServerId::from(id);
+        let now = self.inputs.now;
+        let mut evidence = Evidence::embedded_in(&self.inputs);
         let is_unready = report.not_ready.is_some() || report.low_disk_space.is_some();
         if let Some(history) = self.inputs.history_mut().servers.get_mut(&id).filter(|_| is_unready) {
-            (history.healthy, history.since) = (false, now - Duration::from_secs(60));
+            history.healthy = false;
+            history.since = now - Duration::from_secs(60);
         }
         evidence.broken_links.retain(|(from, _)| *from != id);
         let failed = report.round_trips.iter().filter(|(_, time)| time.is_none());
@@ -255,7 +260,8 @@ impl Situation {
 
     fn mark_unresponsive(&mut self, id: &str) {
         let id = ServerId::from(id);
-        let (now, last_contact) = (self.inputs.now, Some(Duration::from_secs(60)));
+        let now = self.inputs.now;
+        let last_contact = Some(Duration::from_secs(60));
         if let Some(stats) = self.inputs.view.stats.get_mut(&id) {
             stats.last_contact = last_contact;
         }

@@ -30,7 +30,9 @@ pub(super) fn check(promoter: &dyn Promoter, mut situation: Situation) {
                 .filter(|_| is_settled)
                 .or_else(|| problem(promoter, disturbed, &round, voter, asked, left))
             {
-                let (name, before, after) = (promoter.name(), summary(&state), summary(&round.state));
+                let name = promoter.name();
+                let before = summary(&state);
+                let after = summary(&round.state);
                 panic!("promoter {name} {problem}, after {voter} failed in\n{before}\nIt ends with\n{after}");
             }
         }

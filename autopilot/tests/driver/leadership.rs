@@ -22,7 +22,10 @@ async fn no_changes_after_term_change_or_leadership_loss() {
         let (cluster, application, builder) = reference_fakes(1, 2);
         application.forget("n3");
         let autopilot = builder.start(TERM).await;
-        cluster.edit(|view| (view.term, view.is_leader) = (term, is_leader));
+        cluster.edit(|view| {
+            view.term = term;
+            view.is_leader = is_leader;
+        });
         sleep_secs(60).await;
         assert_eq!(cluster.performed(), []);
         let error = autopilot.add_server("n9", "n9:1").await.unwrap_err();

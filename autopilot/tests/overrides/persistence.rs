@@ -216,7 +216,10 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
 async fn follower_run_leaves_overrides_and_ledger_to_leader() {
     let (leading, application, builder) = fakes(3, 1);
     let (following, ..) = fakes(3, 1);
-    following.edit(|view| (view.id, view.is_leader) = (id("n2"), false));
+    following.edit(|view| {
+        view.id = id("n2");
+        view.is_leader = false;
+    });
     let leader = builder.start(TERM).await;
     sleep_secs(1).await;
     let follower =
@@ -242,7 +245,8 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
     let (cluster, application, builder) = fakes(3, 2);
     let mut config = Config::default();
     // Allow one removal in ten minutes.
-    (config.removal.budget, config.removal.window) = (1, Duration::from_secs(600));
+    config.removal.budget = 1;
+    config.removal.window = Duration::from_secs(600);
     application.set_config(Some(config));
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n5", "").await.unwrap();

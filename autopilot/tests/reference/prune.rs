@@ -288,7 +288,8 @@ fn model_reference(case: &Value) -> ReferenceModel<'static> {
                 continue;
             }
             if could_vote(id) {
-                (remaining, cap) = (remaining - 1, cap.saturating_sub(1));
+                remaining -= 1;
+                cap = cap.saturating_sub(1);
             }
             model.calls.push((op, id.into()));
             match op == "remove_server" && fails.contains(&id) {

@@ -177,7 +177,8 @@ fn a08_responsive_server_stays_unless_left_or_requested() {
     let long_unhealthy = |situation: Situation| {
         situation.with(|inputs| {
             let history = inputs.memory.servers.get_mut(&id("n3")).expect("a member");
-            (history.healthy, history.since) = (false, inputs.now - Duration::from_secs(600));
+            history.healthy = false;
+            history.since = inputs.now - Duration::from_secs(600);
         })
     };
     let unknown =

@@ -35,7 +35,10 @@ fn healthy_cluster_has_correct_counts_and_no_step() {
 fn every_health_rule_has_its_code() {
     type Edit = fn(&mut autopilot::core::Inputs);
     let cases: [(&str, Edit); 9] = [
-        ("no-leader", |inputs| (inputs.view.leader, inputs.view.is_leader) = (None, false)),
+        ("no-leader", |inputs| {
+            inputs.view.leader = None;
+            inputs.view.is_leader = false;
+        }),
         ("on-follower", |inputs| {
             inputs.view.is_leader = false;
             inputs.view.stats.clear();
@@ -196,7 +199,8 @@ fn missing_stats_report_only_no_stats() {
     let silent = Situation::new("n1").voter("n2").voter("n3").with(|inputs| {
         inputs.view.stats.remove(&id("n2"));
         let history = inputs.memory.servers.get_mut(&id("n2")).unwrap();
-        (history.healthy, history.samples) = (false, 0b111);
+        history.healthy = false;
+        history.samples = 0b111;
     });
     let reasons = run(&silent).state.servers[&id("n2")].health.reasons.clone();
     let codes: Vec<_> = reasons.iter().map(HealthReason::code).collect();

@@ -125,7 +125,8 @@ fn reused_buffers_do_not_affect_results() {
         for situation in [before, after] {
             let round = Round::run_with(&situation.inputs, &StablePromoter, &mut buffers);
             assert_eq!(round, run(situation));
-            (buffers.state, buffers.memory) = (round.state, round.memory);
+            buffers.state = round.state;
+            buffers.memory = round.memory;
         }
     }
 }

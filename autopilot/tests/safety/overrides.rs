@@ -104,7 +104,8 @@ fn run_with_overrides(
 #[test]
 fn overrides_and_swaps_keep_quorum() {
     use ServerOverride::{Cordoned, Drained, Unset};
-    let (all, sample) = (is_selected("all") || is_selected("orders"), is_selected("sample"));
+    let all = is_selected("all") || is_selected("orders");
+    let sample = is_selected("sample");
     let with_overrides = |kind: Kind| [Unset, Drained, Cordoned].map(|overrides| (kind, overrides));
     // `Lagging` and `Left` follow the same rules as the remaining conditions.
     let kinds = kinds().into_iter().filter(|(_, condition)| !matches!(condition, Lagging | Left));
@@ -135,7 +136,8 @@ fn overrides_and_swaps_keep_quorum() {
                 let cluster = Cluster::new(&servers, leader_last, Config::default());
                 let mut case = OverrideCase { overrides, atomic: false, min_quorum: 0 };
                 for (atomic, min_quorum) in [(true, 0), (true, 3), (false, 0), (false, 3)] {
-                    (case.atomic, case.min_quorum) = (atomic, min_quorum);
+                    case.atomic = atomic;
+                    case.min_quorum = min_quorum;
                     taken.append(&mut run_with_overrides(&cluster, &case, &StablePromoter));
                     if (number / stride).is_multiple_of(16) {
                         run_with_overrides(&cluster, &case, &Random(number as u64));

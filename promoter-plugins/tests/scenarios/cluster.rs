@@ -152,7 +152,8 @@ impl SimCluster {
     }
 
     pub(crate) fn set_leader(&mut self, id: ServerId) {
-        (self.view.id, self.view.leader) = (id.clone(), Some(id));
+        self.view.id = id.clone();
+        self.view.leader = Some(id);
     }
 
     pub(crate) fn voters(&self) -> Vec<&str> {

@@ -64,7 +64,8 @@ impl RaftCore {
         if with_nonvoter != *self.configuration() {
             self.start_change(with_nonvoter);
         }
-        let (expected, now) = (expected.map(|_| self.configuration_index()), self.now);
+        let expected = expected.map(|_| self.configuration_index());
+        let now = self.now;
         let round_end = self.log.last().index;
         let Some(leader) = self.leader_mut() else { return };
         leader.catch_up = Some(CatchUp {
@@ -86,7 +87,8 @@ impl RaftCore {
 
     /// Checks the progress of the pending promotion.
     pub(super) fn continue_catch_up(&mut self) {
-        let (now, last) = (self.now, self.log.last().index);
+        let now = self.now;
+        let last = self.log.last().index;
         let timeout = self.config.election_timeout;
         let configuration_index = self.configuration_index();
         let Some(leader) = self.leader_mut() else { return };
@@ -102,7 +104,8 @@ impl RaftCore {
         // An interrupted snapshot resumes, so it counts as progress, up to a limit.
         let snapshot_progressing = receiving_snapshot && catch_up.snapshots <= ROUNDS_MAX;
         if progress.matched > catch_up.matched || snapshot_progressing {
-            (catch_up.matched, catch_up.last_progress) = (progress.matched, now);
+            catch_up.matched = progress.matched;
+            catch_up.last_progress = now;
         }
         let is_responsive =
             progress.incarnation.is_some() && now.since(progress.adjusted_contact(timeout)) <= timeout;
@@ -113,7 +116,8 @@ impl RaftCore {
                 return self.abort_catch_up();
             }
             catch_up.rounds += 1;
-            (catch_up.round_end, catch_up.round_start) = (last, now);
+            catch_up.round_end = last;
+            catch_up.round_start = now;
         }
         // A snapshot transfer has no time limit as long as its receiver responds to heartbeats.
         let unresponsive =

@@ -55,7 +55,8 @@ impl RaftCore {
         let Some(expected) = expected_peer.filter(|_| !self.accepts_cluster(expected_peer)) else {
             return true;
         };
-        let (local, remote) = (self.configuration(), ClusterId(expected.raw_cluster_id()));
+        let local = self.configuration();
+        let remote = ClusterId(expected.raw_cluster_id());
         let is_member = local.server(from).is_some();
         // A server in contact with its leader may have acknowledged entries that are committed by now.
         let bootstrapping =

@@ -164,7 +164,8 @@ impl RaftCore {
     /// load the follower would never catch up.
     fn needed_by_followers(&self) -> LogIndex {
         let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
-        let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);
+        let base = self.log.base().index;
+        let snapshot = self.snapshot_last().index;
         let needed = leader.followers.values().filter_map(|progress| match progress.mode {
             Mode::Snapshot => progress.snapshot_in_flight(),
             _ if self.needs_snapshot(progress) || progress.snapshot_transfer_index == Some(snapshot) => {

@@ -317,7 +317,8 @@ impl RaftCore {
         self.hard_state.term = term;
         self.save_vote(voted_for);
         self.leader_contact = None;
-        let (last_log, incarnation) = (self.log.last().index, self.hard_state.incarnation);
+        let last_log = self.log.last().index;
+        let incarnation = self.hard_state.incarnation;
         for effect in self.writes.take_held() {
             let (reply, response) = match effect {
                 Effect::Respond { reply, response: Response::Append { .. } } => {
@@ -351,7 +352,8 @@ impl RaftCore {
 
     pub(super) fn set_leader(&mut self, leader: Option<Peer>) {
         if leader.is_some() {
-            (self.last_leader_term, self.failed_elections) = (self.hard_state.term, 0);
+            self.last_leader_term = self.hard_state.term;
+            self.failed_elections = 0;
             self.successor_deadline = self.now;
         }
         if self.leader != leader {
@@ -363,7 +365,8 @@ impl RaftCore {
     }
 
     fn notify_role(&mut self) {
-        let (role, term) = (self.role.role(), self.hard_state.term);
+        let role = self.role.role();
+        let term = self.hard_state.term;
         self.out.push(Effect::Notify(Event::Role { role, term }));
     }
 

@@ -162,7 +162,8 @@ impl Entries {
     pub(crate) fn truncate(&mut self, count: usize) {
         if count < self.len {
             let (block, slot) = self.locate(count);
-            (self.end, self.len) = (self.offset(count), count);
+            self.end = self.offset(count);
+            self.len = count;
             self.blocks[block].truncate(slot);
             self.blocks.truncate(block + usize::from(slot > 0));
         }

@@ -68,7 +68,8 @@ impl RaftCore {
     }
 
     pub(super) fn on_heartbeat(&mut self, header: RequestHeader, features: Features) {
-        let (last_log, reply) = (self.log.last().index, header.reply);
+        let last_log = self.log.last().index;
+        let reply = header.reply;
         let expected_peer = header.expected_peer;
         let refusal = self.append_refusal(last_log);
         if self.follow(header, refusal) {

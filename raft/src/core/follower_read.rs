@@ -49,7 +49,8 @@ impl RaftCore {
         let sequence = self.take_sequence();
         self.follower_reads.in_flight = Some(sequence);
         self.follower_reads.requested = self.follower_reads.waiting.len();
-        let (request, expected_peer) = (Request::ReadIndex, self.expected_peer(&leader.id));
+        let request = Request::ReadIndex;
+        let expected_peer = self.expected_peer(&leader.id);
         self.out.push(Effect::send(leader.clone(), sequence, request, expected_peer));
     }
 

@@ -172,7 +172,8 @@ impl RaftCore {
     /// discards in-flight responses from the old incarnation.
     pub(super) fn record_incarnation(&mut self, from: &ServerId, sequence: Sequence, response: &Response) {
         let Some(incarnation) = response.incarnation() else { return };
-        let (now, next) = (self.now, self.log.last().index.next());
+        let now = self.now;
+        let next = self.log.last().index.next();
         let configured = self.configuration().voter_or_member(from);
         let voter = configured
             .filter(|configured| configured.suffrage == Suffrage::Voter)
@@ -254,7 +255,9 @@ impl RaftCore {
 
     /// The non-voters that await readmission and keep up with the log. Under load they always lag slightly.
     fn caught_up_nonvoters(&mut self) -> Vec<ServerId> {
-        let (now, last, limit) = (self.now, self.log.last().index, self.config.election_timeout);
+        let now = self.now;
+        let last = self.log.last().index;
+        let limit = self.config.election_timeout;
         let awaits_readmission =
             |server: &&Server| server.suffrage == Suffrage::Nonvoter && !server.incarnation.is_bootstrap();
         let mut keeping_up: Vec<ServerId> = self

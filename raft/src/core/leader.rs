@@ -158,7 +158,9 @@ impl RaftCore {
 
     fn send_append(&mut self, id: &ServerId, prev: EntryId, entries: Vec<Entry>) {
         let sequence = self.take_sequence();
-        let (now, term, commit) = (self.now, self.hard_state.term, self.commit);
+        let now = self.now;
+        let term = self.hard_state.term;
+        let commit = self.commit;
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
         let is_cached = prev.index >= self.log.cache_base().index;
         let bytes = if is_cached {
@@ -184,7 +186,8 @@ impl RaftCore {
     }
 
     fn send_heartbeats(&mut self, is_needed: fn(&Self, &Progress) -> bool) {
-        let (now, term) = (self.now, self.hard_state.term);
+        let now = self.now;
+        let term = self.hard_state.term;
         let RoleState::Leader(leader) = &self.role else { return };
         let expected_peers: Vec<Option<ExpectedPeer>> = leader
             .followers
@@ -207,7 +210,8 @@ impl RaftCore {
     }
 
     pub(super) fn run_leader_timers(&mut self) {
-        let (now, interval) = (self.now, self.config.heartbeat_interval);
+        let now = self.now;
+        let interval = self.config.heartbeat_interval;
         self.expire_transfer();
         self.begin_restore();
         let Some(leader) = self.leader_mut() else { return };
@@ -363,7 +367,8 @@ impl RaftCore {
     }
 
     fn after_commit(&mut self) {
-        let (commit, term) = (self.commit, self.hard_state.term);
+        let commit = self.commit;
+        let term = self.hard_state.term;
         let Some(leader) = self.leader_mut() else { return };
         if !leader.committed_in_term && commit >= leader.first_index {
             leader.committed_in_term = true;

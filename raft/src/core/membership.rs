@@ -173,7 +173,9 @@ impl RaftCore {
     /// Updates the tracked followers and their addresses to match the active configuration.
     fn update_followers(&mut self) {
         let configuration = self.configuration().clone();
-        let (now, next, me) = (self.now, self.log.last().index.next(), self.me.id.clone());
+        let now = self.now;
+        let next = self.log.last().index.next();
+        let me = self.me.id.clone();
         let Some(leader) = self.leader_mut() else { return };
         leader.followers.retain(|id, _| configuration.server(id).is_some());
         for server in configuration.all_servers().filter(|server| server.id != me) {

@@ -11,7 +11,8 @@ pub(super) fn reached_by_quorum<T: Ord + Copy>(
     let reached = |servers: &[Server]| {
         let voters = || servers.iter().filter(|server| server.suffrage == Suffrage::Voter).map(&value);
         // This runs for every response, so avoid allocating for up to nine voters.
-        let (mut inline, mut heap) = ([None; 9], Vec::new());
+        let mut inline = [None; 9];
+        let mut heap = Vec::new();
         let count = voters().count();
         let values = match inline.get_mut(..count) {
             Some(values) => {

@@ -37,7 +37,8 @@ impl RaftCore {
         let Some(meta) = self.sendable_snapshot().cloned() else { return };
         let is_needed = self.progress(id).is_some_and(|progress| self.needs_snapshot(progress));
         let sequence = self.take_sequence();
-        let (now, term) = (self.now, self.hard_state.term);
+        let now = self.now;
+        let term = self.hard_state.term;
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
@@ -50,7 +51,8 @@ impl RaftCore {
         }
         progress.record_sent(sequence, now, SentRequest::Snapshot { last: meta.last });
         let to = progress.peer.clone();
-        let (request, expected_peer) = (Request::InstallSnapshot { term, meta }, self.expected_peer(id));
+        let request = Request::InstallSnapshot { term, meta };
+        let expected_peer = self.expected_peer(id);
         self.out.push(Effect::send(to, sequence, request, expected_peer));
     }
 

@@ -195,7 +195,8 @@ impl FollowerReads {
 
     /// Takes all unconfirmed reads.
     pub(super) fn take_unconfirmed(&mut self) -> Vec<QueuedRead> {
-        (self.requested, self.in_flight) = (0, None);
+        self.requested = 0;
+        self.in_flight = None;
         self.waiting.drain(..).collect()
     }
 

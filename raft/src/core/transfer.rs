@@ -81,7 +81,8 @@ impl RaftCore {
     /// Sends `TimeoutNow` once the target has the whole log. Nothing is appended during a transfer, so it can
     /// catch up.
     pub(super) fn continue_transfer(&mut self, from: &ServerId) {
-        let (now, last) = (self.now, self.log.last().index);
+        let now = self.now;
+        let last = self.log.last().index;
         let Some(leader) = self.leader_mut() else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let caught_up = leader.followers.get(from).is_some_and(|progress| progress.matched == last);
@@ -99,7 +100,8 @@ impl RaftCore {
 
     pub(super) fn send_timeout_now(&mut self, to: &ServerId) -> Sequence {
         let sequence = self.take_sequence();
-        let (now, term) = (self.now, self.hard_state.term);
+        let now = self.now;
+        let term = self.hard_state.term;
         self.lease.revoke();
         let Some(leader) = self.leader_mut() else { return sequence };
         let Some(progress) = leader.followers.get_mut(to) else { return sequence };

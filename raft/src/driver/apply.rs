@@ -414,7 +414,8 @@ impl ApplyWorker {
 
     fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
         let since = Instant::now();
-        let (machine, last) = (&mut *self.state_machine, commands[commands.len() - 1].id);
+        let machine = &mut *self.state_machine;
+        let last = commands[commands.len() - 1].id;
         let failed = |error| StorageError::io(APPLY, last, error);
         let responses = persistence::apply(machine, commands).map_err(failed)?;
         if self.persistence == Persistence::Checkpointed {

@@ -86,7 +86,9 @@ impl Raft {
         let mut results = Vec::new();
         let mut failure = self.reject_reentrant_call().err();
         loop {
-            let (mut chunk, mut bytes, mut too_large) = (Vec::new(), 0, None);
+            let mut chunk = Vec::new();
+            let mut bytes = 0;
+            let mut too_large = None;
             while chunk.len() < self.inner.batch_max
                 && bytes < self.inner.chunk_bytes
                 && let Some(command) = commands.next()

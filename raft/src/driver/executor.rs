@@ -92,7 +92,8 @@ impl Executor {
 
     /// Wraps a future so that its metrics go to this server's recorder.
     pub(super) fn with_local_recorder<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let (recorder, mut work) = (self.recorder.clone(), Box::pin(work));
+        let recorder = self.recorder.clone();
+        let mut work = Box::pin(work);
         poll_fn(move |context| match &recorder {
             Some(recorder) => metrics::with_local_recorder(&**recorder, || work.as_mut().poll(context)),
             None => work.as_mut().poll(context),

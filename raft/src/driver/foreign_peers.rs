@@ -41,7 +41,8 @@ impl Actor {
     /// Whether a member without a cluster id may still adopt ours from the rejection. It gets one election timeout,
     /// which the first call starts.
     fn is_learning_cluster_id(&mut self, server: &ServerId) -> bool {
-        let (now, members) = (self.now(), self.core.configuration());
+        let now = self.now();
+        let members = self.core.configuration();
         self.foreign_peers.learning.retain(|id, _| members.server(id).is_some());
         members.server(server).is_some() && {
             let since = *self.foreign_peers.learning.entry(server.clone()).or_insert(now);
@@ -152,7 +153,8 @@ impl Actor {
         else {
             return;
         };
-        let (server, local_cluster) = (probe.to.clone(), self.core.cluster());
+        let server = probe.to.clone();
+        let local_cluster = self.core.cluster();
         let _ =
             reply.send(Err(ChangeError::OtherCluster { server, own: local_cluster, theirs: peer_cluster }));
     }

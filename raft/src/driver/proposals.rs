@@ -61,7 +61,8 @@ impl ProposalBatch {
 impl Actor {
     /// Handles a batch of requests, merging adjacent proposals.
     pub(super) fn on_commands(&mut self, commands: &mut Vec<Command>) {
-        let (mut batch, mut reads) = (ProposalBatch::default(), Vec::new());
+        let mut batch = ProposalBatch::default();
+        let mut reads = Vec::new();
         self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {

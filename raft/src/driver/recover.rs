@@ -156,7 +156,8 @@ impl Actor {
         self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
         self.feed.set_dispatched(last.index);
         self.membership = Membership::Unknown;
-        (self.repair.is_quarantined, self.repair.pause) = (false, None);
+        self.repair.is_quarantined = false;
+        self.repair.pause = None;
         self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
         Ok(())
@@ -170,7 +171,8 @@ impl Actor {
             persistence: self.persistence,
             previous: self.core.hard_state().clone(),
         };
-        let (core, store) = (&self.core, Arc::clone(&self.snapshots));
+        let core = &self.core;
+        let store = Arc::clone(&self.snapshots);
         Ok(match source {
             Source::OwnLog(configuration) => {
                 let history = core.history_at(core.last().index).in_cluster(core.cluster());

@@ -186,7 +186,8 @@ impl Actor {
         let Some(rewrite) = self.repair.rewrite.as_mut().filter(|rewrite| !rewrite.is_submitted) else {
             return;
         };
-        let (core, first) = (&self.core, self.core.first_index());
+        let core = &self.core;
+        let first = self.core.first_index();
         if self.disk.has_queued()
             || !self.effects.is_empty()
             || core.has_evicted()

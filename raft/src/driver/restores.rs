@@ -74,7 +74,8 @@ impl Actor {
     pub(super) fn store_restore(&mut self, meta: SnapshotMeta, external: ExternalSnapshot) {
         info!(last = %meta.last, bytes = external.meta.size, "restoring an external snapshot");
         let ExternalSnapshot { meta: source_meta, state, reply } = external;
-        let (last, size) = (meta.last, source_meta.size);
+        let last = meta.last;
+        let size = source_meta.size;
         let request = self.add_waiter(Waiter::Restore(reply));
         // The storing job sets this flag to make the snapshot durable, and the actor to cancel it. The first one wins.
         let decided = Arc::new(AtomicBool::new(false));

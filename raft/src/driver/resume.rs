@@ -52,7 +52,9 @@ pub(super) fn resume(
     let header = machine.snapshot_header();
     let (origin, persistence, applied) =
         prepare_from_intact(&log, snapshots, machine, header.as_deref(), config)?;
-    let (last, origin_id, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
+    let last = log.recent.last();
+    let origin_id = origin.last();
+    let term = log.recent.hard_state.term;
     tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
 
     let base = log.base();

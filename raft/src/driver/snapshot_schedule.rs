@@ -82,9 +82,11 @@ impl Actor {
 
     /// Returns the compaction that should start now, if any.
     pub(super) fn compaction_due(&self) -> Option<CompactionKind> {
-        let (core, snapshot_tasks, uses_checkpoints) =
-            (&self.core, &self.snapshot_tasks, self.uses_checkpoints());
-        let (applied, snapshot) = (core.applied_index(), self.snapshot_index());
+        let core = &self.core;
+        let snapshot_tasks = &self.snapshot_tasks;
+        let uses_checkpoints = self.uses_checkpoints();
+        let applied = core.applied_index();
+        let snapshot = self.snapshot_index();
         // A leader's snapshot may be about to replace the one that would be rewritten.
         let is_new = applied > snapshot
             || (snapshot_tasks.is_latest_unusable && applied == snapshot && !snapshot_tasks.is_receiving());
@@ -112,7 +114,8 @@ impl Actor {
     /// Whether the log has grown by enough bytes or entries. Enough entries count only from `not_before`, the end of
     /// the pause after the previous snapshot.
     fn has_reached_threshold(&self, uses_checkpoints: bool) -> bool {
-        let (core, bytes_max) = (&self.core, self.config.snapshot_threshold_bytes as u64);
+        let core = &self.core;
+        let bytes_max = self.config.snapshot_threshold_bytes as u64;
         let growth = LogGrowth {
             from: core.origin().index,
             to: core.applied_index(),

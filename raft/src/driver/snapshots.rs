@@ -143,7 +143,8 @@ impl Actor {
     ) {
         let Request::InstallSnapshot { term, meta } = request else { return };
         info!(follower = %to.id, last = %meta.last, "sending a snapshot");
-        let (term, last) = (*term, meta.last);
+        let term = *term;
+        let last = meta.last;
         let can_resume = self.core.resumes_snapshots(&to.id);
         let (snapshots, transport) = (Arc::clone(&self.snapshots), Arc::clone(&self.transport));
         let (to, reports, cancel_token) =
@@ -223,8 +224,9 @@ impl Actor {
             Ok(false) => Err(NO_CHECKPOINTS),
             Err(error) => return self.on_snapshot_taken(Err(error)),
         };
-        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.has_checkpoints) =
-            (false, None, result.is_ok());
+        self.snapshot_tasks.is_taking = false;
+        self.snapshot_tasks.failure = None;
+        self.has_checkpoints = result.is_ok();
         let reply = self
             .snapshot_tasks
             .checkpoint_reply

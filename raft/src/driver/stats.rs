@@ -154,7 +154,9 @@ fn go_duration(duration: Duration) -> String {
     let digits = unit.ilog10() as usize;
     let fraction = if digits == 0 { String::new() } else { format!(".{rest:0digits$}") };
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    let (hours, minutes, seconds) = (whole / 3600, whole / 60 % 60, whole % 60);
+    let hours = whole / 3600;
+    let minutes = whole / 60 % 60;
+    let seconds = whole % 60;
     match (name, hours, minutes) {
         ("s", 0, 0) => format!("{seconds}{fraction}s"),
         ("s", 0, _) => format!("{minutes}m{seconds}{fraction}s"),

@@ -60,7 +60,8 @@ impl Election {
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn start(config: ElectionConfig, rpc: impl ElectionRpc) -> Result<Self, ElectionError> {
-        let (id, clock) = (config.id.clone(), Clock::system());
+        let id = config.id.clone();
+        let clock = Clock::system();
         // A response that takes longer than the heartbeat timeout is stale.
         let request_timeout = config.network_timeout.min(config.heartbeat_timeout);
         let core = ElectionCore::new(config, rand::random(), clock.now())?;
@@ -82,7 +83,8 @@ impl Election {
         shared.runtime.spawn(async move {
             while let Some(shared) = weak.upgrade() {
                 shared.step(Input::Tick);
-                let (now, wake) = (shared.clock.now(), shared.next_wake());
+                let now = shared.clock.now();
+                let wake = shared.next_wake();
                 drop(shared);
                 if wake == Time::NEVER {
                     return;
@@ -195,7 +197,10 @@ impl fmt::Debug for Election {
 impl Drop for Shared {
     /// Notifies the remaining watchers of the shutdown.
     fn drop(&mut self) {
-        self.state.send_modify(|state| (state.leader, state.role) = (None, Role::Shutdown));
+        self.state.send_modify(|state| {
+            state.leader = None;
+            state.role = Role::Shutdown;
+        });
     }
 }
 
@@ -232,7 +237,8 @@ impl Shared {
 
     fn send(self: &Arc<Self>, sent: Time, to: String, request: Request) {
         let pending = (self.rpc)(to.clone(), request);
-        let (weak, request_timeout) = (Arc::downgrade(self), self.request_timeout);
+        let weak = Arc::downgrade(self);
+        let request_timeout = self.request_timeout;
         let task = async move {
             match timeout(request_timeout, pending).await {
                 Ok(Ok(response)) => {

@@ -153,7 +153,8 @@ impl Repair {
         if view.restored != self.view.restored {
             self.record.copied = Some(view.restored);
         }
-        (self.record.snapshot, self.record.superseded) = (view.snapshot, view.superseded);
+        self.record.snapshot = view.snapshot;
+        self.record.superseded = view.superseded;
         let previous = std::mem::replace(&mut self.view, view);
         self.store(effects);
         effects.extend(self.schedule_verification(&previous));
@@ -195,7 +196,8 @@ impl Repair {
             self.verify_at = self.verify_at.min(self.view.now + self.interval / fraction);
         }
         (!self.is_verifying && self.view.now >= self.verify_at).then(|| {
-            (self.is_verifying, self.verify_at) = (true, Time::NEVER);
+            self.is_verifying = true;
+            self.verify_at = Time::NEVER;
             Effect::Verify
         })
     }
@@ -208,7 +210,8 @@ impl Repair {
                 .max(self.view.digest_scan.saturating_mul(TIME_PER_DIGEST_SCAN)),
             false => self.interval / 10,
         };
-        (self.is_verifying, self.verify_at) = (false, self.verify_at.min(self.view.now + delay));
+        self.is_verifying = false;
+        self.verify_at = self.verify_at.min(self.view.now + delay);
     }
 
     /// Acts on the leader's verdict. `digest` is this server's own at that index. Returns false if the verdict is out of
@@ -235,7 +238,8 @@ impl Repair {
     }
 
     fn start_rebuild(&mut self) -> Option<Effect> {
-        let (verdict, view) = (self.record.diverged.as_ref()?, &self.view);
+        let verdict = self.record.diverged.as_ref()?;
+        let view = &self.view;
         if self.rebuild.running.is_some() || view.now < self.rebuild.retry_at {
             return None;
         }
@@ -274,7 +278,8 @@ impl Repair {
             obstacle += "; no voter can take over its leadership: start any servers that are down, or if they are lost, stop \
                          this server and recover the cluster";
         }
-        let (rebuild, interval) = (&mut self.rebuild, self.interval);
+        let rebuild = &mut self.rebuild;
+        let interval = self.interval;
         rebuild.pause = (rebuild.pause * 2).clamp(interval / 1200, interval / 10);
         rebuild.retry_at = self.view.now + rebuild.pause;
         let is_new = rebuild.obstacle.replace(obstacle.clone()).as_ref() != Some(&obstacle);

@@ -12,8 +12,8 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(300);
 
 #[test]
 fn rebuild_alternates_between_sources_and_waits_longer_for_a_slow_one() {
-    let (mut repair, mut attempts) =
-        (Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default()), Vec::new());
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    let mut attempts = Vec::new();
     let verdict = Verdict { index: LogIndex(5), digest: 1, sources: vec!["slow".into(), "down".into()] };
     assert!(!repair.judged(verdict.clone(), None, &mut Vec::new()) && repair.quarantine().is_none());
     repair.judged(verdict, Some(1), &mut Vec::new());
@@ -35,7 +35,8 @@ fn long_digest_stretches_the_interval() {
     for (pause_ms, scan_s, interval_s) in [(10, 1, 300), (2000, 1, 1000), (10, 30, 1500)] {
         let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
         let verifies = |second: &u64| {
-            let (now, digest_pause) = (Time::from_millis(second * 1000), Duration::from_millis(pause_ms));
+            let now = Time::from_millis(second * 1000);
+            let digest_pause = Duration::from_millis(pause_ms);
             let mut effects = Vec::new();
             repair.observe(
                 View {
@@ -145,7 +146,8 @@ fn unreadable_members_are_rebuilt_one_at_a_time_and_only_from_a_sound_peer() {
 #[test]
 fn only_voter_keeps_serving_although_it_is_unreadable() {
     let configuration = Configuration::new(vec![Server::voter("a", "a"), Server::nonvoter("b", "b")]);
-    let (digests, unreadable) = ([("b".into(), Digest::new(0, 1))].into(), [("a".into(), 0)].into());
+    let digests = [("b".into(), Digest::new(0, 1))].into();
+    let unreadable = [("a".into(), 0)].into();
     // b leads while its own demotion is not committed.
     for leader in ["a".into(), "b".into()] {
         let comparison = Comparison::new(&leader, &configuration, LogIndex(1), &digests, None).unwrap();

@@ -19,7 +19,8 @@ const PREFIX: &[u8] = b"RSr1";
 impl Table {
     /// Removes the session records from a loaded checkpoint and decodes them.
     pub(super) fn take_from(checkpoint: &mut Checkpoint) -> io::Result<Self> {
-        let (mut table, mut index) = (Self::default(), LogIndex::ZERO);
+        let mut table = Self::default();
+        let mut index = LogIndex::ZERO;
         let (session_records, other_records) =
             std::mem::take(&mut checkpoint.records).into_iter().partition(|(key, _)| key.starts_with(PREFIX));
         checkpoint.records = other_records;

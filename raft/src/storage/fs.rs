@@ -170,7 +170,8 @@ pub(super) fn read_chunks(
     throttle: Throttle<'_>,
     mut consume: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let (mut reader, mut buffer) = (fs.reader(path)?, vec![0; 256 << 10]);
+    let mut reader = fs.reader(path)?;
+    let mut buffer = vec![0; 256 << 10];
     loop {
         match reader.read(&mut buffer) {
             Ok(0) => return Ok(()),

@@ -93,7 +93,8 @@ impl Scrubber {
         file: &StoredFile,
         mut throttle: impl FnMut(usize) -> io::Result<()>,
     ) -> Result<(), StorageError> {
-        let (fs, path) = (&*self.fs, &file.path);
+        let fs = &*self.fs;
+        let path = &file.path;
         let data = if file.kind == StoredKind::Snapshot { path.join("state.bin") } else { path.clone() };
         // An open file keeps its disk space, so the check ends once the file is deleted.
         let mut throttle = |bytes| throttle(bytes).and_then(|()| fs.file_len(&data).map(drop));

@@ -288,7 +288,8 @@ impl FileLog {
             return Err(error);
         }
         self.unsealed = false;
-        let (log_state, offset) = (active.log_state.clone(), active.offset);
+        let log_state = active.log_state.clone();
+        let offset = active.offset;
         self.segments_before.list.clone_from(&active.segments.list);
         let first_needed_segment = match self.append_frames(&mut active, writes) {
             Err(error) if error.is_full() => {
@@ -375,10 +376,14 @@ impl FileLog {
         segments.push(sequence);
         let first = segments.first_needed(active.log_state.base);
         let (file, offset) = self.start_segment(sequence, &active.log_state, first, next_file)?;
-        (active.file, active.segments) = (file, segments);
+        active.file = file;
+        active.segments = segments;
         active.path = self.segment_path(sequence);
-        (active.offset, active.synced) = (offset, offset);
-        (active.preallocated, active.writes, active.closed) = (preallocated, 0, false);
+        active.offset = offset;
+        active.synced = offset;
+        active.preallocated = preallocated;
+        active.writes = 0;
+        active.closed = false;
         Ok(())
     }
 
@@ -544,7 +549,8 @@ impl LogStore for FileLog {
     fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
         self.next_segment = None;
         let recovery::Recovery { recovered, active, needs_sync_marker } = recovery::run(self, bytes)?;
-        (self.poisoned, self.unsealed) = (false, false);
+        self.poisoned = false;
+        self.unsealed = false;
         let length = |sequence| (sequence, self.fs.file_len(&self.segment_path(sequence)).unwrap_or(0));
         let sealed = active.segments.list.iter().rev().skip(1);
         *self.watermark.lengths.lock() = sealed.map(|(sequence, _)| length(*sequence)).collect();

@@ -354,7 +354,8 @@ impl Disk {
     }
 
     fn change_name(&mut self, path: &Path, node: Option<Node>, renamed_from: Option<&Path>) {
-        let (renamed_from, order) = (renamed_from.map(Path::to_owned), self.name_changes);
+        let renamed_from = renamed_from.map(Path::to_owned);
+        let order = self.name_changes;
         let change = NameChange { path: path.to_owned(), node, renamed_from, order };
         self.name_changes += 1;
         apply_name(&mut self.names, &change);

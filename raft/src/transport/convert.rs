@@ -551,7 +551,8 @@ fn append(request: AppendEntriesRequest, limits: &Limits) -> Result<Request, Inv
         }
         let id = entry_id(log.term, log.index)?;
         if id.term < last.term || id.term > request_term {
-            let (index, after) = (log.index, last.term.0);
+            let index = log.index;
+            let after = last.term.0;
             return Err(InvalidMessage::EntryTerm { index, term: log.term, after, limit: request_term.0 });
         }
         entries.push(entry(id, log, limits)?);
@@ -628,7 +629,8 @@ pub(crate) fn read_response(
     let (header, response) = match body {
         ResponseBody::AppendEntries(body) => {
             let last_log = LogIndex(number(body.last_log, "last index")?);
-            let (success, features) = (body.success, Features(body.features));
+            let success = body.success;
+            let features = Features(body.features);
             let incarnation = Incarnation(body.header.incarnation);
             let term = term(body.term)?;
             (body.header, Response::Append { term, success, last_log, features, incarnation })

@@ -314,7 +314,8 @@ impl SimulatedCluster {
             }
             {
                 let mut latency = lock(&self.hosts[position].latency);
-                (latency.write, latency.apply) = (1000, 1000);
+                latency.write = 1000;
+                latency.apply = 1000;
             }
             if self.running_server(position).is_none() {
                 self.start(position).await;

@@ -100,7 +100,8 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
                     "{}",
                     context()
                 );
-                (failing_sync, clean_runs) = (failing_sync + 1, clean_runs + 1);
+                failing_sync += 1;
+                clean_runs += 1;
                 if clean_runs == 3 {
                     break;
                 }

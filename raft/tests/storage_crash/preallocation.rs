@@ -12,7 +12,8 @@ use crate::support::storage::{DIRECTORY, LOSE_UNSYNCED, append, disk, open_log_w
 /// A log whose last segment is preallocated and holds one acknowledged write.
 fn preallocated_segment() -> (MemoryFileSystem, LogOptions, PathBuf) {
     let (fs, mut options) = (disk(), LogOptions::default());
-    (options.segment_bytes, options.spare_after_writes) = (4000, 1);
+    options.segment_bytes = 4000;
+    options.spare_after_writes = 1;
     let mut log = open_log_with(&fs, options);
     log.recover().unwrap();
     for index in 1..=3 {

@@ -121,7 +121,8 @@ impl Endpoint {
             size: state.len() as u64,
         };
         let request = Request::InstallSnapshot { term: Term(3), meta };
-        let (sequence, reader) = (Sequence(self.last_sequence), Box::new(io::Cursor::new(state.to_vec())));
+        let sequence = Sequence(self.last_sequence);
+        let reader = Box::new(io::Cursor::new(state.to_vec()));
         self.transport.send_snapshot(&to.peer, sequence, request, ExpectedPeer::default(), reader, None);
         let Incoming::Snapshot { state: mut chunks, responder, .. } = to.receive().await else {
             panic!("expected a snapshot")

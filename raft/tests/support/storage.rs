@@ -115,7 +115,8 @@ pub(crate) fn open_log_with(fs: &MemoryFileSystem, options: LogOptions) -> FileL
 pub(crate) fn segment_layouts() -> Vec<LogOptions> {
     let layout = |(segment_bytes, spare_after_writes)| {
         let mut options = LogOptions::default();
-        (options.segment_bytes, options.spare_after_writes) = (segment_bytes, spare_after_writes);
+        options.segment_bytes = segment_bytes;
+        options.spare_after_writes = spare_after_writes;
         options
     };
     let growing = [200, 1500, 1 << 20].map(|bytes| (bytes, u32::MAX));

@@ -74,7 +74,8 @@ mod tests {
         let clock = Clock::system();
         let first = clock.now();
         std::thread::park_timeout(Duration::from_millis(2));
-        let (second, third) = (clock.now(), clock.clone().now());
+        let second = clock.now();
+        let third = clock.clone().now();
         assert!(first <= second && second <= third, "{first} {second} {third}");
         let hours = third.since(first).as_secs() / 3600;
         assert_eq!(hours, 0, "the clock should count nanoseconds");

@@ -111,8 +111,9 @@ mod tests {
     #[test]
     fn id_encodes_origin_and_round_trips_as_text() {
         for random in [0, 1, 0xc1a0, 0xc1a1, 0xc1a2, 0xdead_beef_0000_c1a0, u64::MAX] {
-            let (bootstrapped, assigned, recovered) =
-                (ClusterId::bootstrapped(random), ClusterId::assigned(random), ClusterId::recovered(random));
+            let bootstrapped = ClusterId::bootstrapped(random);
+            let assigned = ClusterId::assigned(random);
+            let recovered = ClusterId::recovered(random);
             assert!(bootstrapped.is_bootstrapped() && !bootstrapped.is_assigned());
             assert!(assigned.is_assigned() && !assigned.is_bootstrapped());
             assert!(recovered.0 != 0 && !recovered.is_assigned() && !recovered.is_bootstrapped());

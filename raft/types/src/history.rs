@@ -272,7 +272,8 @@ mod tests {
     }
 
     fn recovered(mut history: History, hash: u64) -> History {
-        let (cluster, last) = (history.cluster.map(|id| id.successor(hash << 8)), history.last);
+        let cluster = history.cluster.map(|id| id.successor(hash << 8));
+        let last = history.last;
         history.recover(EntryId::new(last.term.0 + 100, last.index.0 + 1), Vec::new(), false);
         history.in_cluster(cluster)
     }

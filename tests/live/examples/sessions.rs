@@ -35,8 +35,8 @@ fn clients<T: Send>(
     work: impl Fn(usize, &dyn Fn(&str, &str) -> String) -> T + Sync,
 ) -> Vec<T> {
     let client = |number: usize| {
-        let (agent, http) =
-            (&cluster.agents[number % 3], ureq::Agent::config_builder().proxy(None).build().new_agent());
+        let agent = &cluster.agents[number % 3];
+        let http = ureq::Agent::config_builder().proxy(None).build().new_agent();
         work(number, &|path, body| {
             let response = http.put(agent.url(&format!("/v1/{path}"))).send(body);
             response.expect(path).body_mut().read_to_string().expect("a body")
@@ -61,7 +61,8 @@ fn main() {
         (0..SESSIONS / CLIENTS).map(create).collect::<Vec<_>>()
     });
 
-    let (started, created) = (Instant::now(), cluster.agents.iter().map(usage).collect::<Vec<_>>());
+    let started = Instant::now();
+    let created = cluster.agents.iter().map(usage).collect::<Vec<_>>();
     clients(&cluster, |number, put| {
         for (id, sent) in ids[number].iter().cycle().zip(0..SESSIONS / CLIENTS * RENEWALS_PER_SESSION) {
             std::thread::sleep(
@@ -72,7 +73,8 @@ fn main() {
     });
     let (elapsed, leader) = (started.elapsed(), cluster.leader());
     for (number, agent) in cluster.agents.iter().enumerate() {
-        let ((cpu, memory), role) = (usage(agent), if number == leader { "leader" } else { "follower" });
+        let (cpu, memory) = usage(agent);
+        let role = if number == leader { "leader" } else { "follower" };
         let cores = cpu.saturating_sub(created[number].0).as_secs_f64() / elapsed.as_secs_f64();
         println!("{role}: {cores:.2} cores, {} KiB more memory", memory.saturating_sub(before[number].1));
     }

@@ -156,8 +156,9 @@ impl Arguments {
             has_previous: self.previous.is_some(),
         };
         let generator = Generator::new(&selection, self.steps.into())?;
-        let (start, time, started) =
-            (u64::from(self.start.unwrap_or_else(rand::random)), self.time, Instant::now());
+        let start = u64::from(self.start.unwrap_or_else(rand::random));
+        let time = self.time;
+        let started = Instant::now();
         let count = match (time, &self.defects) {
             (Some(_), _) => usize::MAX,
             (None, Some(_)) => defects::RUNS_MAX,

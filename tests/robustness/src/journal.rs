@@ -41,7 +41,8 @@ impl Journal {
             now: Mutex::default(),
             report: Mutex::default(),
         });
-        let (clock, cores) = (Arc::clone(&journal), std::thread::available_parallelism()?.get());
+        let clock = Arc::clone(&journal);
+        let cores = std::thread::available_parallelism()?.get();
         std::thread::spawn(move || {
             loop {
                 let before = Instant::now();

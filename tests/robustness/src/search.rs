@@ -62,7 +62,8 @@ impl Search {
     /// Runs named plans and prints their results. Returns whether all of them passed. At SIGINT or SIGTERM it prints the
     /// summary of the finished runs, and exits.
     pub(crate) fn run(&self, plans: impl Iterator<Item = (String, Plan)> + Send) -> io::Result<bool> {
-        let (started, runs) = (Instant::now(), Mutex::new(Vec::<Run>::new()));
+        let started = Instant::now();
+        let runs = Mutex::new(Vec::<Run>::new());
         let summarize = || {
             let runs = runs.lock();
             let runs = runs.iter().map(|run| (&*run.name, &run.report)).collect();
@@ -118,12 +119,15 @@ impl Search {
         let violations: String =
             report.violations.iter().map(|violation| format!("{name}: FAILED {violation}\n")).collect();
         let plan = quote(&dir.join("plan.json"));
-        let (timeline, replay, dir) = (self.launcher.timeline(name), &self.replay_command, dir.display());
+        let timeline = self.launcher.timeline(name);
+        let replay = &self.replay_command;
+        let dir = dir.display();
         println!("\n{violations}{timeline}Logs: {dir}\nReplay: {replay} {plan}\n");
     }
 
     fn shrink(&self, Run { name, plan, report }: &Run) {
-        let (violation, attempts) = (&report.violations[0], AtomicUsize::new(1));
+        let violation = &report.violations[0];
+        let attempts = AtomicUsize::new(1);
         println!("\nShrinking {name} for {}", violation.code);
         let begun = Plan { cluster: plan.cluster.clone(), steps: plan.steps[..violation.steps].to_vec() };
         let shrunk = shrink(begun, self.jobs, |plan| {

@@ -32,7 +32,8 @@ pub(crate) fn shrink(mut plan: Plan, jobs: usize, fails: impl Fn(&Plan) -> bool 
 
 /// Splits the steps into halves, quarters and so on, and returns each part alone and the rest without it.
 fn candidates(plan: &Plan) -> Vec<Plan> {
-    let (length, mut candidates) = (plan.steps.len(), Vec::new());
+    let length = plan.steps.len();
+    let mut candidates = Vec::new();
     let sizes =
         std::iter::successors(Some(length.div_ceil(2).max(1)), |size| (*size > 1).then(|| size.div_ceil(2)));
     for size in sizes {
@@ -45,7 +46,8 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
 
 /// Keeps the time between the remaining steps, so that the same faults overlap.
 fn keep(plan: &Plan, is_kept: impl Fn(usize) -> bool) -> Plan {
-    let (mut steps, mut pause) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut pause = 0;
     for (index, step) in plan.steps.iter().enumerate() {
         pause = if steps.is_empty() { step.after_s } else { pause + step.after_s };
         if is_kept(index) {

@@ -60,9 +60,12 @@ impl fmt::Display for Summary<'_> {
         writeln!(f)?;
         violations.iter().try_for_each(|(code, names)| writeln!(f, "{code}: {}", names.join(", ")))?;
         let total = |part: fn(&Report) -> f64| self.runs.iter().map(|(_, report)| part(report)).sum::<f64>();
-        let (seconds, elapsed) = (total(|it| it.seconds), self.elapsed.as_secs_f64());
+        let seconds = total(|it| it.seconds);
+        let elapsed = self.elapsed.as_secs_f64();
         let stalled = 100.0 * total(|it| it.stalled_seconds) / seconds.max(1.0);
-        let (hours, minutes, rate) = (seconds / 3600.0, elapsed / 60.0, seconds / elapsed);
+        let hours = seconds / 3600.0;
+        let minutes = elapsed / 60.0;
+        let rate = seconds / elapsed;
         write!(
             f,
             "{hours:.2} cluster-hours in {minutes:.1} minutes ({rate:.1} per hour), {stalled:.1} % of them stalled"

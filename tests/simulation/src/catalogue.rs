@@ -41,7 +41,9 @@ pub fn descriptions() -> BTreeMap<String, String> {
 pub fn check(prefix: &str, expected: &BTreeMap<String, String>) {
     let document = fs::read_to_string(path()).expect("the catalogue");
     let mut missing: BTreeSet<&str> = expected.keys().map(String::as_str).collect();
-    let (mut id, mut outdated, mut updated) = ("", Vec::new(), String::new());
+    let mut id = "";
+    let mut outdated = Vec::new();
+    let mut updated = String::new();
     for line in document.lines() {
         id = line.strip_prefix("### ").unwrap_or(id);
         let Some(actual) = line.strip_prefix(prefix) else {

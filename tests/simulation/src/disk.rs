@@ -286,7 +286,9 @@ impl Disk {
         let torn = if self.files.is_some() { self.crash_files(random)? } else { self.crash_model(random)? };
         self.queue.clear();
         self.snapshot_in_progress = None;
-        (self.busy_until, self.slow_until, self.failed) = (Time::ZERO, Time::ZERO, false);
+        self.busy_until = Time::ZERO;
+        self.slow_until = Time::ZERO;
+        self.failed = false;
         Ok(torn)
     }
 
@@ -297,7 +299,8 @@ impl Disk {
             if position == complete && !write.entries.is_empty() && chance_per_mille(random, 500) {
                 let kept = random.random_range(0..write.entries.len());
                 write.entries.truncate(kept);
-                (write.compact_through, write.commit) = (None, None);
+                write.compact_through = None;
+                write.commit = None;
                 self.make_durable(&write)?;
                 torn = true;
             }
@@ -397,7 +400,8 @@ impl Disk {
 
     fn verify_snapshot(&mut self, id: &ServerId, recovered: Option<Snapshot>) -> Result<(), String> {
         let last = |snapshot: &Snapshot| snapshot.meta.last;
-        let (newest, at) = (self.newest_snapshot().map(last), recovered.as_ref().map(last));
+        let newest = self.newest_snapshot().map(last);
+        let at = recovered.as_ref().map(last);
         if at < newest {
             return Err(format!("{id} recovered a snapshot at {at:?}; expected {newest:?}"));
         }

@@ -292,7 +292,8 @@ impl World {
     }
 
     fn disturb_clock(&mut self, node: usize, by: Duration) {
-        let (now, drift) = (self.now, self.options.drift);
+        let now = self.now;
+        let drift = self.options.drift;
         let random = &mut self.nemesis.random;
         // Leases assume bounded drift. A forward jump ends the holder's own lease early, which is safe, but it also
         // lets a follower vote while the lease is still valid. So only a leader's clock may jump, and not in runs that

@@ -294,7 +294,9 @@ impl SimServer {
         self.generation += 1;
         self.state_machine = StateMachine::default();
         self.recent_hashes.clear();
-        (self.repair, self.rebuild, self.is_apply_paused) = (None, None, false);
+        self.repair = None;
+        self.rebuild = None;
+        self.is_apply_paused = false;
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();
         self.to_apply.clear();
@@ -302,8 +304,12 @@ impl SimServer {
         self.sent.clear();
         self.pending_proposals.clear();
         self.pending_reads.clear();
-        (self.applying, self.snapshotting, self.restoring) = (false, false, 0);
-        (self.pending_restore, self.next_wake) = (None, None);
-        (self.paused_until, self.apply_stalled_until) = (Time::ZERO, Time::ZERO);
+        self.applying = false;
+        self.snapshotting = false;
+        self.restoring = 0;
+        self.pending_restore = None;
+        self.next_wake = None;
+        self.paused_until = Time::ZERO;
+        self.apply_stalled_until = Time::ZERO;
     }
 }

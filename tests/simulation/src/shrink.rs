@@ -240,7 +240,8 @@ impl Search<'_> {
     }
 
     fn reduce_events(&mut self) {
-        let (mut low, reduction) = (0, self.best.reduction.clone());
+        let mut low = 0;
+        let reduction = self.best.reduction.clone();
         while low < self.best.events {
             let middle = low.midpoint(self.best.events);
             if !self.try_candidate(middle, &reduction) {

@@ -60,7 +60,8 @@ impl StateMachine {
     /// Encodes the state for a snapshot file. The configuration is stored in the snapshot's metadata instead.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (last, restored) = (self.last_applied, self.last_restore);
+        let last = self.last_applied;
+        let restored = self.last_restore;
         let header = [last.term.0, last.index.0, restored.term.0, restored.index.0, self.hash];
         let header = header.into_iter().chain([self.values.len() as u64]);
         let registers = self.registers.iter().flat_map(|(key, value)| [u64::from(key), value]);

@@ -237,7 +237,8 @@ impl World {
 
     /// Sends a read through the log.
     pub(crate) fn barrier(&mut self, node: usize) {
-        let (key, began) = (self.workload.random_key(), self.now);
+        let key = self.workload.random_key();
+        let began = self.now;
         self.submit(node, ClientRequest::Barrier { key, began }, |request| Input::Barrier { request });
     }
 
@@ -252,7 +253,8 @@ impl World {
         self.workload.pending.insert(request, (node, operation));
         if self.servers[node].paused_until > self.now {
             // The request waits in the socket, and may be the first input after the server resumes.
-            let (generation, input) = (self.servers[node].generation, Box::new(input(request)));
+            let generation = self.servers[node].generation;
+            let input = Box::new(input(request));
             self.schedule(Duration::ZERO, Event::ClientInput { node, generation, input });
         } else if self.servers[node].is_up() {
             self.step(node, input(request));
@@ -289,7 +291,9 @@ impl World {
 
     /// Sends a linearizable read to a server.
     pub fn read(&mut self, node: usize) -> RequestId {
-        let (min_index, key, began) = (self.checks.reads.min_index(), self.workload.random_key(), self.now);
+        let min_index = self.checks.reads.min_index();
+        let key = self.workload.random_key();
+        let began = self.now;
         if self.options.mutant == Some(Mutant::UnconfirmedReads) && self.servers[node].leads() {
             self.serve_read(node, key, began);
             return self.workload.next_request();
@@ -302,9 +306,12 @@ impl World {
 
     /// Sends a read that arrives after a delay.
     pub(crate) fn read_later(&mut self, node: usize, after: Duration) {
-        let (min_index, key, began) = (self.checks.reads.min_index(), self.workload.random_key(), self.now);
+        let min_index = self.checks.reads.min_index();
+        let key = self.workload.random_key();
+        let began = self.now;
         let request = self.workload.register_pending(node, ClientRequest::Read { min_index, key, began });
-        let (generation, input) = (self.servers[node].generation, Box::new(Input::Read { request }));
+        let generation = self.servers[node].generation;
+        let input = Box::new(Input::Read { request });
         self.schedule(after, Event::ClientInput { node, generation, input });
     }
 
@@ -508,7 +515,8 @@ impl World {
         }
         self.workload.last_read.insert(key, server.state_machine.registers.get(key));
         self.checks.linearizable.record_read(node, key, began, &server.state_machine, self.now);
-        let (id, restored) = (server.peer.id.as_str(), server.state_machine.last_restore);
+        let id = server.peer.id.as_str();
+        let restored = server.state_machine.last_restore;
         let verdict = Reads::check_history(id, restored, began, &self.checks.committed_log);
         let same_cluster = self.checks.clusters.check_state(id, &server.state_machine);
         self.check("reads", verdict);

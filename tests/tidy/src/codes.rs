@@ -78,8 +78,8 @@ fn literal_codes(source: &Source) -> Vec<&str> {
     let literals = source.text.match_indices("\",").filter(|(end, _)| code[end + 1..].starts_with(','));
     let raised = literals.filter_map(|(end, _)| {
         let start = source.text[..end].rfind('"')?;
-        let (before, literal) =
-            (code[..start].trim_end_matches([' ', '\n', ',']), &source.text[start + 1..end]);
+        let before = code[..start].trim_end_matches([' ', '\n', ',']);
+        let literal = &source.text[start + 1..end];
         let is_direct = ["Finding::new(", "Reason::new(", " code:"].iter().any(|it| before.ends_with(it));
         let is_passed_on = before.ends_with("faults.set(") || (is_indirect && before.ends_with('('));
         let is_text_or_header = literal.contains(' ') || literal.starts_with("x-");

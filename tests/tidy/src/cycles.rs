@@ -123,7 +123,8 @@ fn module_cycles(sources: &[Source]) -> Vec<String> {
 
 fn nodes_in_cycles(mut remaining: BTreeMap<&str, Vec<&str>>) -> Vec<String> {
     loop {
-        let (before, imported) = (remaining.len(), remaining.values().flatten().copied().collect::<Vec<_>>());
+        let before = remaining.len();
+        let imported = remaining.values().flatten().copied().collect::<Vec<_>>();
         remaining.retain(|file, imports| !imports.is_empty() && imported.contains(file));
         let files: Vec<&str> = remaining.keys().copied().collect();
         remaining.values_mut().for_each(|imports| imports.retain(|file| files.contains(file)));

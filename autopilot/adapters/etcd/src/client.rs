@@ -179,7 +179,8 @@ impl MemberClient {
             request = request.header("authorization", token);
         }
         let mut response = request.config().timeout_global(Some(timeout)).build().send_json(body)?;
-        let (status, text) = (response.status(), response.body_mut().read_to_string()?);
+        let status = response.status();
+        let text = response.body_mut().read_to_string()?;
         // A streaming response has one line per message, and its errors are nested one level deeper.
         let json = serde_json::Deserializer::from_str(&text).into_iter().next().and_then(Result::ok);
         let json: Value = json.unwrap_or_default();

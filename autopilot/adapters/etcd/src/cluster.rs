@@ -212,7 +212,8 @@ impl Cluster for EtcdCluster {
     /// it.
     async fn write_noop(&self) -> Result<(), ClusterError> {
         let before = self.status().await?;
-        let (leader, committed) = (before.leader()?, before.source.raft_index);
+        let leader = before.leader()?;
+        let committed = before.source.raft_index;
         self.poller.lock().await.begin_probe(committed);
         append_entry(leader).await?;
         // The second entry proves a sync only if it reaches the member in a later batch.

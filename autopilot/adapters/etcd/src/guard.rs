@@ -44,7 +44,8 @@ pub(crate) fn request(
         address.as_str().split(',').all(|url| member.info.peer_urls.iter().any(|peer_url| peer_url == url))
     };
     let voters = || members.iter().filter(|member| !member.info.is_learner);
-    let (total, following) = (voters().count(), voters().filter(|voter| voter.follows_leader).count());
+    let total = voters().count();
+    let following = voters().filter(|voter| voter.follows_leader).count();
     // Only members that follow the leader are promoted and only dead ones are removed, so quorum is preserved.
     if following <= total / 2 {
         return refused(format!("only {following} of {total} voters respond and follow the leader"));
@@ -102,9 +103,12 @@ mod tests {
     fn members(letters: &str, version: &str) -> Vec<Member> {
         let member = |(letter, id): (char, u64)| {
             let mut member = Member { follows_leader: letter.is_uppercase(), ..Member::default() };
-            (member.info.id, member.info.is_learner) = (Number(id), "Ll".contains(letter));
-            (member.info.peer_urls, member.status.version) = (vec![format!("at{id}")], version.to_owned());
-            (member.status.header.member_id, member.status.leader) = (Number(id), Number(1));
+            member.info.id = Number(id);
+            member.info.is_learner = "Ll".contains(letter);
+            member.info.peer_urls = vec![format!("at{id}")];
+            member.status.version = version.to_owned();
+            member.status.header.member_id = Number(id);
+            member.status.leader = Number(1);
             member.liveness = match letter {
                 '?' => NodeStatus::Unknown,
                 'v' | 'l' => NodeStatus::Failed,

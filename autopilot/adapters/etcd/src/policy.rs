@@ -96,7 +96,8 @@ mod tests {
     fn standby_is_chosen_from_zone_with_fewest_voters() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
-        let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
+        let config = autopilot::Config::default();
+        let mut state = Round::run(&inputs, &policy).state;
         for (server, zone) in state.servers.values_mut().zip(["east", "west", "east", "north"]) {
             std::sync::Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.to_owned());
         }
@@ -115,13 +116,15 @@ mod tests {
     fn promotion_needs_dead_voter_and_safe_version() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").voter("c").nonvoter("d").inputs;
-        let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
+        let config = autopilot::Config::default();
+        let mut state = Round::run(&inputs, &policy).state;
         for (dead_for, last_contact, version, promotions) in
             [(29, 30, "3.5.24", 0), (30, 29, "3.5.24", 0), (30, 30, "3.5.24", 1), (30, 30, "3.5.19", 0)]
         {
             let dead = state.servers.get_mut(&autopilot::ServerId::from("c")).expect("a member");
-            (dead.node_status, dead.health.stable_since, dead.version) =
-                (NodeStatus::Failed, inputs.now, version.into());
+            dead.node_status = NodeStatus::Failed;
+            dead.health.stable_since = inputs.now;
+            dead.version = version.into();
             dead.stats.last_contact = Some(Duration::from_secs(last_contact));
             let now = inputs.now + Duration::from_secs(dead_for);
             let input = PromoterInput { now, config: &config, state: &state, hand: &inputs.hand };

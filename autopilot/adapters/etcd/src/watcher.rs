@@ -215,8 +215,9 @@ impl Watcher {
     async fn restart(&mut self, term: Term, lease: Option<Number>) -> Autopilot {
         self.end_run().await;
         let Settings { config, intervals, voters, leaders, .. } = self.settings.clone();
-        let (cluster, events, is_active) =
-            (Arc::clone(&self.cluster), self.events.0.clone(), lease.is_some());
+        let cluster = Arc::clone(&self.cluster);
+        let events = self.events.0.clone();
+        let is_active = lease.is_some();
         let application = Application { cluster, config, is_active, events, stored: None.into() };
         let builder = Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals);
         let run = builder.promoter(Policy { voters, leaders }).reconciliation(is_active).start(term).await;

@@ -30,7 +30,8 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> RaftApi for Raft<C> {
             return Err(crashed());
         }
         let entry = |id: &LogId<C::NodeId>| EntryId::new(id.leader_id.term, id.index);
-        let (members, matched) = (metrics.membership_config, metrics.replication.into_iter().flatten());
+        let members = metrics.membership_config;
+        let matched = metrics.replication.into_iter().flatten();
         Ok(RaftStatus {
             id: metrics.id,
             term: Term(metrics.current_term),

@@ -45,7 +45,8 @@ impl Watchdog {
                 return read.started.elapsed() > STUCK_TIMEOUT;
             }
         }
-        let (raft, mut task) = (raft.clone(), JoinSet::new());
+        let raft = raft.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move {
             while raft.linearizable_read().await.is_err()
                 && raft.status().is_ok_and(|status| status.is_leader)

@@ -243,10 +243,12 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     let (raft, interval) = (servers.peer().unwrap(), Duration::from_millis(300));
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
     let mut config = autopilot::Config { server_stabilization_time: interval, ..Default::default() };
-    (config.removal.voter_after, config.health.suspension) = (Some(interval), interval);
+    config.removal.voter_after = Some(interval);
+    config.health.suspension = interval;
     application.set_config(Some(config));
     let cluster = OpenRaftCluster::new(raft.clone());
-    let (leadership, builder) = (cluster.leadership(), Autopilot::builder(cluster, application.clone()));
+    let leadership = cluster.leadership();
+    let builder = Autopilot::builder(cluster, application.clone());
     let supervisor = supervise(
         leadership,
         builder.clock(runtime_clock()).update_interval(interval).reconcile_interval(interval),

@@ -34,7 +34,8 @@ impl Child {
 
     /// Sends SIGTERM to the group, and SIGKILL to what is left of it after `grace`.
     pub(super) fn stop(&mut self, grace: Duration) {
-        let (group, deadline) = (Pid::from_child(&self.0), Instant::now() + grace);
+        let group = Pid::from_child(&self.0);
+        let deadline = Instant::now() + grace;
         let _ = kill_process_group(group, Signal::TERM);
         let _ = kill_process_group(group, Signal::CONT);
         while self.exited().is_none() || test_kill_process_group(group).is_ok() {

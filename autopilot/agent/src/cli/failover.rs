@@ -42,7 +42,8 @@ impl Failover {
             |member: &Member| Some((member.tags.get("id")?.clone(), member.tags.get("http_addr")?.clone()));
         let addresses: Vec<_> = members.iter().filter_map(address).collect();
         let servers = &mut *self.0.lock();
-        let (first, in_use) = (servers.clients[0].clone(), servers.clients[servers.current].clone());
+        let first = servers.clients[0].clone();
+        let in_use = servers.clients[servers.current].clone();
         let others = addresses.iter().filter_map(|(_, address)| first.with_address(address).ok());
         // A server that has just started with an empty disk knows no others yet.
         if addresses.len() > 1 || servers.addresses.len() <= 1 {

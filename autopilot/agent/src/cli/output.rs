@@ -16,7 +16,8 @@ fn stdout() -> io::Result<File> {
 /// Returns whether `path` leads to standard output, so that messages must go elsewhere.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     let is_same = || {
-        let (named, stdout) = (path.metadata()?, stdout()?.metadata()?);
+        let named = path.metadata()?;
+        let stdout = stdout()?.metadata()?;
         io::Result::Ok((named.dev(), named.ino()) == (stdout.dev(), stdout.ino()))
     };
     path == Path::new("-") || is_same().unwrap_or(false)

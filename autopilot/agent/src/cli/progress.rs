@@ -99,7 +99,8 @@ impl<W: Write> Write for Local<W> {
 /// Counts the rows of a database that the cluster handles, until the counter is dropped. It sends no bytes meanwhile.
 fn count_rows(client: Client) -> Arc<AtomicU64> {
     let rows = Arc::<AtomicU64>::default();
-    let (counter, mut last) = (Arc::downgrade(&rows), None);
+    let counter = Arc::downgrade(&rows);
+    let mut last = None;
     std::thread::spawn(move || {
         loop {
             std::thread::sleep(SERVER_POLL_INTERVAL);
@@ -129,7 +130,9 @@ pub(crate) fn with_progress<T: Send + 'static>(
     let worker = progress.clone();
     std::thread::spawn(move || sender.send(work(&worker)));
     let is_terminal = io::stderr().is_terminal();
-    let (started, mut last, mut last_progress) = (Instant::now(), (State::default(), 0), Instant::now());
+    let started = Instant::now();
+    let mut last = (State::default(), 0);
+    let mut last_progress = Instant::now();
     let result = loop {
         match done.recv_timeout(POLL_INTERVAL) {
             Ok(result) => break Some(result),

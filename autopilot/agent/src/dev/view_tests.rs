@@ -93,7 +93,8 @@ n6      dead      -      -          -           -                     -
 #[test]
 fn table_fits_eighty_columns() {
     let mut server = server_info("n1", ProcessStatus::Running);
-    (server.http, server.pid) = ("127.0.0.1:65535".to_owned(), 4_194_304);
+    server.http = "127.0.0.1:65535".to_owned();
+    server.pid = 4_194_304;
     let mut member = member("n1", "voter", "59m59s");
     member.healthy = false;
     let state = with_fields!(AutopilotState { servers: [(member.id.clone(), member)].into_iter().collect() });

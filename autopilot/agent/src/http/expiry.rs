@@ -28,7 +28,8 @@ pub(super) fn timers(service: &Service, term: Term) -> MutexGuard<'_, Timers> {
 
 /// Runs until the server stops.
 pub(super) async fn run(service: Arc<Service>) {
-    let (mut leadership, mut changed) = (service.node.leadership(), service.store.watch_sessions());
+    let mut leadership = service.node.leadership();
+    let mut changed = service.store.watch_sessions();
     let work = async {
         let mut leader_term = None;
         loop {
@@ -69,8 +70,9 @@ fn is_dead(service: &Service, id: &str) -> bool {
 /// running, or a session is bound to a server and so ends when that server dies.
 async fn expire(service: &Service, term: Term) -> bool {
     let Expired { sessions, delays } = {
-        let (mut timers, sessions, mut dead_cache) =
-            (timers(service, term), service.store.sessions(), BTreeMap::new());
+        let mut timers = timers(service, term);
+        let sessions = service.store.sessions();
+        let mut dead_cache = BTreeMap::new();
         let due = timers.due(&sessions, Instant::now(), |server| match dead_cache.get(server) {
             Some(cached) => *cached,
             None => *dead_cache.entry(server.to_owned()).or_insert(is_dead(service, server)),

@@ -12,7 +12,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
 pub(super) async fn run(service: Arc<Service>) {
-    let (raft, mut stored) = (service.node.raft(), service.store.enforced_format());
+    let raft = service.node.raft();
+    let mut stored = service.store.enforced_format();
     let work = async {
         loop {
             tokio::time::sleep(INTERVAL).await;

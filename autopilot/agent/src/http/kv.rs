@@ -86,8 +86,9 @@ fn not_found() -> Reply {
 /// Stores the body. Responds with `true`, or `false` if the check-and-set, acquisition or release failed.
 pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let key = required_key(&call)?;
-    let (value, flags, cas) =
-        (call.body.clone(), call.params.number("flags")?.unwrap_or(0), call.params.number("cas")?);
+    let value = call.body.clone();
+    let flags = call.params.number("flags")?.unwrap_or(0);
+    let cas = call.params.number("cas")?;
     let command = match (call.params.get("acquire"), call.params.get("release"), cas) {
         (None, None, _) => Command::Put { key, value, flags, cas },
         (acquire @ Some(id), None, None) | (acquire @ None, Some(id), None) => {

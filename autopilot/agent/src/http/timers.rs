@@ -54,7 +54,8 @@ impl Timers {
         now: Instant,
         mut is_dead: impl FnMut(&str) -> bool,
     ) -> Expired {
-        let (mut due, mut active) = (Expired::default(), 0);
+        let mut due = Expired::default();
+        let mut active = 0;
         // A session ends after its TTL, or after the death of the server that it is bound to.
         let by_ttl = state.ttls().map(|(id, ttl)| (id, ttl * TTL_FACTOR, None));
         for (id, lifetime, server) in

@@ -248,7 +248,9 @@ fn operation(requested: OperationBody) -> Result<TxnOp, ApiError> {
     }
     let Some(requested) = requested.kv else { return only_kv("nothing") };
     let KvBody { verb, key, value, flags, index, session, namespace, partition } = requested;
-    let (key, flags, index) = (key.unwrap_or_default(), flags.unwrap_or(0), index.unwrap_or(0));
+    let key = key.unwrap_or_default();
+    let flags = flags.unwrap_or(0);
+    let index = index.unwrap_or(0);
     if let Some(space) =
         [namespace, partition].into_iter().flatten().find(|s| !["", "default"].contains(&s.as_str()))
     {

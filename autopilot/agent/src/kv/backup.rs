@@ -24,7 +24,9 @@ fn decode_record(record: &[u8]) -> io::Result<State> {
 /// snapshot that a server could not restore.
 pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
     let mut records = RecordWriter::begin(out).map_err(StateError::Write)?;
-    let (mut control, mut keys, mut last_key) = (ControlState::default(), 0, None::<String>);
+    let mut control = ControlState::default();
+    let mut keys = 0;
+    let mut last_key = None::<String>;
     let mut format = 0;
     let end = read_records(state, |record| {
         let decoded = decode_record(record)?;
@@ -38,7 +40,8 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
         if last_key.as_deref().is_some_and(|last_key| last_key >= key) {
             return Err(invalid(out_of_order(key)).into());
         }
-        (last_key, keys) = (Some(key.to_owned()), keys + 1);
+        last_key = Some(key.to_owned());
+        keys += 1;
         records.copy(record).map_err(StateError::Write)
     })?;
     if end.keys != keys {

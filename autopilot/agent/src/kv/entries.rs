@@ -251,7 +251,8 @@ fn max_index_to(mut cursor: &Link, prefix: &str) -> u64 {
 
 fn insert(cursor: &mut Link, key: &str, entry: Entry) {
     let Some(link) = cursor else {
-        let (max_index, bytes) = (entry.modify_index, key.len() + entry.value.len());
+        let max_index = entry.modify_index;
+        let bytes = key.len() + entry.value.len();
         *cursor = Some(Arc::new(Node {
             key: key.into(),
             entry,

@@ -105,7 +105,9 @@ impl LockRequest {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (is_acquire, session, key) = (reader.flag("direction")?, id(reader)?, key(reader)?);
+        let is_acquire = reader.flag("direction")?;
+        let session = id(reader)?;
+        let key = key(reader)?;
         Ok(Self {
             is_acquire,
             session,

@@ -120,7 +120,8 @@ pub(super) fn size(state: &State) -> u64 {
 }
 
 pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
-    let (mut state, mut entries) = (State::default(), SortedBuilder::default());
+    let mut state = State::default();
+    let mut entries = SortedBuilder::default();
     let end = read_records(input, |record| {
         let Some((&RECORD_ENTRY, fields)) = record.split_first() else {
             return restore_record(&mut state, record).map_err(invalid);

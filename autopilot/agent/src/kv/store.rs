@@ -85,7 +85,8 @@ impl KvStore {
     /// Returns the response to an encoded command on keys or sessions, if it would change none of them.
     pub(crate) fn dry_run(&self, command: Bytes) -> Option<Bytes> {
         let mut state = self.with_keys().clone();
-        let (before, mut budget) = ((state.kv_index, state.sessions.index), RESPONSES_BYTES_MAX);
+        let before = (state.kv_index, state.sessions.index);
+        let mut budget = RESPONSES_BYTES_MAX;
         let entry = raft::core::Entry::new(EntryId::new(0, u64::MAX), EntryKind::Command, command);
         apply_one(&mut state, &entry, &mut budget)
             .ok()
@@ -267,7 +268,8 @@ impl KvMachine {
         let published = Arc::new(RwLock::new(State::default()));
         let (sender, changed) = watch::channel(0);
         let (sessions_sender, sessions_changed) = watch::channel(0);
-        let (restore_count, has_keys) = (Arc::default(), Arc::new(RwLock::new(true)));
+        let restore_count = Arc::default();
+        let has_keys = Arc::new(RwLock::new(true));
         let store = KvStore {
             published: Arc::clone(&published),
             has_keys: Arc::clone(&has_keys),
@@ -352,7 +354,8 @@ impl StateMachine for KvMachine {
         let is_exclusive = self.state.entries.bytes() > KEPT_DURING_RESTORE_BYTES || !*self.has_keys.read();
         let mut has_keys = is_exclusive.then(|| self.has_keys.write());
         if let Some(has_keys) = &mut has_keys {
-            (**has_keys, self.state.entries) = (false, Entries::default());
+            **has_keys = false;
+            self.state.entries = Entries::default();
             self.publish();
         }
         self.state = snapshot::read(state)?;

@@ -118,10 +118,12 @@ pub(crate) async fn run(guard: Arc<DiskGuard>) {
 }
 
 async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
-    let (mut warned_about_reserve, mut eviction) = (false, JoinSet::new());
+    let mut warned_about_reserve = false;
+    let mut eviction = JoinSet::new();
     loop {
         let enforced = enforce(guard, &mut eviction).await;
-        let (budget, was_low) = (Arc::clone(&guard.budget), guard.local_shortage().is_some());
+        let budget = Arc::clone(&guard.budget);
+        let was_low = guard.local_shortage().is_some();
         let poll = move || {
             let usage = enforced.map_or_else(|| budget.measure(), Ok)?;
             let is_low = usage.is_low(was_low);
@@ -136,7 +138,8 @@ async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
                     tracing::warn!(%error, "cannot reserve emergency disk space");
                 }
                 *guard.local_shortage.lock() = is_low.then(|| {
-                    let (name, free_mib) = (&guard.config.node_name, usage.available() >> 20);
+                    let name = &guard.config.node_name;
+                    let free_mib = usage.available() >> 20;
                     format!("{name} has {free_mib} MiB left for {}", guard.config.data_dir.display())
                 });
                 *guard.free_bytes.lock() = Some(usage.free.saturating_sub(usage.reserve_target()));

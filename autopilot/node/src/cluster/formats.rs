@@ -98,7 +98,8 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
         return None;
     }
     // A member that does not respond counts with the format that it last advertised.
-    let (cluster, members) = (&replica.cluster, others(&replica.cluster));
+    let cluster = &replica.cluster;
+    let members = others(&replica.cluster);
     let reports = fetch_reports(cluster, members.clone()).await.into_iter().zip(members);
     let reports =
         reports.filter(|((_, report), (_, id))| report.is_some() || advertised(cluster, id) < format.max(1));
@@ -110,8 +111,8 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
 pub(crate) async fn refusal(replica: &Replica, id: &ServerId) -> Option<&'static str> {
     // If a log entry has set the format, the server must be able to read that entry.
-    let (format, has_format_entry) =
-        (replica.control.store.format_in_use(), replica.control.state().format.is_some());
+    let format = replica.control.store.format_in_use();
+    let has_format_entry = replica.control.state().format.is_some();
     if format == 0 && !has_format_entry {
         return None;
     }
@@ -225,7 +226,8 @@ impl Formats {
         }
         let is_higher = |format: &u32| *format > progress.format();
         let known = last_reports(&replica.cluster);
-        let (own, in_force) = (application.format, progress.format());
+        let own = application.format;
+        let in_force = progress.format();
         let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
             .filter(|_| own > in_force);
         *self.pending_warning.lock() = hint.map(|hint| {
@@ -301,8 +303,8 @@ impl Formats {
             replica.raft.barrier().await.map_err(|error| error.to_string())?;
         }
         let Some(initial) = self.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(()) };
-        let (deadline, mut reports) =
-            (Instant::now() + INITIAL_VOTERS_TIMEOUT, fetch_all_reports(&replica.cluster).await);
+        let deadline = Instant::now() + INITIAL_VOTERS_TIMEOUT;
+        let mut reports = fetch_all_reports(&replica.cluster).await;
         while reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
             tokio::time::sleep(RETRY_INTERVAL).await;
             reports = fetch_all_reports(&replica.cluster).await;

@@ -74,7 +74,8 @@ impl Replica {
         patience: Duration,
         result: impl Future<Output = T>,
     ) -> Option<T> {
-        let (work, last) = (&self.progress.work, Mutex::new(None));
+        let work = &self.progress.work;
+        let last = Mutex::new(None);
         let count = || async {
             if *member == self.cluster.id {
                 return Some(work.status().rows);

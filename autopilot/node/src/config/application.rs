@@ -145,7 +145,8 @@ fn checksum_of_executable() -> io::Result<u32> {
     const BYTES_MAX: u64 = 32 << 20;
     // The link stays valid after an upgrade has replaced the file.
     let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
-    let (mut hasher, mut buffer) = (crc32fast::Hasher::new(), vec![0; 1 << 16]);
+    let mut hasher = crc32fast::Hasher::new();
+    let mut buffer = vec![0; 1 << 16];
     hasher.update(&file.metadata()?.len().to_le_bytes());
     let mut file = file.take(BYTES_MAX);
     loop {

@@ -52,7 +52,8 @@ impl GossipSection {
     /// Applies the flags.
     pub(super) fn with(mut self, args: &Self) -> Self {
         if args.keys.is_some() || args.keys_file.is_some() {
-            (self.keys, self.keys_file) = (args.keys.clone(), args.keys_file.clone());
+            self.keys = args.keys.clone();
+            self.keys_file = args.keys_file.clone();
         }
         Self { plain: args.plain.or(self.plain), ..self }
     }

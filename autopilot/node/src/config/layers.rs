@@ -30,8 +30,9 @@ pub(crate) enum Layer {
 
 /// Applies the layers to the defaults, from the lowest to the highest. Does not validate the [`AgentConfig`].
 pub(super) fn merge(layers: &[Layer]) -> Result<ServerConfig, ConfigError> {
-    let (mut config, mut extra, no_arguments) =
-        (AgentConfig::default(), ExtraFile::default(), SetupArgs::default());
+    let mut config = AgentConfig::default();
+    let mut extra = ExtraFile::default();
+    let no_arguments = SetupArgs::default();
     for layer in layers {
         let ((file, file_extra), args) = match layer {
             Layer::Arguments(args) => (

@@ -102,7 +102,8 @@ impl Setup {
     /// # Errors
     /// The first failed check.
     pub fn check_security(&self) -> Result<bool, ConfigError> {
-        let (config, security) = (&self.config, &self.loaded.security);
+        let config = &self.config;
+        let security = &self.loaded.security;
         security.check_server_identity(config.expects_peers())?;
         let id = match &config.node_id {
             Some(id) => Ok(Some(id.as_str().into())),

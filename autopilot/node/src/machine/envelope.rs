@@ -82,7 +82,8 @@ impl<M: Migrate> Envelope<M> {
 
     /// Publishes the cluster's active format. Fails if this program is too old for it.
     fn adopt_format(&self, control: &ControlState) -> io::Result<()> {
-        let (in_force, supported) = (control.format.unwrap_or(0), self.format);
+        let in_force = control.format.unwrap_or(0);
+        let supported = self.format;
         if in_force > supported {
             return Err(self.progress.fail(format!(
                 "the cluster uses format {in_force}, and this version supports only format {supported}; the data is intact: upgrade this server"
@@ -137,7 +138,8 @@ impl<M: Migrate> Envelope<M> {
         if let Some(previous) = self.uncommitted {
             self.commit_checkpoint(&Checkpoint::new(previous))?;
         }
-        let (from, migrations) = (self.progress.format(), &self.progress.migrations);
+        let from = self.progress.format();
+        let migrations = &self.progress.migrations;
         let is_trial = format <= from;
         let to = migrations.requested_trial.lock().take().filter(|_| is_trial).unwrap_or(format);
         let passed =
@@ -263,7 +265,8 @@ fn encode(control: &ControlState) -> Vec<u8> {
 }
 
 fn decode(bytes: Bytes) -> Result<ControlState, DecodeError> {
-    let (mut reader, mut control) = (Reader::new(bytes), ControlState::default());
+    let mut reader = Reader::new(bytes);
+    let mut control = ControlState::default();
     while !reader.is_empty() {
         control.restore_record(&reader.bytes("record", CONTROL_BYTES_MAX)?)?;
     }
@@ -295,7 +298,8 @@ fn only_sessions() -> SessionStateMachine<SnapshotChecker> {
 }
 
 pub(crate) fn read_prefix(snapshot: &mut dyn Read) -> io::Result<ControlState> {
-    let (mut magic, mut length) = ([0; MAGIC.len()], [0; 4]);
+    let mut magic = [0; MAGIC.len()];
+    let mut length = [0; 4];
     snapshot.read_exact(&mut magic)?;
     snapshot.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length) as usize;

@@ -74,7 +74,8 @@ impl Migrations {
 
     /// Returns whether the data accepts the migration.
     pub(super) fn run(&self, machine: &mut impl Migrate, migration: Migration) -> io::Result<bool> {
-        let (format, started) = (migration.to, Instant::now());
+        let format = migration.to;
+        let started = Instant::now();
         let previous = self.latest().and_then(|attempt| attempt.rejection);
         *self.latest.lock() = Some((
             Attempt { format, stage: Stage::Running, changes_data: false, rejection: previous.clone() },

@@ -20,10 +20,11 @@ pub(crate) const COMMANDS_MAX: usize = 1000;
 
 /// Returns the commands as entries with the same id.
 pub(super) fn unpack(entry: &Entry) -> Result<Vec<Entry>, DecodeError> {
-    let (mut reader, mut commands) = (Reader::new(entry.data.clone()), Vec::new());
+    let mut reader = Reader::new(entry.data.clone());
+    let mut commands = Vec::new();
     while !reader.is_empty() && commands.len() < COMMANDS_MAX {
-        let (extensions, data) =
-            (reader.bytes("extensions", usize::MAX)?, reader.bytes("command", usize::MAX)?);
+        let extensions = reader.bytes("extensions", usize::MAX)?;
+        let data = reader.bytes("command", usize::MAX)?;
         commands.push(Entry { id: entry.id, kind: entry.kind.clone(), data, extensions });
     }
     reader.finish().map(|()| commands)

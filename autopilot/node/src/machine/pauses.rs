@@ -23,7 +23,8 @@ pub(crate) struct Pause(Mutex<Duration>);
 
 impl Pause {
     pub(super) fn measure<T>(&self, work: impl FnOnce() -> T) -> T {
-        let (started, result) = (Instant::now(), work());
+        let started = Instant::now();
+        let result = work();
         *self.0.lock() = started.elapsed();
         result
     }

@@ -64,7 +64,8 @@ impl Applier {
     }
 
     fn reset(&mut self, header: Header) {
-        (self.index, self.unix_ms) = (CommandIndex::default(), header.unix_ms);
+        self.index = CommandIndex::default();
+        self.unix_ms = header.unix_ms;
         self.progress.is_initialized.store(header.is_initialized, Ordering::Release);
     }
 
@@ -96,7 +97,8 @@ impl Applier {
     }
 
     fn decode_and_apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Bytes> {
-        let (index, meta) = (self.index, CommandMeta::split(&entry.extensions).1);
+        let index = self.index;
+        let meta = CommandMeta::split(&entry.extensions).1;
         let is_same_build = meta.is_some_and(|meta| meta.build_id == self.build_id);
         let command =
             if is_same_build { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };

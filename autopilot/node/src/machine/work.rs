@@ -49,7 +49,8 @@ impl Work {
     }
 
     pub(crate) fn begin<'a>(&'a self, name: &'static str, data_dir: &'a Path) -> Operation<'a> {
-        let (now, free) = (Instant::now(), volume::free(data_dir).unwrap_or(0));
+        let now = Instant::now();
+        let free = volume::free(data_dir).unwrap_or(0);
         Operation { work: self, name, data_dir, free, rows: 0, checked_at: now, logged_at: now }
     }
 }

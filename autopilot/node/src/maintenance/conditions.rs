@@ -27,7 +27,8 @@ pub(crate) struct Conditions {
 impl Conditions {
     /// Asks the live members now. Unlike the poll of the reports, this also works on a follower.
     pub(crate) async fn backups_of_others(self: Arc<Self>) -> Vec<BackupStatus> {
-        let (replica, configuration) = (&*self.replica, self.replica.raft.configuration().configuration);
+        let replica = &*self.replica;
+        let configuration = self.replica.raft.configuration().configuration;
         let ids = configuration.all_servers().map(|server| &server.id);
         let live = ids.filter(|id| **id != replica.cluster.id && replica.cluster.live_peer(id).is_some());
         let reports = join_all(live.map(|id| fetch(&replica.cluster, id))).await;
@@ -92,7 +93,8 @@ impl Conditions {
 
     /// Returns the name, the help text and the value of each gauge.
     pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, f64)> {
-        let (backup, now) = (self.schedule.status(), unix_ms());
+        let backup = self.schedule.status();
+        let now = unix_ms();
         let mut gauges = vec![
             (
                 "autopilot_quarantined",

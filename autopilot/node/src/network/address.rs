@@ -96,7 +96,8 @@ impl Address {
     /// Returns `host:port`, with `default_port` as the default port.
     #[must_use]
     pub fn with_port(&self, default_port: u16) -> String {
-        let (host, port) = (&self.host, self.port.unwrap_or(default_port));
+        let host = &self.host;
+        let port = self.port.unwrap_or(default_port);
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }

@@ -82,7 +82,8 @@ impl Discovery {
         if let Some((_, found)) = latest.as_ref().filter(|(at, _)| at.elapsed() < REUSE_FOR) {
             return found.clone();
         }
-        let (mut addresses, mut failure) = (Vec::new(), None);
+        let mut addresses = Vec::new();
+        let mut failure = None;
         for result in join_all(self.sources.iter().map(Source::lookup)).await {
             match result {
                 Ok(found) => addresses.extend(found),

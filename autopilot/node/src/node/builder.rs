@@ -135,7 +135,8 @@ impl<S: TypedState> Builder<S> {
         };
         let application = &mut builder.spec.application;
         application.state_type = Some(std::any::type_name::<S>());
-        (application.checks_commands, application.checks_snapshots) = (true, true);
+        application.checks_commands = true;
+        application.checks_snapshots = true;
         builder
     }
 }

@@ -19,7 +19,8 @@ type Running = AbortOnDropHandle<Result<(), ApiError>>;
 
 /// Starts the task whenever this server becomes the leader, and again after a restore. Either aborts the earlier one.
 pub(crate) async fn supervise<S: Send + Sync + 'static>(node: Node<S>, task: LeaderTask<S>) {
-    let (mut metrics, mut running) = (node.raft().status_changes(), None::<Running>);
+    let mut metrics = node.raft().status_changes();
+    let mut running = None::<Running>;
     loop {
         let current = Fence::of(&metrics.borrow());
         let lead = async {
@@ -54,7 +55,8 @@ async fn run<S: Send + Sync + 'static>(
         if node.ready().await.is_err() {
             return;
         }
-        let (task, fenced) = (Arc::clone(task), Node { fence: Some(fence), ..node.clone() });
+        let task = Arc::clone(task);
+        let fenced = Node { fence: Some(fence), ..node.clone() };
         let spawned = node.server.runtimes.application.spawn(async move { task(fenced).await });
         let ended = running.insert(AbortOnDropHandle::new(spawned)).await;
         *running = None;

@@ -87,12 +87,15 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     if !application.is_builtin_kv_store() {
         body.debug_config.insert("Build", application.build_id.to_string());
     }
-    (body.config.datacenter, body.config.node_name) = (config.datacenter.clone(), config.node_name.clone());
-    (body.config.node_id, body.config.server, body.config.version) =
-        (id.to_string(), true, application.version.clone());
+    body.config.datacenter = config.datacenter.clone();
+    body.config.node_name = config.node_name.clone();
+    body.config.node_id = id.to_string();
+    body.config.server = true;
+    body.config.version = application.version.clone();
     body.config.extra.clone_from(&application.description);
     body.member = members.member(id.as_str()).map(|member| to_api_member(&server.membership, &member));
-    (body.stats, body.meta) = (stats(&server), config.meta.clone());
+    body.stats = stats(&server);
+    body.meta = config.meta.clone();
     Ok(Reply::json(&call, &body))
 }
 

@@ -97,7 +97,8 @@ impl Maintenance {
         else {
             return Vec::new();
         };
-        let (replica, conditions) = (&self.replica, Arc::clone(&self.conditions));
+        let replica = &self.replica;
+        let conditions = Arc::clone(&self.conditions);
         vec![
             Box::pin(events::deliver(Arc::clone(replica), queue)),
             Box::pin(scrub::run(Arc::clone(replica), scrubber, identity, events, self.check_interval)),

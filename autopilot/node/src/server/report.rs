@@ -32,7 +32,8 @@ impl Reporter {
         member.not_ready = self.replica.fault().map(str::to_owned);
         member.low_disk_space = self.disk.local_shortage();
         member.security = self.monitor.posture().by_name();
-        (member.build, member.format) = (Some(application.build_id), application.format);
+        member.build = Some(application.build_id);
+        member.format = application.format;
         let quarantine = self.conditions.repairer.quarantine();
         let backup = self.conditions.schedule.status();
         let snapshot_failure = raft.current_metrics().snapshot_failure.clone();

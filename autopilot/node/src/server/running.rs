@@ -129,7 +129,8 @@ impl Server {
         for files in monitor.security.all_certificates() {
             self.spawn(certificates::reload_changed_files(Arc::clone(monitor), Arc::clone(files)));
         }
-        let (name, addresses) = (&replica.config.node_name, replica.addresses);
+        let name = &replica.config.node_name;
+        let addresses = replica.addresses;
         tracing::info!(id = %cluster.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = replica.application.version, "started");
         Ok(())
     }
@@ -143,7 +144,8 @@ impl Server {
     }
 
     fn warn_if_exposed(&self) {
-        let (addresses, security) = (self.replica.addresses, &self.monitor.security);
+        let addresses = self.replica.addresses;
+        let security = &self.monitor.security;
         let tls = security
             .certificates
             .as_ref()

@@ -138,7 +138,9 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let ServerSpec { setup, promoter: own_promoter, logger, .. } = spec;
     let Started { replica, initial_state, security, transport, address_provider, startup_parts } = started;
     let Replica { config, raft, budget, cluster, .. } = &*replica;
-    let (settings, layers, ledger_arrival) = (setup.resolve(), setup.layers(), Arc::default());
+    let settings = setup.resolve();
+    let layers = setup.layers();
+    let ledger_arrival = Arc::default();
     settings.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     for setting in settings.implied() {
         tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
@@ -311,7 +313,8 @@ async fn bind(
         .map_err(port_error("Raft", "raft_addr", config.raft_addr))?
         .with_address_provider(address_provider.clone());
     // If the cluster has a name, a server without data accepts Raft requests only from peers that gossip has admitted.
-    let (address_provider, has_cluster_name) = (address_provider.clone(), settings.cluster_name.is_some());
+    let address_provider = address_provider.clone();
+    let has_cluster_name = settings.cluster_name.is_some();
     let raft = raft.with_sender_filter(move |from| !has_cluster_name || address_provider.accepts(from));
     let http =
         TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));

@@ -29,7 +29,8 @@ pub(super) struct StartProbes {
 
 impl StartProbes {
     pub(super) fn serve(listener: TcpListener, security: &Arc<Security>) -> Self {
-        let (listener, stop) = (Arc::new(listener), CancellationToken::new());
+        let listener = Arc::new(listener);
+        let stop = CancellationToken::new();
         // The reference is weak, so that a start that fails quickly frees the port at once.
         let task = tokio::spawn(run(Arc::downgrade(&listener), Arc::clone(security), stop.clone()));
         Self { listener, task, stop: stop.drop_guard() }

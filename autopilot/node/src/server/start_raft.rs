@@ -227,7 +227,8 @@ impl RaftStart {
         mut directory: DataDirectory,
         mut machine: Machine,
     ) -> Result<(DataDirectory, Machine), StartError> {
-        let (retained, id) = (self.config.raft.snapshots_retained, self.id.clone());
+        let retained = self.config.raft.snapshots_retained;
+        let id = self.id.clone();
         let recover = move || {
             let recovery = recovery::recover_from_file(
                 &mut directory,

@@ -77,10 +77,13 @@ impl NodeOverrides {
         let builder =
             builder.data_dir(data_dir).join(join).bootstrap_expect(bootstrap_expect).configure(|config| {
                 let free = SocketAddr::from(([127, 0, 0, 1], 0));
-                (config.raft_addr, config.http_addr, config.gossip_addr) = (free, free, free);
-                (config.node_id, config.node_name) = (Some(name.clone()), name.clone());
-                (config.update_interval, config.reconcile_interval) =
-                    (Duration::from_millis(200), Duration::from_millis(400));
+                config.raft_addr = free;
+                config.http_addr = free;
+                config.gossip_addr = free;
+                config.node_id = Some(name.clone());
+                config.node_name = name.clone();
+                config.update_interval = Duration::from_millis(200);
+                config.reconcile_interval = Duration::from_millis(400);
                 config.autopilot.server_stabilization_time = Duration::from_secs(1);
                 configure(config);
             });

@@ -116,7 +116,8 @@ impl<D: Durable> Replay for OnDisk<D> {
     fn capture(&self, recording: &Mutex<Recording>) -> io::Result<(Vec<u8>, Recording)> {
         let recording = recording.lock();
         self.with_view(|view| {
-            let (applied, mut recording) = (checkpoint::read::<D>(view)?.0.applied.index, recording.clone());
+            let applied = checkpoint::read::<D>(view)?.0.applied.index;
+            let mut recording = recording.clone();
             recording.commands.retain(|(_, context, _)| context.index.log_index() <= applied);
             Ok((rows::to_vec::<D>(view)?, recording))
         })?

@@ -121,7 +121,8 @@ async fn command_size_limit_applies_on_followers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn other_application_cannot_share_data_dir_or_cluster() {
-    let (cluster, dir) = (start(1, counter).await, tempfile::tempdir().expect("a directory"));
+    let cluster = start(1, counter).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let other = with_local_ports(Node::builder("other", Counter::default()), dir.path())
         .start()
         .await

@@ -146,7 +146,8 @@ async fn rows(node: &Node<OnDisk<List>>) -> Option<Value> {
 
 async fn restore<S>(node: &Node<S>, row: Value) -> (u16, String) {
     let directory = tempfile::tempdir().unwrap();
-    let (view, path) = (Contents { rows: vec![row], ..Contents::default() }, directory.path().join("backup"));
+    let view = Contents { rows: vec![row], ..Contents::default() };
+    let path = directory.path().join("backup");
     backup::write_database::<List>("list", 0, &view, &path).unwrap();
     assert_error(backup::write_database::<List>("list", 0, &view, &path), "exists");
     let (status, body) = http(node, "PUT /v1/snapshot", &std::fs::read(path).unwrap()).await;

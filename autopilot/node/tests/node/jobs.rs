@@ -114,7 +114,8 @@ async fn job_is_leased_expires_and_is_completed() {
     assert_eq!(claim(1, 10).await, json!("Empty"));
     let poll = tokio::spawn(claim(1, 60_000));
     let id = call(0, "POST /jobs".to_owned(), b"resize").await["Enqueued"]["id"].clone();
-    let (expired, current) = (poll.await.expect("the poll finishes"), claim(600_000, 60_000).await);
+    let expired = poll.await.expect("the poll finishes");
+    let current = claim(600_000, 60_000).await;
     for (lease, outcome) in [(expired, "NotLeased"), (current, "Done")] {
         let lease = &lease["Claimed"];
         assert_eq!((&lease["id"], &lease["payload"]), (&id, &json!("resize")));
@@ -150,8 +151,8 @@ impl Server {
 async fn queue_upgrades_under_writes_with_a_crash() {
     let mut cluster = start_with_elections(3, v1::builder).await;
     let servers = Arc::new(Mutex::new(cluster.running().cloned().map(Server::V1).collect::<Vec<_>>()));
-    let (acknowledged, is_done) =
-        (Arc::new(Mutex::new(vec![Vec::new(); 3])), Arc::new(AtomicBool::new(false)));
+    let acknowledged = Arc::new(Mutex::new(vec![Vec::new(); 3]));
+    let is_done = Arc::new(AtomicBool::new(false));
     let writers = [0, 1, 2].map(|index| {
         let (servers, acknowledged, is_done) =
             (Arc::clone(&servers), Arc::clone(&acknowledged), Arc::clone(&is_done));

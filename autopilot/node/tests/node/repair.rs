@@ -71,7 +71,8 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
     }
     wait_for_verification(cluster.node(0), "agree").await;
     let leader = cluster.leader().await;
-    let (node, before) = (cluster.node(leader), cluster.node(leader).raft().current_metrics());
+    let node = cluster.node(leader);
+    let before = cluster.node(leader).raft().current_metrics();
     diverge(&cluster, &[leader], 100).await;
     assert_eq!(wait_for_verification(node, "diverged").await, [format!("n{leader}")]);
 
@@ -121,7 +122,8 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
 async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
     let mut cluster = start(3, tags).await;
     let leader = cluster.leader().await;
-    let (node, [second, third]) = (cluster.node(leader).clone(), [1, 2].map(|offset| (leader + offset) % 3));
+    let node = cluster.node(leader).clone();
+    let [second, third] = [1, 2].map(|offset| (leader + offset) % 3);
     node.propose(&0).await.expect("a write");
     cluster.upgrade(third, || tags().version("2")).await;
     diverge(&cluster, &[third], 1).await;
@@ -201,7 +203,8 @@ async fn application_digest_detects_order_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_log_fails_start_unless_repair_is_enabled() {
-    let (cluster, dir) = (start(3, counter).await, tempfile::tempdir().expect("a directory"));
+    let cluster = start(3, counter).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let builder = || with_local_ports(counter(), dir.path()).join([cluster.node(0).addresses().gossip]);
     let node = builder().start().await.expect("the node starts");
     node.propose(&Command::Add).await.expect("a write");

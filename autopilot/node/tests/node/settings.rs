@@ -24,7 +24,10 @@ async fn later_settings_override_only_what_they_name() {
     };
     write(100, "[[token]]\nname = 'anonymous'\noperate = true");
     let builder = with_local_ports(counter(), &directory.path().join("data"))
-        .configure(|config| (config.zone, config.datacenter) = ("code".to_owned(), "east".to_owned()))
+        .configure(|config| {
+            config.zone = "code".to_owned();
+            config.datacenter = "east".to_owned();
+        })
         .setup(Setup::from_file(&file).expect("valid"))
         .configure(|config| config.raft.trailing_logs = 7)
         .setup(Setup::from_settings(&json!({ "datacenter": "dc1", "bootstrap_expect": 1 })).expect("valid"));

@@ -30,7 +30,8 @@ fn claim_reason(request: &Call) -> Result<String, ApiError> {
 
 /// Claims a server or renews the claim. Returns 409 while another run has one.
 pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.autopilot_for_write(&request)?, claim_reason(&request)?);
+    let autopilot = context.autopilot_for_write(&request)?;
+    let why = claim_reason(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
     // The host reports an alarm while the cluster refuses writes.
     if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
@@ -41,7 +42,8 @@ pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<R
         )));
     }
     let _guard = context.restart_claim_lock.lock().await;
-    let (overrides, now) = (autopilot.overrides().await?, autopilot.now());
+    let overrides = autopilot.overrides().await?;
+    let now = autopilot.now();
     let is_other_claim = |window: &&MaintenanceWindow| {
         window.until > now && window.order.why.starts_with(CLAIM_REASON_PREFIX) && window.order.why != why
     };
@@ -59,7 +61,8 @@ pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<R
 
 /// Ends a run's claim on a server, and with it the approval to stop that server.
 pub(crate) async fn release(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.autopilot_for_write(&request)?, claim_reason(&request)?);
+    let autopilot = context.autopilot_for_write(&request)?;
+    let why = claim_reason(&request)?;
     let server = required_server(&context, &autopilot, &request)?;
     let is_own_claim =
         |window: &MaintenanceWindow| window.server.as_ref() == Some(&server) && window.order.why == why;

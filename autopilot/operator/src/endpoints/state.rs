@@ -51,7 +51,8 @@ pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Resu
         let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
         let current = stored.map(to_api_configuration).unwrap_or_default();
         let body = requested(&context, &current, &request.body)?;
-        let (changes, by) = (describe_changes(&current, &body), request.actor()?);
+        let changes = describe_changes(&current, &body);
+        let by = request.actor()?;
         let (settings, policy) = validated(body)?;
         changed_promoter(&context, &current, &policy)?;
         let applied = context.host.store_configuration(settings, policy, cas.unwrap_or(index)).await;

@@ -227,7 +227,8 @@ impl Call {
     pub(crate) fn audited_text(&self, name: &str) -> Result<&str, ApiError> {
         let text = self.params.get(name).unwrap_or_default();
         if text.len() > Overrides::TEXT_BYTES_MAX {
-            let (bytes, limit) = (text.len(), Overrides::TEXT_BYTES_MAX);
+            let bytes = text.len();
+            let limit = Overrides::TEXT_BYTES_MAX;
             return Err(ApiError::BadRequest(format!(
                 "Invalid {name}: it has {bytes} bytes, the limit is {limit}"
             )));

@@ -243,8 +243,8 @@ impl Gateway for Direct {
 pub fn router(endpoints: impl IntoIterator<Item = Endpoint>, gateway: &Arc<impl Gateway>) -> Router {
     let mut router = Router::new();
     for endpoint in endpoints {
-        let (path, method) =
-            (endpoint.path, MethodFilter::try_from(endpoint.method.clone()).expect("a standard method"));
+        let path = endpoint.path;
+        let method = MethodFilter::try_from(endpoint.method.clone()).expect("a standard method");
         let route = Arc::new((endpoint, Arc::clone(gateway) as Arc<dyn Gateway>));
         let handler = async move |request: Request| route.0.respond(request, &*route.1).await;
         router = router.route(path, on(method, handler));

@@ -86,8 +86,8 @@ impl Body for ChainedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, first_chunk) =
-            (self.rest.body.size_hint(), self.first_chunk.as_ref().map_or(0, Bytes::len) as u64);
+        let rest = self.rest.body.size_hint();
+        let first_chunk = self.first_chunk.as_ref().map_or(0, Bytes::len) as u64;
         // Preserve an exact length.
         rest.exact().map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + first_chunk))
     }

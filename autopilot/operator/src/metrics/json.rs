@@ -67,7 +67,8 @@ impl Summary {
         let (period, min, max) = &mut self.extremes[usize::from(now % 2 == 1)];
         (*period, *min, *max) =
             if *period == now { (now, min.min(value), max.max(value)) } else { (now, value, value) };
-        (self.count, self.sum) = (self.count + 1, self.sum + value);
+        self.count += 1;
+        self.sum += value;
     }
 }
 

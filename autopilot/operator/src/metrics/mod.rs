@@ -48,7 +48,8 @@ pub(crate) fn report_capacity(capacity: Option<&Capacity>) {
 pub(crate) fn render_servers(state: &State) -> String {
     let family = |name: &str, help: &str, value: fn(&ServerState) -> Option<f64>| {
         let sample = |server: &ServerState| {
-            let (id, label) = (sanitize_label_value(server.id.as_str()), sanitize_label_value(&server.name));
+            let id = sanitize_label_value(server.id.as_str());
+            let label = sanitize_label_value(&server.name);
             Some(format!("{name}{{id=\"{id}\",name=\"{label}\"}} {}\n", value(server)?))
         };
         let samples: String = state.servers.values().filter_map(sample).collect();
@@ -95,7 +96,8 @@ pub(crate) async fn count_decisions(mut instances: watch::Receiver<Option<Autopi
     loop {
         let current = instances.borrow_and_update().clone();
         if let Some(autopilot) = current {
-            let (mut states, mut last_counted) = (autopilot.state_changes(), Time::default());
+            let mut states = autopilot.state_changes();
+            let mut last_counted = Time::default();
             while states.changed().await.is_ok() {
                 // The plan may already be that of the next state.
                 let plan = autopilot.last_plan();

@@ -45,7 +45,8 @@ async fn http<C: Command>(node: &Node<C>, request: &str, body: &[u8]) -> String 
     let head = format!(
         "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
     );
-    let (mut stream, mut response) = (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let mut response = String::new();
     stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
     stream.read_to_string(&mut response).await.unwrap();
     format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1)

@@ -91,8 +91,8 @@ fn query(db: &Connection, sql: &str) -> rusqlite::Result<String> {
 /// Its time is 2001-09-09 01:46:40.123.
 fn context(format: u32) -> Context {
     let mut context = Context::default();
-    (context.format, context.time) =
-        (format, SystemTime::UNIX_EPOCH + Duration::from_millis(1_000_000_000_123));
+    context.format = format;
+    context.time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_000_000_000_123);
     context
 }
 

@@ -91,13 +91,17 @@ impl Roster {
             successor.slot = Slot::Assigned;
         } else {
             // A server that joins next, or has just joined, is more likely to replace this one than another.
-            self.0.values_mut().for_each(|it| (it.returned_at, it.grew_at) = (None, None));
+            self.0.values_mut().for_each(|it| {
+                it.returned_at = None;
+                it.grew_at = None;
+            });
         }
     }
 
     fn set_slot(&mut self, id: &ServerId, slot: Slot) {
         if let Some(entry) = self.0.get_mut(id) {
-            (entry.slot, entry.returned_at) = (slot, None);
+            entry.slot = slot;
+            entry.returned_at = None;
         }
     }
 

@@ -120,7 +120,8 @@ impl DryRunPlan {
     ) -> Preview {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
         simulated.overrides_mut().paused = None;
-        let (mut promoter_fault, mut next_evidence) = (None, evidence.clone());
+        let mut promoter_fault = None;
+        let mut next_evidence = evidence.clone();
         let mut run = |inputs: &Inputs| {
             let round = Round::decide(inputs, &next_evidence, promoter, &mut RoundBuffers::default());
             next_evidence.promoter_memory = round.state.promoter_memory().entries;
@@ -242,8 +243,9 @@ impl fmt::Display for DryRunPlan {
         )?;
         for (number, proposed) in self.steps.iter().enumerate() {
             let ProposedStep { planned, wait, .. } = proposed;
-            let (before, during, after) =
-                (proposed.tolerance_before, proposed.tolerance_during, proposed.tolerance_after);
+            let before = proposed.tolerance_before;
+            let during = proposed.tolerance_during;
+            let after = proposed.tolerance_after;
             let wait = match wait.is_zero() {
                 true => String::from("now"),
                 false => format!("after {}", duration_text::short(*wait)),

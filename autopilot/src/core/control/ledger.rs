@@ -238,11 +238,15 @@ impl Ledger {
                 true => server.credit.saturating_add(ORIGIN.since(server.since)),
                 false => Duration::ZERO,
             };
-            (server.since, server.stats_at, server.sampled_at) = (ORIGIN, None, None);
+            server.since = ORIGIN;
+            server.stats_at = None;
+            server.sampled_at = None;
             progress::reset(server);
         }
         // The previous leader's suspension of removals does not apply to this one.
-        (history.first_state_at, history.last_state_at, history.suspended) = (None, None, None);
+        history.first_state_at = None;
+        history.last_state_at = None;
+        history.suspended = None;
         shift_history(&mut history, ORIGIN, now);
         history
     }
@@ -282,14 +286,16 @@ impl Ledger {
     }
 
     fn check_history(&self, inputs: &Inputs, age: Duration) -> Result<(), LedgerError> {
-        let (members, voters) = (self.members(inputs), self.voters.len());
+        let members = self.members(inputs);
+        let voters = self.voters.len();
         if members < voters.div_ceil(2) {
             return Err(LedgerError::Foreign { members, voters });
         }
         if self.term >= inputs.term {
             return Err(LedgerError::NotEarlier { made: self.term, current: inputs.term });
         }
-        let (made, current) = (self.configuration_index, inputs.view.configuration_index);
+        let made = self.configuration_index;
+        let current = inputs.view.configuration_index;
         if made > current {
             return Err(LedgerError::Ahead { made, current });
         }
@@ -301,7 +307,8 @@ impl Ledger {
 
     fn check_bounds(&self) -> Result<(), LedgerError> {
         let corrupt = |what| Err(LedgerError::Corrupt { what });
-        let (history, overrides) = (&self.stored.history, &self.overrides);
+        let history = &self.stored.history;
+        let overrides = &self.overrides;
         if history.servers.len() > Self::SERVERS_MAX || history.tombstones.len() > History::TOMBSTONES_MAX {
             return corrupt("too many servers");
         }
@@ -348,8 +355,9 @@ fn merge_history(inputs: &Inputs, imported: History) -> History {
         let Some(existing) = history.servers.get_mut(&id) else { continue };
         existing.proven |= server.proven;
         if server.flaps > existing.flaps {
-            (existing.flaps, existing.flaps_at, existing.flapping) =
-                (server.flaps, server.flaps_at, server.flapping);
+            existing.flaps = server.flaps;
+            existing.flaps_at = server.flaps_at;
+            existing.flapping = server.flapping;
         }
     }
     let merge_times = |existing: &mut Vec<Time>, imported: Vec<Time>| {

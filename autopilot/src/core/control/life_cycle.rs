@@ -35,7 +35,8 @@ const REMOVED_FOR_MAX: Duration = Duration::from_secs(72 * 3_600);
 impl Roster {
     /// Follows a round on a committed configuration.
     pub(super) fn update(&mut self, inputs: &Inputs, state: &State, plan: &Plan, required: &Requirements) {
-        let (now, is_first) = (inputs.now, self.is_empty());
+        let now = inputs.now;
+        let is_first = self.is_empty();
         let knows_tags = plan.promoter_fault(state).is_none();
         for server in state.servers.values() {
             let entry = self.0.entry(server.id.clone()).or_insert_with(|| RosterEntry::new(&server.id, now));
@@ -155,7 +156,8 @@ impl RosterEntry {
 
     /// Returns the phase of a member.
     fn next_phase(&self, inputs: &Inputs, server: &ServerState) -> Phase {
-        let (overrides, now) = (inputs.overrides(), inputs.now);
+        let overrides = inputs.overrides();
+        let now = inputs.now;
         let is_held = overrides.stop_hold_remaining(&server.id, now).is_some()
             || [Some(&server.id), None]
                 .into_iter()
@@ -189,7 +191,8 @@ impl RosterEntry {
     fn enter(&mut self, phase: Phase, now: Time) {
         if phase != self.phase {
             let was_missing = self.is_missing();
-            (self.phase, self.since) = (phase, now);
+            self.phase = phase;
+            self.since = now;
             if was_missing && !self.is_missing() {
                 self.returned_at = Some(now);
             }

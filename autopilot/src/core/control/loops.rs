@@ -299,7 +299,8 @@ impl Sequence {
         latest: Published<'_>,
         outcome: &Outcome,
     ) -> Transition {
-        let (index, step) = (latest.plan.configuration_index, latest.plan.step.as_ref());
+        let index = latest.plan.configuration_index;
+        let step = latest.plan.step.as_ref();
         let same = index == confirmed_on && step.is_some_and(|replanned| replanned.step == planned.step);
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {

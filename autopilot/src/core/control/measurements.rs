@@ -91,7 +91,8 @@ impl Measurements {
         self.durable.retain(|id, _| view.stats.get(id).is_some_and(Probe::is_in_contact));
         for (id, stats) in view.stats.iter().filter(|(_, stats)| Probe::is_in_contact(stats)) {
             let (index, has_advanced) = self.durable.entry(id.clone()).or_insert((stats.last_index, false));
-            (*has_advanced, *index) = (*has_advanced || stats.last_index > *index, stats.last_index);
+            *has_advanced = *has_advanced || stats.last_index > *index;
+            *index = stats.last_index;
         }
         let failed = known.servers.values().filter(|server| server.node_status == NodeStatus::Failed);
         let has_advanced =
@@ -131,8 +132,8 @@ impl Measurements {
         let of_leader = quorum_times(&view.id);
         let measure = |id: &ServerId| {
             let latency = self.latency(id);
-            let (sync, round_trip) =
-                (latency.sync_time.unwrap_or_default(), latency.round_trip.unwrap_or_default());
+            let sync = latency.sync_time.unwrap_or_default();
+            let round_trip = latency.round_trip.unwrap_or_default();
             let (quorum_rtt, write_time) = match self.reports.get(id) {
                 Some(report) if *id != view.id && !report.round_trips.is_empty() => quorum_times(id),
                 _ => (of_leader.0.map(|time| time + round_trip), of_leader.1.map(|time| time + round_trip)),
@@ -159,7 +160,8 @@ impl Measurements {
         let current = u128::from(last.ahead_of(first)) * 1_000 / elapsed.max(RATE_WINDOW).as_millis();
         let rate = current.max(self.rate);
         if elapsed >= RATE_WINDOW {
-            (self.rate_window, self.rate) = (Some((now, last)), current);
+            self.rate_window = Some((now, last));
+            self.rate = current;
         }
         rate
     }

@@ -97,7 +97,8 @@ impl Replay {
             replayed: round.take_history(),
             promoter_memory: has_own_memory.then_some(promoter_memory.entries),
         });
-        let (then, replayed) = (record.step.clone(), round.plan.step.take());
+        let then = record.step.clone();
+        let replayed = round.plan.step.take();
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();
         let relevant = round.plan.decisions.into_iter().filter(|decision| ids.contains(&decision.server));
         let decisions = relevant.collect();

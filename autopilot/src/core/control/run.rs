@@ -338,7 +338,10 @@ impl Run {
             self.config = config;
         }
         match known {
-            Ok(servers) => (self.known, self.known_at) = (KnownServers::from_iter(servers), now),
+            Ok(servers) => {
+                self.known = KnownServers::from_iter(servers);
+                self.known_at = now;
+            }
             Err(error) => {
                 if now.since(self.known_at) > self.age_max() {
                     self.known = KnownServers::default();
@@ -354,7 +357,8 @@ impl Run {
         latencies: BTreeMap<ServerId, Latency>,
         reports: BTreeMap<ServerId, MemberReport>,
     ) {
-        (self.measurements.engine, self.measurements.reports) = (latencies, reports);
+        self.measurements.engine = latencies;
+        self.measurements.reports = reports;
     }
 
     /// Returns the members' latest reports.
@@ -373,7 +377,8 @@ impl Run {
 
     /// Keeps the round's history and the promoter's memory for the next round. It moves the history out of `round`.
     pub fn decided(&mut self, round: &mut Round) {
-        (self.memory, self.promoter_memory) = (round.take_history(), round.state.promoter_memory().entries);
+        self.memory = round.take_history();
+        self.promoter_memory = round.state.promoter_memory().entries;
     }
 
     /// Creates the ledger for the next leader.
@@ -408,9 +413,10 @@ impl Run {
         evidence: &mut Evidence,
     ) -> Result<Option<LedgerError>, LedgerError> {
         let (takeover, promoter_memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
-        (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
-        (self.transfers, self.promoter_memory) =
-            (ledger.transfers(inputs.now, *age.start()), promoter_memory);
+        inputs.memory = takeover.memory;
+        inputs.hand = takeover.hand;
+        self.transfers = ledger.transfers(inputs.now, *age.start());
+        self.promoter_memory = promoter_memory;
         evidence.transfers.clone_from(&self.transfers);
         evidence.promoter_memory.clone_from(&self.promoter_memory);
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
@@ -465,7 +471,8 @@ impl Run {
             capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
-        let (known, config) = (self.known.clone(), self.config.clone().unwrap_or_default());
+        let known = self.known.clone();
+        let config = self.config.clone().unwrap_or_default();
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
         let mut evidence = Evidence {
             transfers: self.transfers.clone(),
@@ -521,7 +528,10 @@ impl Run {
         if self.history().last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
             self.history_mut().first_state_at = None;
             // This also drops the healthy time credited from an earlier leader.
-            self.history_mut().servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
+            self.history_mut().servers.values_mut().for_each(|s| {
+                s.since = now;
+                s.credit = Duration::ZERO;
+            });
             self.history_mut()
                 .servers
                 .values_mut()

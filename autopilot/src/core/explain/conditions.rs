@@ -67,10 +67,13 @@ impl Conditions {
         if self.alarms.is_empty() {
             return;
         }
-        (state.healthy, state.severity) = (false, Severity::QuorumAtRisk);
-        (state.failure_tolerance, state.optimistic_failure_tolerance) = (0, 0);
+        state.healthy = false;
+        state.severity = Severity::QuorumAtRisk;
+        state.failure_tolerance = 0;
+        state.optimistic_failure_tolerance = 0;
         if let Some(tolerance) = &mut state.domain_tolerance {
-            (tolerance.worst, tolerance.best) = (0, 0);
+            tolerance.worst = 0;
+            tolerance.best = 0;
             tolerance.domains.values_mut().for_each(|domain| domain.expendable = false);
         }
     }
@@ -93,7 +96,8 @@ impl Conditions {
         for server in
             slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_unresponsive()))
         {
-            let (name, limit) = (server.label(), short(Probe::SLOW));
+            let name = server.label();
+            let limit = short(Probe::SLOW);
             let text =
                 format!("{name} is slow: it took more than {limit} to persist an entry; check its disk");
             findings.push(Finding::new(notes::SLOW_DISK, text).about(server.id.clone()));
@@ -136,7 +140,8 @@ fn too_distant(server: &ServerState) -> Option<Finding> {
     let margin = Config::default().last_contact_threshold;
     let round_trip =
         server.latency().round_trip.filter(|time| *time > limit / 2 && last_contact <= *time + margin)?;
-    let (name, needed) = (server.label(), short(round_trip * 2 + margin));
+    let name = server.label();
+    let needed = short(round_trip * 2 + margin);
     let text = format!(
         "{name} responds, but counts as unhealthy because its round trip is {}; set last_contact_threshold to {needed} or more",
         short(round_trip)

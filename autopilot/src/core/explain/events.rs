@@ -40,7 +40,8 @@ pub(crate) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut 
         false => drained.into(),
     };
     for server in history.drained.iter().filter(|id| !inputs.history().drained.contains(id)) {
-        let (server, reason) = (server.clone(), Reason::DrainDone);
+        let server = server.clone();
+        let reason = Reason::DrainDone;
         events.push(RoundEvent { what: EventKind::DrainDone, server, reason });
     }
     refusals(inputs, plan, history, &mut events);
@@ -59,7 +60,8 @@ fn health_change(server: &ServerState) -> RoundEvent {
 fn refusals(inputs: &Inputs, plan: &Plan, history: &mut History, events: &mut Vec<RoundEvent>) {
     let mut refused = Vec::new();
     for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
-        let (server, action) = (decision.server.clone(), decision.action);
+        let server = decision.server.clone();
+        let action = decision.action;
         refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
         let reported =
             refused.last().is_some_and(|refusal| inputs.history().refused.binary_search(refusal).is_ok());

@@ -14,7 +14,8 @@ const CAUSES_MAX: usize = 5;
 
 /// Returns one finding, with cause and suggested fix, for each server that keeps failure tolerance low.
 pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
-    let (voters, healthy) = (state.voters.len(), state.healthy_voters_count());
+    let voters = state.voters.len();
+    let healthy = state.healthy_voters_count();
     let standbys = || {
         let healthy = state.servers.values().filter(|server| server.health.healthy);
         let blocked = healthy.filter_map(|server| Some((server, &server.blocked_by.as_ref()?.reason)));
@@ -44,7 +45,8 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     // The most specific causes come first.
     causes.sort_by_key(|(_, reason)| matches!(reason, Some(Reason::NotWanted { .. })));
     let finding = |(server, reason): (&ServerState, Option<&Reason>)| {
-        let (actual, cause) = (state.failure_tolerance, cause(server, reason));
+        let actual = state.failure_tolerance;
+        let cause = cause(server, reason);
         let text = format!("failure tolerance is {actual} and could be {possible}: {cause}");
         Finding::new(notes::LOW_TOLERANCE, text).about(server.id.clone())
     };

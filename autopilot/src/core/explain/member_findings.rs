@@ -73,7 +73,8 @@ impl Evidence {
                 report.security.iter().filter(|(feature, level)| **level < strictest[feature.as_str()]);
             let weaker: Vec<_> =
                 weaker.map(|(feature, level)| format!("{feature} is {}", level.as_str())).collect();
-            let (name, list) = (label(state, id), weaker.join(", "));
+            let name = label(state, id);
+            let list = weaker.join(", ");
             let text = format!(
                 "{name} is less secured than other servers: {list}; give it the same security settings"
             );

@@ -96,7 +96,8 @@ impl<'a> GuardedPromoter<'a> {
         let mut memory = input.memory();
         self.call(|promoter| promoter.remember(input, &mut memory))?;
         let encoded = memory.entries.encode();
-        let (bytes, limit) = (encoded.as_ref().map_or(0, String::len), PromoterMemory::BYTES_MAX);
+        let bytes = encoded.as_ref().map_or(0, String::len);
+        let limit = PromoterMemory::BYTES_MAX;
         if bytes > limit {
             self.fail(format!("its memory has {bytes} bytes, the limit is {limit}"));
             return None;

@@ -85,11 +85,18 @@ pub(crate) fn copy_history(to: &mut ServerHistory, from: &ServerHistory) {
     share_arc(&mut to.name, &from.name);
     share_arc(&mut to.version, &from.version);
     share_arc(&mut to.meta, &from.meta);
-    (to.healthy, to.since, to.credit) = (from.healthy, from.since, from.credit);
-    (to.stats, to.stats_at) = (from.stats, from.stats_at);
-    (to.samples, to.sampled_at) = (from.samples, from.sampled_at);
-    (to.flaps, to.flaps_at, to.flapping) = (from.flaps, from.flaps_at, from.flapping);
-    (to.proven, to.progress_at) = (from.proven, from.progress_at);
+    to.healthy = from.healthy;
+    to.since = from.since;
+    to.credit = from.credit;
+    to.stats = from.stats;
+    to.stats_at = from.stats_at;
+    to.samples = from.samples;
+    to.sampled_at = from.sampled_at;
+    to.flaps = from.flaps;
+    to.flaps_at = from.flaps_at;
+    to.flapping = from.flapping;
+    to.proven = from.proven;
+    to.progress_at = from.progress_at;
     debug_assert_eq!(to, from, "a field was not copied");
 }
 

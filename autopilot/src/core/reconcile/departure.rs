@@ -41,10 +41,8 @@ pub fn make_room(
     let mut stopped =
         others.filter(|it| it.is_voter() && it.is_down() && !it.is_leader() && inputs.capabilities.demotion);
 
-    let (working, voters) = (
-        safety.counted_without(departing),
-        state.voters.len() - usize::from(departure == Departure::Removal),
-    );
+    let working = safety.counted_without(departing);
+    let voters = state.voters.len() - usize::from(departure == Departure::Removal);
     let (is_needed, is_weakened) = match departure {
         Departure::Stop => (working <= voters / 2, false),
         Departure::Removal => (

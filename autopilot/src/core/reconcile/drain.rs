@@ -20,7 +20,8 @@ pub(crate) fn drains(
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
-    let (state, mut candidates) = (input.state, Vec::new());
+    let state = input.state;
+    let mut candidates = Vec::new();
     for (id, Override { by, why, .. }) in &input.overrides().drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };

@@ -94,7 +94,8 @@ impl ImpairedRules<'_, '_> {
     fn demotions(&self, hung: &[&ServerState]) -> Vec<Candidate> {
         let state = self.input.state;
         let quorum = (state.voters.len() - hung.len()) / 2 + 1;
-        let (before, after) = (state.failure_tolerance, state.healthy_voters_count().saturating_sub(quorum));
+        let before = state.failure_tolerance;
+        let after = state.healthy_voters_count().saturating_sub(quorum);
         if after <= before || !self.inputs.capabilities.demotion {
             return Vec::new();
         }
@@ -115,7 +116,8 @@ impl ImpairedRules<'_, '_> {
         if !self.input.config.removal.swap || !self.inputs.capabilities.atomic {
             return None;
         }
-        let (failure, current) = (voter.health.reasons.first(), self.safety.current);
+        let failure = voter.health.reasons.first();
+        let current = self.safety.current;
         let mut suitable = BTreeSet::new();
         for standby in self.input.candidates() {
             let after = current.after(Some(standby), Some(voter));
@@ -136,8 +138,8 @@ impl ImpairedRules<'_, '_> {
         what_if::set_leader(&mut state, &next.id);
         let standby = self.replacement(&PromoterInput { state: &state, ..*self.input }, leader)?;
         let latencies = &self.safety.evidence.latencies;
-        let (before, after) =
-            (latencies.get(&leader.id)?.write_time?, latencies.get(&standby.id)?.commit_time?);
+        let before = latencies.get(&leader.id)?.write_time?;
+        let after = latencies.get(&standby.id)?.commit_time?;
         is_noticeable(before, after).then(|| {
             format!(
                 "a write takes {}, and the faster {} can then take its vote",
@@ -148,7 +150,8 @@ impl ImpairedRules<'_, '_> {
     }
 
     fn swap(&mut self, voter: &ServerState) -> Option<Candidate> {
-        let (standby, failure) = (self.replacement(self.input, voter)?, voter.health.reasons.first());
+        let standby = self.replacement(self.input, voter)?;
+        let failure = voter.health.reasons.first();
         let why = failure.map(ToString::to_string).or_else(|| voter.outlier_cause()).unwrap_or_default();
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };

@@ -127,7 +127,8 @@ mod tests {
             let id = ServerId::from("n2");
             inputs.view.stats.get_mut(&id).expect("n2 has statistics").last_index = LogIndex(1);
             let history = inputs.history_mut().servers.get_mut(&id).expect("n2 has a history");
-            (history.healthy, history.proven) = (false, false);
+            history.healthy = false;
+            history.proven = false;
         });
         assert_eq!(check(&behind, "n1"), needed(0, 1, true), "n2 is catching up");
     }

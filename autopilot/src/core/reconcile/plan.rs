@@ -42,7 +42,8 @@ pub(crate) fn plan(
     };
     if let (Some(reason), Some(leader)) = (promoter.fault(), &state.leader) {
         // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
-        let (server, action) = (leader.clone(), Action::Promote);
+        let server = leader.clone();
+        let action = Action::Promote;
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
     let disabled = (!inputs.reconciliation_enabled).then_some(Reason::ReconciliationDisabled);
@@ -73,7 +74,8 @@ pub(crate) fn plan(
     // The cool-down after a failure only serves to give other steps a turn, so it does not delay a replacement.
     let degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
     if let Some((at, (step, reason))) = retry.filter(|_| degraded && plan.step.is_none()) {
-        (plan.decisions[at].verdict, plan.decisions[at].reason) = (Verdict::Chosen, reason.clone());
+        plan.decisions[at].verdict = Verdict::Chosen;
+        plan.decisions[at].reason = reason.clone();
         plan.step = Some(PlannedStep { step, reason });
     }
     plan
@@ -96,7 +98,8 @@ impl Plan {
 
 /// Returns the reason if an override blocks automatic changes.
 fn pause_reason(inputs: &Inputs) -> Option<Reason> {
-    let (overrides, now) = (inputs.overrides(), inputs.now);
+    let overrides = inputs.overrides();
+    let now = inputs.now;
     overrides.pause_reason(now).or_else(|| overrides.maintenance_reason(None, now))
 }
 

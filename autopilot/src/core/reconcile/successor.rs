@@ -105,8 +105,8 @@ pub fn successors(
     promoter: &dyn Promoter,
 ) -> Result<Vec<ServerId>, Vec<(ServerId, Reason)>> {
     let config = inputs.config.clone().unwrap_or_default();
-    let (input, safety) =
-        (inputs.promoter_input(&config, state), Safety::new(inputs, evidence, &config, state));
+    let input = inputs.promoter_input(&config, state);
+    let safety = Safety::new(inputs, evidence, &config, state);
     let Succession { eligible, ineligible, .. } =
         Succession::new(&input, &safety, &mut GuardedPromoter::new(inputs, promoter));
     match eligible.is_empty() {

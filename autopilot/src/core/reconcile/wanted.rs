@@ -37,7 +37,8 @@ impl WantedVoters {
         promoter: &mut GuardedPromoter<'_>,
         can_demote: bool,
     ) -> Self {
-        let (state, changes) = (input.state, promoter.changes(input));
+        let state = input.state;
+        let changes = promoter.changes(input);
         let voters = state.voters.len();
         let shrinks =
             changes.demotions.iter().any(|it| state.server(&it.server).is_some_and(is_kept_after_failure));
@@ -69,7 +70,8 @@ impl WantedVoters {
             let limited = demoted().filter(|voter| voter.never_votes() || voter.health.healthy);
             this.limited = limited.map(|voter| voter.id.clone()).collect();
         }
-        (this.floor, this.grows) = (fewest_as_tolerant(asked.len().min(voters)), asked.len() > voters);
+        this.floor = fewest_as_tolerant(asked.len().min(voters));
+        this.grows = asked.len() > voters;
         this.order_demotions(state, &asked, safety, promoter);
 
         // An unhealthy voter keeps its vote until it is replaced, unless there are to be fewer voters anyway.

@@ -37,8 +37,8 @@ pub(super) fn transfers_endlessly(
     promoter: &mut GuardedPromoter<'_>,
     target: &ServerId,
 ) -> bool {
-    let (mut state, mut target) =
-        (State { first_state_at: input.now, ..input.state.clone() }, target.clone());
+    let mut state = State { first_state_at: input.now, ..input.state.clone() };
+    let mut target = target.clone();
     for _ in 0..=state.voters.len() {
         set_leader(&mut state, &target);
         state.term = state.term.next();
@@ -72,15 +72,19 @@ pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -
             if !(barred_vote && is_barred(server) && server.health.healthy) {
                 continue;
             }
-            (server.raft_state, server.suffrage) = (RaftState::Voter, Suffrage::Voter);
+            server.raft_state = RaftState::Voter;
+            server.suffrage = Suffrage::Voter;
         }
         if is_barred(server) {
             // It then ranks below the servers that are really eligible.
-            (server.blocked_by, server.health.stable_since) = (None, input.now);
+            server.blocked_by = None;
+            server.health.stable_since = input.now;
         }
         if !server.health.healthy {
-            (server.known, server.node_status) = (true, NodeStatus::Alive);
-            (server.health.healthy, server.stable_at) = (true, input.now);
+            server.known = true;
+            server.node_status = NodeStatus::Alive;
+            server.health.healthy = true;
+            server.stable_at = input.now;
             server.health.reasons.clear();
         }
     }
@@ -103,7 +107,8 @@ pub(super) fn replacement<'a>(
     for server in
         without.servers.values_mut().filter(|it| it.id == voter.id || !(it.is_voter() || suitable(it)))
     {
-        (server.health.healthy, server.stable_at) = (false, Time::NEVER);
+        server.health.healthy = false;
+        server.stable_at = Time::NEVER;
         server.health.reasons.push(HealthReason::NoContact);
     }
     let promotions = proposed_changes(input, promoter, without).promotions;

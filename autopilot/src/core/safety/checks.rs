@@ -52,7 +52,9 @@ impl<'a> Safety<'a> {
         config: &'a Config,
         state: &'a State,
     ) -> Self {
-        let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, inputs.overrides());
+        let now = inputs.now;
+        let capabilities = inputs.capabilities;
+        let overrides = inputs.overrides();
         let unready = || state.servers.values().filter(|server| server.is_unready_voter());
         Self {
             now,
@@ -217,7 +219,8 @@ impl<'a> Safety<'a> {
 
     /// Checks that there is a connected quorum both with this voter and without it.
     pub(crate) fn check_quorum_without(&self, server: &ServerState) -> Result<(), Reason> {
-        let ((before, after), remaining) = (self.counted(server), self.voters.saturating_sub(1));
+        let (before, after) = self.counted(server);
+        let remaining = self.voters.saturating_sub(1);
         self.naming_holds(server, |held| {
             self.quorum(before + held).and(quorum_after(remaining, after + held))
         })?;

@@ -108,7 +108,8 @@ fn quorum_without(
     };
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
     let working = || others.clone().filter(|it| is_working(it));
-    let (healthy, quorum) = (working().filter(|it| remains(it)).count(), (state.voters.len() - 1) / 2 + 1);
+    let healthy = working().filter(|it| remains(it)).count();
+    let quorum = (state.voters.len() - 1) / 2 + 1;
     if healthy >= quorum {
         return Ok(());
     }

@@ -142,7 +142,9 @@ pub(crate) fn check_removal_rate(
         return Ok(());
     }
     let is_voter = server.is_voter();
-    let (policy, history, now) = (&config.removal, inputs.history(), inputs.now);
+    let policy = &config.removal;
+    let history = inputs.history();
+    let now = inputs.now;
     if let Some(left) = wait_time(&history.removals, policy.budget, policy.window, now)
         && !is_surplus(state, server)
     {

@@ -75,7 +75,8 @@ impl Probe {
 
     /// Records a view. `now` is the time at which it was requested.
     pub fn observe(&mut self, now: Time, view: &ClusterView) {
-        (self.configuration_index, self.joint) = (view.configuration_index, view.configuration.is_joint());
+        self.configuration_index = view.configuration_index;
+        self.joint = view.configuration.is_joint();
         self.lost_leadership |= !view.is_leader || view.term != self.term;
         for (id, stats) in &view.stats {
             self.observed.entry(id.clone()).or_insert((stats.last_index, *stats)).1 = *stats;
@@ -174,8 +175,8 @@ impl Probe {
         if self.lost_leadership || !transfer {
             self.still_applies(state)?;
         }
-        let (outgoing, incoming) =
-            (step.demoted_or_removed(), Some(step.id()).filter(|id| Some(*id) != step.demoted_or_removed()));
+        let outgoing = step.demoted_or_removed();
+        let incoming = Some(step.id()).filter(|id| Some(*id) != step.demoted_or_removed());
         if let Some(id) = incoming.filter(|id| !self.has_persisted(id)) {
             return Err(Reason::Unproven { servers: vec![id.clone()] });
         }

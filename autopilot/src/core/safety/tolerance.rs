@@ -68,7 +68,8 @@ impl<'a> VoterSet<'a> {
             domains.values().map(|(_, counted)| *counted).filter(|it| *it > 0).collect();
         sizes.extend(std::iter::repeat_n(1, without_domain));
         sizes.sort_unstable();
-        let (total, quorum) = (sizes.iter().sum(), self.quorum());
+        let total = sizes.iter().sum();
+        let quorum = self.quorum();
         let finish = |(name, (domain, counted)): (&str, (DomainState, usize))| {
             (name.to_owned(), DomainState { expendable: total >= quorum + counted, ..domain })
         };

@@ -18,7 +18,8 @@ const COUNT_MAX: u32 = 1_001 * PENALTY;
 
 /// Returns the count after `elapsed` of decay.
 fn decayed(count: u32, elapsed: Duration, half_life: Duration) -> u32 {
-    let (elapsed, half_life) = (elapsed.as_nanos(), half_life.as_nanos().max(1));
+    let elapsed = elapsed.as_nanos();
+    let half_life = half_life.as_nanos().max(1);
     let Ok(halvings) = u32::try_from(elapsed / half_life) else { return 0 };
     let count = count.checked_shr(halvings).unwrap_or(0);
     let decay = u128::from(count) * (elapsed % half_life) / (2 * half_life);
@@ -30,7 +31,8 @@ fn time_until(mut count: u32, target: u32, half_life: Duration) -> Duration {
     let mut time = Duration::ZERO;
     while count > target && count > 0 {
         if count / 2 > target {
-            (count, time) = (count / 2, time.saturating_add(half_life));
+            count /= 2;
+            time = time.saturating_add(half_life);
             continue;
         }
         let part = half_life.as_nanos() * 2 * u128::from(count - target) / u128::from(count);
@@ -53,7 +55,8 @@ pub(crate) fn update(history: &mut ServerHistory, policy: &HealthPolicy, now: Ti
     let reached = limit > 0 && count + PENALTY / 2 >= limit;
     // Store the count only after a penalty or at zero, so that rounding errors do not accumulate.
     if became_unhealthy || count == 0 {
-        (history.flaps, history.flaps_at) = (count, now);
+        history.flaps = count;
+        history.flaps_at = now;
     }
     history.flapping = reached || (history.flapping && limit > 0 && count > limit / 2);
 }

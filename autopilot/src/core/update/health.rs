@@ -150,7 +150,8 @@ pub(super) fn evaluate(
     has_history: bool,
     health: &mut ServerHealth,
 ) {
-    let (now, policy) = (thresholds.inputs.now, thresholds.policy);
+    let now = thresholds.inputs.now;
+    let policy = thresholds.policy;
     let was_healthy = has_history.then_some(history.healthy);
     let ServerHealth { reasons, doubts, .. } = health;
     reasons.clear();
@@ -192,7 +193,8 @@ pub(super) fn evaluate(
     flaps::update(history, policy, now, became_unhealthy);
     history.healthy = healthy;
     history.proven |= healthy;
-    (health.healthy, health.stable_since) = (healthy, history.since);
+    health.healthy = healthy;
+    health.stable_since = history.since;
 }
 
 /// Returns the reason if most of the voters that tried cannot connect to this one.

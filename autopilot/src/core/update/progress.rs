@@ -48,7 +48,8 @@ impl Progress {
         measured_at: Option<Time>,
         history: &mut ServerHistory,
     ) -> Option<HealthReason> {
-        let (limit, at) = (config.stall_timeout()?, measured_at?);
+        let limit = config.stall_timeout()?;
+        let at = measured_at?;
         if self.behind == 0 {
             return None;
         }

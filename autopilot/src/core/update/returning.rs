@@ -85,7 +85,8 @@ pub(crate) fn reason(
         return None;
     }
     let promotions = if state.voters.len().is_multiple_of(2) { 1 } else { promotable.len().min(2) };
-    let (voters, healthy) = (state.voters.len() + promotions, state.healthy_voters_count() + promotions);
+    let voters = state.voters.len() + promotions;
+    let healthy = state.healthy_voters_count() + promotions;
     let after = healthy.saturating_sub(voters / 2 + 1);
     Some(Reason::Returned { before: state.failure_tolerance, after })
 }

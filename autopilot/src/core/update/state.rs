@@ -200,13 +200,18 @@ fn evaluate_member(
     server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
     let was_ever_healthy = history.proven;
     progress.finish(!is_voter && !was_ever_healthy, history);
-    (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
-    (server.stats, server.stats_at) = (sample.stats, sample.at);
+    server.known = known.is_some();
+    server.node_status = node_status;
+    server.suffrage = member.suffrage;
+    server.stats = sample.stats;
+    server.stats_at = sample.at;
     let required = config.server_stabilization_time;
     server.stable_at = health::stable_at(history, &config.health, is_voter, *first_state_at, required);
-    (server.flapping_until, server.flaps) = (flaps::flapping_until(history, &config.health), history.flaps);
+    server.flapping_until = flaps::flapping_until(history, &config.health);
+    server.flaps = history.flaps;
     // The promoter and the plan fill these in later.
-    (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
+    server.node_type = NodeType::VOTER;
+    server.blocked_by = None;
 }
 
 /// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.

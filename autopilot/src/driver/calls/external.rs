@@ -175,7 +175,8 @@ impl ExternalCalls {
             tokio::join!(self.fetch_server_stats(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
         // The task replaces both values.
-        let (overrides, reconciliation_enabled) = (Overrides::default(), false);
+        let overrides = Overrides::default();
+        let reconciliation_enabled = false;
         Ok((
             Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
             alarms,

@@ -66,8 +66,8 @@ impl Handler<'_> {
     /// Polls Raft across several heartbeats, because the time since the last contact varies within a heartbeat
     /// interval.
     async fn sample_views(&self) -> Vec<ClusterView> {
-        let (mut views, deadline) =
-            (Vec::new(), Instant::now() + SAMPLING_TIME.min(self.task.cx.external.intervals.query));
+        let mut views = Vec::new();
+        let deadline = Instant::now() + SAMPLING_TIME.min(self.task.cx.external.intervals.query);
         while Instant::now() < deadline {
             views.extend(self.task.cx.external.view().await);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
@@ -80,8 +80,8 @@ impl Handler<'_> {
         if plan.term != self.task.cx.shared.term() {
             return Err(ApplyError::OtherTerm { proposed: plan.term, current: self.task.cx.shared.term() });
         }
-        let (proposed, current) =
-            (plan.configuration_index, self.task.cx.leader_view().await?.configuration_index);
+        let proposed = plan.configuration_index;
+        let current = self.task.cx.leader_view().await?.configuration_index;
         if current != proposed {
             return Err(ApplyError::Stale { proposed, current });
         }

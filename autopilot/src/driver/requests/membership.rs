@@ -334,7 +334,8 @@ impl Handler<'_> {
     }
 
     async fn remove_each_dead(&mut self) -> Result<PruneReport, PruneError> {
-        let (mut report, mut alive) = (PruneReport::default(), BTreeSet::new());
+        let mut report = PruneReport::default();
+        let mut alive = BTreeSet::new();
         self.task.cx.run.recheck_dead_servers();
         loop {
             let plan = self.task.run_round(Mode::Prune).await?;

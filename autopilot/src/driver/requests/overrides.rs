@@ -76,7 +76,8 @@ impl Handler<'_> {
         // No server may stop while an alarm says that the cluster cannot take writes.
         if let Some(alarm) = self.task.cx.conditions.alarm() {
             response.reasons.push(alarm);
-            (response.safe, response.failure_tolerance) = (false, 0);
+            response.safe = false;
+            response.failure_tolerance = 0;
         }
         Ok(response)
     }

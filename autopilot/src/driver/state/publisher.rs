@@ -111,7 +111,8 @@ impl Publisher {
             plan.step = None;
             let chosen = plan.decisions.iter_mut().filter(|decision| decision.verdict == Verdict::Chosen);
             chosen.for_each(|decision| {
-                (decision.verdict, decision.reason) = (Verdict::Deferred, reason.clone());
+                decision.verdict = Verdict::Deferred;
+                decision.reason = reason.clone();
             });
         });
     }

@@ -63,7 +63,8 @@ impl RecentRounds {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
         let servers = inputs.view.configuration.servers().len().max(inputs.known.servers.len());
-        let (overrides, tombstones) = (inputs.overrides(), &inputs.history().tombstones);
+        let overrides = inputs.overrides();
+        let tombstones = &inputs.history().tombstones;
         let other = adjacent.map(|round| &round.record.inputs);
         let other_overrides = other.map(|inputs| inputs.overrides());
         servers
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn changing_overrides_evict_older_rounds() {
-        let (mut situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX - 1), RecentRounds::default());
+        let mut situation = cordoned(Overrides::OVERRIDES_MAX - 1);
+        let mut records = RecentRounds::default();
         for _ in 0..20 {
             let server = "n2".into();
             situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });

@@ -124,7 +124,9 @@ impl Submitter {
         self.unresolved.retain(|other| !other.change.has_same_effect(&change));
         let known_server = change.demoted_or_removed().and_then(|id| cx.known_server(id));
         let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
-        let (at, term, why) = (cx.now(), cx.shared.term(), &reason);
+        let at = cx.now();
+        let term = cx.shared.term();
+        let why = &reason;
         let details = Performed { at, term, by: &by, why, index, incarnation };
         let tombstones = cx.run.history().tombstones.clone();
         let kind = match &change {
@@ -318,7 +320,8 @@ async fn perform(
 }
 
 pub(crate) async fn finish_joint_change(cx: &mut Context) {
-    let (started_at, index) = (cx.now(), cx.state().configuration_index);
+    let started_at = cx.now();
+    let index = cx.state().configuration_index;
     tracing::info!(%index, "finishing an abandoned joint configuration");
     if let Err(error) = cx.external.finish_joint_change().await {
         tracing::warn!(%index, %error, "failed to finish the joint configuration");

@@ -173,7 +173,8 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
         Reason::Unproven { servers } => write!(f, "{} did not persist a test write in time", list(servers)),
         Reason::SlowDisk { servers, limit } => {
-            let (servers, limit) = (list(servers), short(*limit));
+            let servers = list(servers);
+            let limit = short(*limit);
             write!(f, "commits would wait for the slow disk of {servers} (more than {limit} per write)")
         }
         Reason::StopHold { server, left } => write!(

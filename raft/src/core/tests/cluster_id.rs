@@ -253,8 +253,8 @@ fn cluster_id_survives_legacy_snapshots() {
 fn server_stops_once_a_member_belongs_to_its_successor() {
     let cluster = ClusterId::bootstrapped(7 << 32).successor(1 << 8);
     let (mut core, successor) = (restored_core(cluster.0, 2), cluster.successor(0));
-    let (parent, sibling) =
-        (ClusterId::bootstrapped(7 << 32), ClusterId::bootstrapped(7 << 32).successor(2 << 8));
+    let parent = ClusterId::bootstrapped(7 << 32);
+    let sibling = ClusterId::bootstrapped(7 << 32).successor(2 << 8);
     for (from, id) in [("b", parent), ("b", sibling), ("b", OTHER_CLUSTER), ("stranger", successor)] {
         core.learn_from_refusal(&from.into(), Some(id));
     }

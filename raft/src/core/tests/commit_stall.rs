@@ -27,8 +27,14 @@ fn leader_whose_entries_do_not_arrive_steps_down() {
 fn leader_stays_if_the_others_could_not_commit_either() {
     let faults: [fn(&mut Cluster); 3] = [
         |cluster| cluster.disk_stalled.extend(["b".into(), "c".into()]),
-        |cluster| (cluster.small_mtu, cluster.isolated) = (vec!["a".into()], vec!["c".into()]),
-        |cluster| (cluster.disk_stalled, cluster.isolated) = (vec!["b".into()], vec!["c".into()]),
+        |cluster| {
+            cluster.small_mtu = vec!["a".into()];
+            cluster.isolated = vec!["c".into()];
+        },
+        |cluster| {
+            cluster.disk_stalled = vec!["b".into()];
+            cluster.isolated = vec!["c".into()];
+        },
     ];
     for (number, fault) in faults.into_iter().enumerate() {
         let mut cluster = after_proposal(fault);

@@ -10,7 +10,8 @@ fn incremental_compaction_pauses_unless_log_is_full() {
         let commands = vec![Default::default(); 10_000];
         cluster.request("a", |request| Input::Propose { request, commands });
         let core = cluster.cores.values_mut().next().expect("one server");
-        (core.config.trailing_logs, core.config.log_bytes_max) = (0, log_bytes_max);
+        core.config.trailing_logs = 0;
+        core.config.log_bytes_max = log_bytes_max;
         let (now, last) = (core.now, core.last());
         let (configuration, configuration_index) = (core.configuration().clone(), core.configuration_index());
         let meta = SnapshotMeta { last, configuration, configuration_index, size: 0 };
@@ -177,8 +178,10 @@ fn catch_up_with_a_small_state_uses_a_fraction_of_the_log_limit() {
     cluster.advance(200);
     for core in cluster.cores.values_mut() {
         let config = &mut core.config;
-        (config.log_bytes_max, config.snapshot_threshold_bytes) = (80 * entry, 10 * entry);
-        (config.append_entries_max, config.inflight_max) = (1, 1);
+        config.log_bytes_max = 80 * entry;
+        config.snapshot_threshold_bytes = 10 * entry;
+        config.append_entries_max = 1;
+        config.inflight_max = 1;
     }
     cluster.disk_stalled.push("c".into());
     for _ in 0..50 {

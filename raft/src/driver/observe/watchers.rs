@@ -126,7 +126,8 @@ impl State {
             return None;
         }
         let channel = self.stale.pop_front()?;
-        let (thread, since) = (thread::current().id(), Instant::now());
+        let thread = thread::current().id();
+        let since = Instant::now();
         self.writing.push(ActiveWrite { thread, visible_version: channel.visible_version, since });
         Some(Work::Write { channel, newest: Arc::clone(&self.newest), version: self.version })
     }

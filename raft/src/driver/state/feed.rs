@@ -54,7 +54,8 @@ impl Feed {
 
     /// Work that begins without a time never counts as stalled.
     pub(in crate::driver) const fn begin(&mut self, since: Option<Time>) {
-        (self.is_busy, self.since) = (true, since);
+        self.is_busy = true;
+        self.since = since;
     }
 
     pub(in crate::driver) const fn finish(&mut self) {

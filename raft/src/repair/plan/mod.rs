@@ -129,7 +129,8 @@ pub fn decide(
         Server { suffrage, ..Server::voter(report.id.clone(), report.address.clone()) }
     };
     let members = Configuration::new(survivors.iter().map(member).collect());
-    let (survivors, lost) = (survivors.into_iter().cloned().collect(), lost.into_iter().cloned().collect());
+    let survivors = survivors.into_iter().cloned().collect();
+    let lost = lost.into_iter().cloned().collect();
     Ok(Plan { source: source.clone(), survivors, members, lost, resumes })
 }
 

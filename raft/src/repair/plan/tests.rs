@@ -93,8 +93,8 @@ fn declared_lost_servers_must_match_unreachable_ones() {
 
 #[test]
 fn repeated_recovery_resumes_from_any_survivor() {
-    let (mut recovered, straggler) =
-        (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
+    let mut recovered = report('a', "AB", 2, (2 + RECOVERY_TERMS, 10));
+    let straggler = report('b', "ABCDE", 1, (2, 9));
     for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {
         assert_eq!(summary(&plan(&reports, &["c", "d", "e"]).unwrap()), "source a, members AB, joining b");
     }

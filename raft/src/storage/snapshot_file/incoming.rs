@@ -98,7 +98,8 @@ impl FileSnapshots {
         let (bytes, expected) = self.read_progress(partial).filter(|(bytes, _)| *bytes <= size)?;
         let verify = || -> io::Result<Digest> {
             let mut state = self.fs.reader(&partial.join("state.bin"))?.take(bytes);
-            let (mut crc, mut read) = (Digest::new(), 0);
+            let mut crc = Digest::new();
+            let mut read = 0;
             let mut buffer = vec![0; BUFFER];
             while read < bytes {
                 match state.read(&mut buffer) {

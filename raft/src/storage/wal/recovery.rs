@@ -40,7 +40,8 @@ pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Resul
         found => found?,
     };
     if found.is_empty() {
-        let (path, detail) = (directory.display().to_string(), "all log segments are missing".to_owned());
+        let path = directory.display().to_string();
+        let detail = "all log segments are missing".to_owned();
         return Err(StorageError::Corrupt { path, offset: 0, detail });
     }
     Ok(found)
@@ -204,7 +205,8 @@ impl Replay {
     }
 
     fn restart_after(&mut self, start: LogIndex) {
-        (self.start, self.bytes) = (start, 0);
+        self.start = start;
+        self.bytes = 0;
         self.entries.clear();
         self.summary = LogSummary::default();
         self.index = Index::default();
@@ -268,7 +270,8 @@ impl Replay {
             let first = at == frame::PREAMBLE_LEN as u64;
             match segment.frame()? {
                 Ok(frame) => {
-                    let (synced, holds_records) = (frame.synced, !frame.body.is_empty());
+                    let synced = frame.synced;
+                    let holds_records = !frame.body.is_empty();
                     segment.consume_frame(frame, &mut records)?;
                     self.replay_frame(*sequence, path, at, &mut records)?;
                     if holds_records {
@@ -333,7 +336,9 @@ impl Replay {
         check_numbers(&[start.base.term.0, start.base.index.0, start.last.0, hard_state.term.0])
             .map_err(|detail| self.corrupt(at, detail))?;
         if self.segments.list.len() == 1 {
-            (self.base, self.start, self.hard_state) = (start.base, start.last, hard_state);
+            self.base = start.base;
+            self.start = start.last;
+            self.hard_state = hard_state;
         } else if (self.base, self.last(), &self.hard_state) != (start.base, start.last, &hard_state) {
             let detail = format!(
                 "the previous segment ends at index {} in term {}, this one starts at index {} in term {}",
@@ -418,7 +423,9 @@ impl Replay {
     }
 
     fn finish(&mut self, log: &FileLog) -> (LogState, LazyLog) {
-        let (hard_state, base, commit) = (self.hard_state.clone(), self.base, self.commit);
+        let hard_state = self.hard_state.clone();
+        let base = self.base;
+        let commit = self.commit;
         let log_state =
             LogState { hard_state: hard_state.clone(), base, last: self.last().max(base.index), commit };
         self.entries.drain(..self.entries.partition_point(|entry| entry.id.index <= base.index));

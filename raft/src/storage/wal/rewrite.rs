@@ -30,13 +30,15 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
         .inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
 
     // If the rename or a sync fails, it is unknown which log is on disk, so the store stays unusable (poisoned).
-    (log.active, log.poisoned) = (None, true);
+    log.active = None;
+    log.poisoned = true;
     let parent = log.directory.parent().unwrap_or(&log.directory);
     (log.fs.rename(&temporary, &path))
         .and_then(|()| log.fs.sync_dir(&log.directory))
         .and_then(|()| log.fs.sync_dir(parent))
         .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
-    (active.path, log.poisoned) = (path, false);
+    active.path = path;
+    log.poisoned = false;
     *log.reader.index() = index;
     log.advance_watermark(&active, sequence);
     // Record that the new segment is durable. If that fails, the next write reports it.

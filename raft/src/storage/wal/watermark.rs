@@ -63,7 +63,8 @@ impl Watermark {
             None => fs.open(&directory.join(NAME)).or_else(|_| fs.create(&directory.join(NAME)))?,
         };
         file.write_at(0, &encode(end))?;
-        (self.position, self.unsynced) = (end, (self.unsynced + 1) % UNSYNCED_MAX);
+        self.position = end;
+        self.unsynced = (self.unsynced + 1) % UNSYNCED_MAX;
         if self.unsynced == 0 {
             return file.sync_data();
         }

@@ -266,7 +266,8 @@ impl Lane {
 
     async fn fail_sent(&self, end: &CloseReason) {
         while let Some(sent) = self.pipeline.oldest() {
-            let (to, sequence) = (self.peer.clone(), sent.sequence);
+            let to = self.peer.clone();
+            let sequence = sent.sequence;
             self.context.deliver(Incoming::SendFailed { to, sequence, reason: end.reason() }).await;
             self.pipeline.complete_oldest();
         }
@@ -274,7 +275,8 @@ impl Lane {
 
     async fn fail_waiting(&mut self, reason: &(dyn Fn() -> SendError + Sync)) {
         while let Some(job) = self.waiting.front() {
-            let (to, sequence) = (self.peer.clone(), job.sequence);
+            let to = self.peer.clone();
+            let sequence = job.sequence;
             self.context.deliver(Incoming::SendFailed { to, sequence, reason: reason() }).await;
             self.waiting.pop_front();
         }
@@ -437,7 +439,8 @@ impl ResponseReader<'_> {
             // Another server may have taken over the address. It would refuse every request on this connection.
             let has_moved =
                 decoded.is_err() && self.context.dialer.resolve(self.peer).address != *self.dialled;
-            let (from, sequence) = (self.peer.id.clone(), oldest.sequence);
+            let from = self.peer.id.clone();
+            let sequence = oldest.sequence;
             let incoming = match decoded {
                 Ok(response) => Incoming::Response { from, sequence, response },
                 Err(error) => {

@@ -98,7 +98,8 @@ impl Connections {
         }
         let number = open.next;
         open.next += 1;
-        let (stop, has_request) = (context.stop.child_token(), Arc::new(AtomicBool::new(false)));
+        let stop = context.stop.child_token();
+        let has_request = Arc::new(AtomicBool::new(false));
         open.slots.insert(number, (stop.clone(), Arc::clone(&has_request)));
         Some(Slot { connections: Arc::clone(self), number, stop, has_request })
     }
@@ -335,7 +336,8 @@ impl<'a> RequestReader<'a> {
         match inbound.and_then(|inbound| self.context.local.check_target(inbound)) {
             Ok(InboundRequest { from, request, expected_peer, .. }) => match request {
                 Request::InstallSnapshot { ref meta, .. } => {
-                    let (meta, expected_peer) = (meta.clone(), (expected_peer, checksum));
+                    let meta = meta.clone();
+                    let expected_peer = (expected_peer, checksum);
                     self.snapshot(from, request, expected_peer, meta).await
                 }
                 request => self.request(from, request, expected_peer, size).await,

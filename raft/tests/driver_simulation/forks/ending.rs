@@ -76,7 +76,8 @@ impl World {
         let (before, count) = (self.truth.acknowledged.len(), self.production_count);
         self.meet_all(chosen).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let (own, state) = (cluster(&self.raft(chosen).unwrap()), self.hosts[chosen].state());
+        let own = cluster(&self.raft(chosen).unwrap());
+        let state = self.hosts[chosen].state();
         let agrees = |host: usize| {
             self.observe(host);
             self.hosts[host].applied == state && !is_stopped(&self.raft(host).unwrap())

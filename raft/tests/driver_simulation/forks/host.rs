@@ -79,7 +79,9 @@ impl Host {
 
     pub(super) fn roll_back(&mut self) {
         self.fs = self.disk_copy.image();
-        (self.applied, self.replacement, self.fenced_in) = (Vec::new(), None, None);
+        self.applied = Vec::new();
+        self.replacement = None;
+        self.fenced_in = None;
     }
 
     pub(super) fn stores(&self) -> Result<(FileLog, FileSnapshots), StorageError> {
@@ -172,8 +174,8 @@ pub(super) async fn fetch(raft: &Raft, is_current: bool) -> Option<(SnapshotMeta
         soon(raft.linearizable_read()).await?;
     }
     soon(raft.snapshot()).await;
-    let ((meta, mut reader), mut state) =
-        (soon(raft.open_snapshot(newest_snapshot(raft))).await?, Vec::new());
+    let (meta, mut reader) = soon(raft.open_snapshot(newest_snapshot(raft))).await?;
+    let mut state = Vec::new();
     reader.read_to_end(&mut state).ok()?;
     Some((meta, state))
 }

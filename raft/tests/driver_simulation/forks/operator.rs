@@ -179,8 +179,8 @@ impl World {
             self.hosts[host].applied = values(state);
         }
         if fails {
-            (self.hosts[host].replacement, self.hosts[host].is_losing_power) =
-                (replacement.map(values), true);
+            self.hosts[host].replacement = replacement.map(values);
+            self.hosts[host].is_losing_power = true;
             self.crash(host, Crash::PowerFailure).await;
         }
         done.filter(|()| !fails)

@@ -97,7 +97,8 @@ impl World {
         if host.server.is_some() {
             return;
         }
-        let (name, started) = (host.address, host.start(&self.network, self.random.random()).await);
+        let name = host.address;
+        let started = host.start(&self.network, self.random.random()).await;
         truth.require(Invariant::ServersRun, started.is_ok(), format_args!("{name}: {started:?}"));
         let (state, metrics) = (host.state(), host.server.as_ref().unwrap().raft.current_metrics());
         let was_fenced = host.fenced_in.take().is_some_and(|it| Some(it) == metrics.configuration.cluster());
@@ -138,7 +139,8 @@ impl World {
         self.truth.require(Invariant::ServersRun, runs, format_args!("{name} has failed"));
         self.truth.check_alarms(name, &metrics);
         self.truth.check_state(name, &host.applied, &state);
-        (host.applied, host.fenced_in) = (state, metrics.fence.as_ref().map(|fence| fence.fenced));
+        host.applied = state;
+        host.fenced_in = metrics.fence.as_ref().map(|fence| fence.fenced);
         self.reached.extend(metrics.fence.is_some().then_some(("fenced", 1)));
         self.reached.extend(metrics.conflict.map(|_| ("conflict", 1)));
     }

@@ -152,7 +152,8 @@ pub fn read(path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
 fn read_limited(source: impl Read, path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
     let limit = kind.bytes_max();
     if is_stream(path) || path.metadata()?.len() <= limit {
-        let (mut source, mut bytes) = (source.take(limit + 1), Vec::new());
+        let mut source = source.take(limit + 1);
+        let mut bytes = Vec::new();
         source.by_ref().take(format::HEAD_BYTES).read_to_end(&mut bytes)?;
         // The limit of an export may exceed the memory, so a wrong file must fail before it is read.
         if kind == Kind::Export {

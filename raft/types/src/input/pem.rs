@@ -147,7 +147,9 @@ fn sections(file: &[u8]) -> Result<Vec<Section>, Problem> {
         return Err(Problem::Other(MIXED));
     }
     let text = text.replace(&format!("{DASHES}{BEGIN}"), &format!("{DASHES}\n{BEGIN}"));
-    let (mut sections, mut open, mut is_commented_out) = (Vec::new(), None::<Section>, false);
+    let mut sections = Vec::new();
+    let mut open = None::<Section>;
+    let mut is_commented_out = false;
     for line in text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()) {
         let has_marker = line.contains(BEGIN) || line.contains(END);
         if let Some(section) = &mut open {
@@ -220,7 +222,8 @@ mod tests {
 
     #[test]
     fn one_file_may_hold_the_certificate_and_one_key() {
-        let (certificate, private) = (section("CERTIFICATE", "AAAA"), section("EC PRIVATE KEY", "BBBB"));
+        let certificate = section("CERTIFICATE", "AAAA");
+        let private = section("EC PRIVATE KEY", "BBBB");
         let both = section("EC PARAMETERS", "CCCC") + &private + &certificate;
         for (extra, is_unused) in [
             (format!("Paste from {BEGIN}CERTIFICATE{DASHES} on"), false),

@@ -60,7 +60,8 @@ async fn measure<F: Future<Output = Result<(), Error>> + Send>(
             while !is_done.load(Relaxed) {
                 let sent = Instant::now();
                 write().await?;
-                (count, longest) = (count + 1, longest.max(sent.elapsed()));
+                count += 1;
+                longest = longest.max(sent.elapsed());
             }
             Ok::<_, Error>((count, longest))
         });

@@ -166,7 +166,8 @@ fn route(devices: &[SyncDevice], rules: &Weak<Mutex<Vec<Rule>>>) {
 fn forward(rules: &[Rule], from: usize, packet: &[u8]) -> Option<(usize, Duration)> {
     // An IPv4 header without options ends with the destination. The ports of TCP or UDP follow it.
     let [0x45, .., host, _, _, high, low] = *packet.first_chunk::<24>()? else { return None };
-    let (to, port) = (usize::from(host).checked_sub(1)?, u16::from_be_bytes([high, low]));
+    let to = usize::from(host).checked_sub(1)?;
+    let port = u16::from_be_bytes([high, low]);
     let matches =
         |rule: &&Rule| (rule.from, rule.to) == (from, to) && rule.port.is_none_or(|it| it as u16 == port);
     let mut delay = Duration::ZERO;

@@ -38,9 +38,10 @@ fn watcher_that_lost_its_lock_changes_nothing() {
     etcd.add_learner();
     let mut settings = Settings::default();
     settings.act_as = Some("this test".to_owned());
-    (settings.config.server_stabilization_time, settings.intervals.reconcile) =
-        (Duration::ZERO, Duration::ZERO);
-    let (runtime, mut watcher) = (Runtime::new().unwrap(), Watcher::new(adapter(&etcd), settings));
+    settings.config.server_stabilization_time = Duration::ZERO;
+    settings.intervals.reconcile = Duration::ZERO;
+    let runtime = Runtime::new().unwrap();
+    let mut watcher = Watcher::new(adapter(&etcd), settings);
     wait_for("the lock", || match runtime.block_on(watcher.poll()) {
         Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),

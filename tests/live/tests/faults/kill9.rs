@@ -27,7 +27,8 @@ fn write(
     let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
-        let (key, value) = (format!("w/{seed}/{number}"), random.random::<u64>().to_string());
+        let key = format!("w/{seed}/{number}");
+        let value = random.random::<u64>().to_string();
         let server = &servers[random.random_range(0..servers.len())];
         let response = put(&format!("http://{server}/v1/kv/{key}"), value.as_bytes());
         if response.is_ok_and(|response| response.status == 200 && response.body.trim() == "true") {

@@ -165,8 +165,8 @@ fn wiped_bootstrap_server_rejoins_its_cluster() {
         cluster.agents[0].kill();
         wait_for("the others to continue without n1", || {
             let members = cluster.members(1)?;
-            let (stays, leads) =
-                (members.iter().any(|member| member.id == "n1"), members.iter().any(|member| member.leader));
+            let stays = members.iter().any(|member| member.id == "n1");
+            let leads = members.iter().any(|member| member.leader);
             if leads && stays == (others.len() == 2) { Ok(()) } else { Err(format!("{members:?}")) }
         });
         fs::remove_dir_all(&cluster.agents[0].data).expect("the data directory");
@@ -204,7 +204,8 @@ fn d12_older_disk_copy_is_detected_and_cannot_elect() {
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 10, &mut acknowledged);
     cluster.agents[victim].kill();
-    let (data, copy) = (cluster.agents[victim].data.clone(), cluster.dir().join("copy"));
+    let data = cluster.agents[victim].data.clone();
+    let copy = cluster.dir().join("copy");
     copy_all(&data, &copy);
     cluster.restart(victim);
     cluster.wait_until_stable();

@@ -11,10 +11,8 @@ use serde_json::json;
 /// Runs `work` while a client writes through any server. Checks that no acknowledged write is lost, and prints the
 /// longest time between two of them.
 pub(crate) fn with_concurrent_writes(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) {
-    let (urls, stopped) = (
-        cluster.agents.iter().map(|agent| agent.url("/v1/kv/w")).collect::<Vec<_>>(),
-        AtomicBool::new(false),
-    );
+    let urls = cluster.agents.iter().map(|agent| agent.url("/v1/kv/w")).collect::<Vec<_>>();
+    let stopped = AtomicBool::new(false);
     let write = || {
         let (mut acknowledged, mut last, mut gap) = (Vec::new(), Instant::now(), Duration::ZERO);
         for (number, url) in urls.iter().cycle().enumerate().take_while(|_| !stopped.load(Ordering::Relaxed))
@@ -80,8 +78,8 @@ fn five_voters_and_a_replica_restart_under_writes() {
         agent.flags.push("--read-replica".to_owned());
     });
     wait_for("the replica", || (cluster.members(0)?.len() == 6).then_some(()).ok_or_else(String::new));
-    let (leader, address) =
-        (cluster.agents[cluster.leader()].name.clone(), cluster.agents[cluster.follower()].http.clone());
+    let leader = cluster.agents[cluster.leader()].name.clone();
+    let address = cluster.agents[cluster.follower()].http.clone();
     let preview = wait_for("the replica in the state", || {
         let preview = RollingRestart::start(&address, "exit 1", &["--dry-run"]).expect_exit_code(0);
         if preview.contains("6. ") { Ok(preview) } else { Err(preview) }

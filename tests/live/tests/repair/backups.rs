@@ -84,8 +84,9 @@ fn failing_backup_command_is_reported_until_it_succeeds() {
     let (directory, remote) = (dir.path().join("it's $local"), dir.path().join("remote"));
     let command = format!("--backup-command=cmp - \"$1\" && cp \"$1\" {}/", remote.display());
     let cluster = start(App::Agent, &directory, &["--backup-interval=1s", &command]);
-    let (agent, state, metrics) =
-        (&cluster.agents[0], "/v1/operator/autopilot/state", "/v1/agent/metrics?format=prometheus");
+    let agent = &cluster.agents[0];
+    let state = "/v1/operator/autopilot/state";
+    let metrics = "/v1/agent/metrics?format=prometheus";
     for text in ["backup-failing", "cp: ", "backup-overdue"] {
         wait_for_text(agent, state, text, true);
     }

@@ -207,7 +207,8 @@ fn write_until_checkpoints(cluster: &Cluster) {
     let has_checkpoint = |agent: &Agent| agent.data.join("snapshots/checkpoint").exists();
     for number in (0..).take_while(|_| !cluster.agents.iter().all(has_checkpoint)) {
         assert!(number < 300, "no checkpoint after 150 MB");
-        let (leader, path) = (&cluster.agents[cluster.leader()], format!("/notes/large{number}"));
+        let leader = &cluster.agents[cluster.leader()];
+        let path = format!("/notes/large{number}");
         wait_for("a write", || leader.request("POST", &path, &vec![b'x'; 500_000])?.ok());
     }
 }
@@ -216,7 +217,8 @@ fn write_until_checkpoints(cluster: &Cluster) {
 #[ignore = "slow"]
 fn lost_database_is_repaired_from_peers() {
     let mut cluster = App::Notes.start(3);
-    let (damaged, writes) = (cluster.follower(), App::Notes.write_up_to(&cluster.agents[0], 20));
+    let damaged = cluster.follower();
+    let writes = App::Notes.write_up_to(&cluster.agents[0], 20);
     write_until_checkpoints(&cluster);
     let data = cluster.agents[damaged].data.clone();
     assert_eq!(files_matching(&data.join("snapshots"), "-"), [] as [PathBuf; 0]);

@@ -30,8 +30,9 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
     let leader = cluster.leader();
     let others = cluster.running().into_iter().filter(|server| *server != leader);
     let urls: Vec<String> = others.map(|server| cluster.agents[server].url("/counter")).collect();
-    let (access, done, count) =
-        (cluster.agents[0].access.clone(), AtomicBool::new(false), AtomicUsize::new(0));
+    let access = cluster.agents[0].access.clone();
+    let done = AtomicBool::new(false);
+    let count = AtomicUsize::new(0);
     let write = |url: &String| {
         let mut values = Vec::new();
         while !done.load(Ordering::Relaxed) {
@@ -113,7 +114,8 @@ fn counter_fails_over_and_counts_each_increment_once() {
         (replaced && !peers.contains(&cluster.agents[dead].raft)).then_some(()).ok_or(peers)
     });
 
-    let (follower, backup) = (&cluster.agents[cluster.follower()], credentials.file("counter.snap"));
+    let follower = &cluster.agents[cluster.follower()];
+    let backup = credentials.file("counter.snap");
     cli(&credentials, follower, &["snapshot", "save", &backup]).expect("failed to save the snapshot");
     assert!(
         cli(&credentials, follower, &["snapshot", "inspect", &backup])

@@ -39,8 +39,9 @@ fn documented_ten_lines_secure_a_cluster() {
     let block = block.expect("the documented commands").replace("10.0.0.", &net);
     assert!(block.lines().count() <= 10, "{block}");
     let dir = TempDir::new().expect("a temporary directory");
-    let (workstation, mut servers, mut variables) =
-        (dir.path().join("workstation"), Vec::new(), String::new());
+    let workstation = dir.path().join("workstation");
+    let mut servers = Vec::new();
+    let mut variables = String::new();
     std::fs::create_dir(&workstation).expect("a new directory");
     for line in block.lines().filter(|line| !line.starts_with('#')) {
         if let Some(machine) = line.strip_prefix("n=").and_then(|rest| rest.split(';').next()) {

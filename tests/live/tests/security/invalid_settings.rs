@@ -63,7 +63,8 @@ fn expired_certificate_fails_startup() {
     let ca = params.self_signed(&ca_key).expect("failed to sign");
     let issuer = Issuer::new(params, ca_key);
     let mut params = CertificateParams::new(vec!["n1".to_owned()]).expect("names");
-    (params.not_before, params.not_after) = (date_time_ymd(2001, 1, 1), date_time_ymd(2002, 1, 1));
+    params.not_before = date_time_ymd(2001, 1, 1);
+    params.not_after = date_time_ymd(2002, 1, 1);
     let key =
         KeyPair::from_pem(&std::fs::read_to_string(credentials.path("n1-key.pem")).expect("valid UTF-8"))
             .expect("a key");

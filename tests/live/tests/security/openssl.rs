@@ -111,7 +111,8 @@ fn earliest_chain_expiry_is_reported_and_tls12_is_served() {
              issue unrelated unrelated $CA 1; cat unrelated.pem >> ca.pem"
         ));
         let mut agent = Agent::new(&credentials.path(""), "n1");
-        (agent.flags, agent.access.ca) = (credentials.tls_flags("n1"), Some(credentials.path("ca.pem")));
+        agent.flags = credentials.tls_flags("n1");
+        agent.access.ca = Some(credentials.path("ca.pem"));
         agent.start(&["--bootstrap-expect", "1"]);
         let seconds: f64 = wait_for("the metric", || {
             let text = agent.request("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;

@@ -23,7 +23,8 @@ fn token_permissions_apply_on_every_server() {
     for key in ["app/1", "shared/1", "public/1", "other"] {
         cluster.write(0, key, "v").expect("the token ops may write any key");
     }
-    let (app, anonymous) = (credentials.access("app"), Access { token: None, ..credentials.access("ops") });
+    let app = credentials.access("app");
+    let anonymous = Access { token: None, ..credentials.access("ops") };
     let txn = |verb: &str, key: &str| {
         json!([{"KV": {"Verb": "get", "Key": "app/1"}}, {"KV": {"Verb": verb, "Key": key}}]).to_string()
     };

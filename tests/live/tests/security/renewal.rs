@@ -33,10 +33,8 @@ fn ca_is_rotated_without_restart() {
 
     // Trust both CAs, then move each server to a certificate from the new one, then trust only the new one.
     let new_keys = Credentials::new(&["n1", "n2", "n3"]);
-    let (old, new) = (
-        std::fs::read_to_string(credentials.path("ca.pem")),
-        std::fs::read_to_string(new_keys.path("ca.pem")),
-    );
+    let old = std::fs::read_to_string(credentials.path("ca.pem"));
+    let new = std::fs::read_to_string(new_keys.path("ca.pem"));
     let (old, new) = (old.expect("valid UTF-8"), new.expect("valid UTF-8"));
     std::fs::write(credentials.path("ca.pem"), format!("{old}{new}")).expect("failed to write the file");
     cluster.agents.iter().for_each(reload);

@@ -16,10 +16,8 @@ fn locks_work_through_a_follower() {
     let refused = request(agent, "PUT", "session/create", r#"{"TTL":"1s"}"#);
     assert!(refused.status == 500 && refused.body.starts_with("Invalid Session TTL"), "{refused:?}");
 
-    let (first, second) = (
-        create_session(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#),
-        create_session(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#),
-    );
+    let first = create_session(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#);
+    let second = create_session(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#);
     let renewed = request(agent, "PUT", &format!("session/renew/{first}"), "").json();
     assert_eq!(
         (&renewed[0]["TTL"], &renewed[0]["Node"], &renewed[0]["LockDelay"]),
@@ -154,7 +152,8 @@ fn sessions_survive_backup_restore_and_restart() {
     let mut cluster = Cluster::start(1);
     let session = create_session(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
     assert!(acquire(&cluster.agents[0], "lock", &session));
-    let (backup, address) = (cluster.dir().join("backup.snap"), cluster.agents[0].http.clone());
+    let backup = cluster.dir().join("backup.snap");
+    let address = cluster.agents[0].http.clone();
     let snapshot = |verb: &str| {
         assert!(
             run(Command::new(binary()).args(["snapshot", verb, "--http-addr", &address]).arg(&backup))

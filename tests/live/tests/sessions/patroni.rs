@@ -98,7 +98,8 @@ struct Database<'a> {
 impl<'a> Database<'a> {
     fn start(installation: &'a Installation, name: &'a str, consul: &str) -> Self {
         let port = free_port();
-        let (postgres, api) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", free_port()));
+        let postgres = format!("127.0.0.1:{port}");
+        let api = format!("127.0.0.1:{}", free_port());
         let configuration = json!({
             "scope": "pg",
             "name": name,

@@ -120,7 +120,8 @@ async fn request(host: IpAddr, operation: &str, argument: String) -> Result<()> 
 
 async fn serve(settings: Settings) -> Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
-    let (machine, mut directory) = (Machine::default(), DataDirectory::open(&settings.data_dir)?);
+    let machine = Machine::default();
+    let mut directory = DataDirectory::open(&settings.data_dir)?;
     let (wrapped, ledger) = LedgerStateMachine::new(machine.clone());
     let raft = Raft::builder(&*settings.node_name, wrapped)
         .log_store(directory.log(LogOptions::default())?)

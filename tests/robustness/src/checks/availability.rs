@@ -29,14 +29,17 @@ pub(crate) fn last_error(cluster: &Cluster, server: usize) -> String {
 
 pub(super) fn check(cluster: &Cluster) {
     let Cluster { truth, roles, journal, .. } = cluster;
-    let (now, commit, limit) = (cluster.now(), cluster.workload.last_commit(), outage_limit(cluster));
+    let now = cluster.now();
+    let commit = cluster.workload.last_commit();
+    let limit = outage_limit(cluster);
     // An interrupted recovery must be repeated.
     if now < commit.max(truth.recovered) + limit || !roles.left_behind().is_empty() {
         return;
     }
     let quorum = truth.oldest_quorum(cluster.servers.len(), |group| roles.is_quorum(group));
     if let Some(group) = quorum.filter(|group| now > truth.working_since(group) + limit) {
-        let (names, error) = (cluster.names(&group), last_error(cluster, group[0]));
+        let names = cluster.names(&group);
+        let error = last_error(cluster, group[0]);
         let message =
             format!("no write committed for {limit} s, although {names} work and are connected; {error}");
         journal.violation("availability/outage", message);

@@ -29,9 +29,12 @@ impl Deliveries {
         if cluster.shape.backups.is_none() {
             return;
         }
-        let (now, journal, backups) = (cluster.now(), &cluster.journal, delivered(cluster));
+        let now = cluster.now();
+        let journal = &cluster.journal;
+        let backups = delivered(cluster);
         if backups.len() > self.count || now > cluster.workload.last_commit() + 5.0 {
-            (self.count, self.excused) = (backups.len(), now);
+            self.count = backups.len();
+            self.excused = now;
         }
         let limit = deadline(cluster);
         if now > self.excused.max(cluster.truth.faulty).max(cluster.truth.changed) + limit {

@@ -11,7 +11,8 @@ use crate::plan::{Command, Policy};
 
 /// Returns why the cluster is not whole: every server serves and is a member, and enough of them vote.
 pub(crate) fn deficiency(cluster: &Cluster) -> Option<String> {
-    let (roles, recently) = (&cluster.roles, cluster.now() - 8.0 - latency_allowance(cluster));
+    let roles = &cluster.roles;
+    let recently = cluster.now() - 8.0 - latency_allowance(cluster);
     if let Some(server) = cluster.servers.iter().find(|server| server.pid().is_none()) {
         return Some(format!("{} does not run: {}", server.name, server.last_complaint()));
     }
@@ -79,8 +80,9 @@ pub(crate) fn common_checksum(cluster: &Cluster, path: &str) -> Result<u32, Stri
 fn checksum(cluster: &Cluster, server: usize, path: &str) -> anyhow::Result<u32> {
     let response = cluster.workload.listing.send("GET", &cluster.workload.url(server, path), b"")?;
     anyhow::ensure!(response.status() == 200, "status {}", response.status());
-    let (mut body, mut buffer, mut hasher) =
-        (response.into_body().into_reader(), vec![0; 1 << 16], crc32fast::Hasher::new());
+    let mut body = response.into_body().into_reader();
+    let mut buffer = vec![0; 1 << 16];
+    let mut hasher = crc32fast::Hasher::new();
     loop {
         match body.read(&mut buffer)? {
             0 => return Ok(hasher.finalize()),

@@ -32,7 +32,10 @@ pub(crate) fn check_set(cluster: &Cluster) -> bool {
     cluster.journal.count("checked/acknowledged-writes");
     let lost = lost(&writes, &stored, &forfeits(cluster), &cluster.roles.latest.cluster);
     if let (Some(first), Some(last)) = (lost.first(), lost.last()) {
-        let (count, key, from, to) = (lost.len(), &first.key, first.returned, last.returned);
+        let count = lost.len();
+        let key = &first.key;
+        let from = first.returned;
+        let to = last.returned;
         let message = format!(
             "{count} writes that were acknowledged from {from:.1} to {to:.1} s are missing, first {key}"
         );
@@ -65,7 +68,9 @@ fn lost<'a>(
 /// Checks the histories of the registers and, if the porcupine program exists, of the lock.
 pub(crate) fn check_linearizable(cluster: &Cluster) -> std::io::Result<()> {
     let porcupine = &cluster.site.root.join("bin/porcupine");
-    let (journal, forfeits, records) = (&cluster.journal, forfeits(cluster), cluster.workload.records.lock());
+    let journal = &cluster.journal;
+    let forfeits = forfeits(cluster);
+    let records = cluster.workload.records.lock();
     // Requests for a key may return two periods after its own.
     let counts =
         |at: Seconds| !forfeits.iter().any(|it| at + 3.0 * PERIOD >= it.from && at <= it.to + PERIOD);

@@ -48,7 +48,8 @@ impl Resources {
             let Some((pid, usage)) = server.pid().and_then(|pid| Some((pid, Usage::of(pid)?))) else {
                 continue;
             };
-            let (peak, limit) = (usage.peak * 1024 / 1_000_000, memory_limit_mb(cluster));
+            let peak = usage.peak * 1024 / 1_000_000;
+            let limit = memory_limit_mb(cluster);
             let (release, samples) = self.samples.entry(pid).or_insert((server.release, Vec::new()));
             if peak > limit && *release == Release::Current {
                 journal.violation(

@@ -94,7 +94,9 @@ impl Roles {
             names.join(" ")
         };
         let View { name, term, voters, nonvoters, .. } = &self.latest;
-        let (cluster, voters, nonvoters) = (self.clusters.len(), names(voters), names(nonvoters));
+        let cluster = self.clusters.len();
+        let voters = names(voters);
+        let nonvoters = names(nonvoters);
         format!("cluster {cluster}, term {term}: leader {name}, voters [{voters}], non-voters [{nonvoters}]")
     }
 }

@@ -71,8 +71,8 @@ pub(super) fn unprivileged(namespace: &Path) -> Command {
 
 impl Server {
     pub(super) fn create(root: &Path, logs: &Path, name: String, disk_bytes: u64) -> io::Result<Self> {
-        let (disk, control) =
-            (Disk::mount(&root.join(&name), disk_bytes)?, root.join(format!("{name}.control")));
+        let disk = Disk::mount(&root.join(&name), disk_bytes)?;
+        let control = root.join(format!("{name}.control"));
         fs::create_dir(&control)?;
         grant(&control);
         grant(disk.path());
@@ -136,7 +136,10 @@ impl Server {
         command.envs(self.syscalls.env()).env("APPLY_FAULTS", &self.control);
         let process =
             self.process.insert(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
-        (self.started, self.stopping_since, self.paused, self.usual_files) = (now, None, false, None);
+        self.started = now;
+        self.stopping_since = None;
+        self.paused = false;
+        self.usual_files = None;
         fs::write(self.control.join("pid"), process.id().to_string())
     }
 

@@ -177,7 +177,8 @@ impl Site {
         join_flags: &[String],
         server: &Server,
     ) -> Command {
-        let (shape, name) = (&self.shape, &server.name);
+        let shape = &self.shape;
+        let name = &server.name;
         let mut command = self.base_command(host, name, server);
         command.args(join_flags);
         command.args(server.bootstraps.then(|| format!("--bootstrap-expect={}", shape.voters)));
@@ -203,7 +204,8 @@ impl Site {
     }
 
     fn add_node_flags(&self, command: &mut Command, index: usize, server: &Server) {
-        let (shape, name) = (&self.shape, &server.name);
+        let shape = &self.shape;
+        let name = &server.name;
         command.arg("--config").arg(server.control.join("agent.toml"));
         command.args(shape.shutdown_wait.then(|| format!("--shutdown-wait={}s", shape.shutdown_wait_s())));
         command.args(shape.zones.then(|| format!("--zone=zone-{}", index % ZONES + 1)));

@@ -102,7 +102,8 @@ impl Cluster {
 
     /// Sets up the spare with the name of a server, and returns the path of its data directory.
     pub(crate) fn provision_spare(&mut self, original: usize, flags: Vec<String>) -> Result<PathBuf> {
-        let (name, original) = (format!("spare-{}", self.journal.micros() / 1000), self.names(&[original]));
+        let name = format!("spare-{}", self.journal.micros() / 1000);
+        let original = self.names(&[original]);
         self.journal.note(format_args!("{name} has the name {original}, and the flags {flags:?}"));
         let server = self.site.provision_spare(name, &original, self.journal.dir())?;
         Ok(self
@@ -116,7 +117,8 @@ impl Cluster {
     pub(crate) fn run_spare(&mut self, is_connected: bool) -> Result<()> {
         self.journal.note(if is_connected { "the spare runs, connected" } else { "the spare runs, cut off" });
         let spare = self.spare.as_mut().expect("the spare is provisioned");
-        (spare.runs, spare.is_connected) = (true, is_connected);
+        spare.runs = true;
+        spare.is_connected = is_connected;
         self.apply_faults()
     }
 
@@ -249,7 +251,8 @@ impl Cluster {
     }
 
     fn rules(&self) -> Vec<Rule> {
-        let (effect, servers) = (Effect::Delay(self.shape.round_trip_ms / 2), self.servers.len());
+        let effect = Effect::Delay(self.shape.round_trip_ms / 2);
+        let servers = self.servers.len();
         let pairs =
             (0..servers).flat_map(|from| (0..servers).map(move |to| Rule { from, to, port: None, effect }));
         let distance = pairs.filter(|_| self.shape.round_trip_ms > 0);
@@ -374,7 +377,8 @@ impl Cluster {
         self.truth.observe_links(&self.rules(), now);
         // A server that waits before it stops becomes a fault only when it exits.
         if self.servers.iter().any(Server::is_stopping) {
-            (self.truth.onset, self.truth.changed) = (now, now);
+            self.truth.onset = now;
+            self.truth.changed = now;
         }
         for fault in &self.faults {
             self.truth.faulty = now;
@@ -397,7 +401,8 @@ impl Cluster {
                 truth.integrity = Integrity::Intact;
             }
             if truth.integrity != Integrity::Intact {
-                (self.truth.faulty, self.truth.gray) = (now, now);
+                self.truth.faulty = now;
+                self.truth.gray = now;
             }
             let is_diverged = self.roles.views.get(&index).is_some_and(|view| view.diverged);
             truth.diverged |= is_diverged;

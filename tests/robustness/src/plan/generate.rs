@@ -120,7 +120,8 @@ impl Generator {
     /// Returns the selected seeds from `start` on, with their plans.
     pub fn plans(self, start: u64) -> impl Iterator<Item = (u64, Plan)> {
         (start..).filter_map(move |seed| {
-            let (plan, with) = (self.plan(seed), &self.selection.with);
+            let plan = self.plan(seed);
+            let with = &self.selection.with;
             (with.is_empty() || with.iter().any(|prefix| plan.has(prefix))).then_some((seed, plan))
         })
     }
@@ -147,7 +148,8 @@ impl Generator {
         if !forks.is_empty() && (matches!(seed % 20, 4 | 5) || is_selected || !actions.iter().any(is_fault)) {
             steps.extend((0..random.random_range(1..=2)).map(|_| fork(pick(&forks, random), random)));
         }
-        let (mut classes, mut unused) = (Vec::new(), actions.clone());
+        let mut classes = Vec::new();
+        let mut unused = actions.clone();
         unused.retain(|action| is_fault(action) && !is_routine(action));
         let count = weighted(&[(1, 1), (2, 2), (3, 2)], random);
         while classes.len() < count && !unused.is_empty() {
@@ -266,7 +268,8 @@ fn shape(random: &mut Random, has_previous: bool) -> Shape {
         &[(Program::Agent, 2), (Program::Typed, 1), (Program::Durable, 1), (Program::Library, 1)],
         random,
     );
-    let (is_agent, is_node) = (program == Program::Agent, program != Program::Library);
+    let is_agent = program == Program::Agent;
+    let is_node = program != Program::Library;
     let nonvoters = weighted(&[(0, 5), (1, 5), (2, 1), (3, 1)], random);
     let policy = weighted(&[(TargetVoters, 3), (Spread, 1), (RedundancyZones, 2), (ReadReplicas, 1)], random);
     let backups = (pick(&[BackupVolume::Shared, BackupVolume::DataDisk], random), pick(&[3, 30], random));
@@ -484,7 +487,8 @@ mod tests {
 
     #[test]
     fn forks_are_rare_unless_selected_and_change_no_other_plan() {
-        let (all, without) = (generator(&[], &[]).unwrap(), generator(&[], &["fork"]).unwrap());
+        let all = generator(&[], &[]).unwrap();
+        let without = generator(&[], &["fork"]).unwrap();
         let (forks, others): (Vec<_>, Vec<_>) =
             all.plans(0).take(100).partition(|(_, plan)| plan.has("fork"));
         assert!((3..=10).contains(&forks.len()), "{}", forks.len());

@@ -42,8 +42,8 @@ impl Commands {
         }
         let output = cluster.journal.dir().join(format!("commands/{number}.log"));
         fs::create_dir_all(cluster.journal.dir().join("commands"))?;
-        let (file, mut shell) =
-            (File::create(&output)?, cluster.site.shell(cluster.workload.host(via), script));
+        let file = File::create(&output)?;
+        let mut shell = cluster.site.shell(cluster.workload.host(via), script);
         let child =
             shell.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0).spawn()?;
         self.all.push(Process { child, output, label, result: None });

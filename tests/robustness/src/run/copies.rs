@@ -76,7 +76,8 @@ impl Executor {
     }
 
     fn expect_copy_to_stay_out(&self) {
-        let (workload, path) = (&self.cluster.workload, format!("kv/copy/{}", self.journal.micros()));
+        let workload = &self.cluster.workload;
+        let path = format!("kv/copy/{}", self.journal.micros());
         let _ = workload.request(SPARE, "PUT", &path, "x");
         let read = workload.request(self.cluster.serving(), "GET", &format!("{path}?consistent"), "");
         let result = match read.map(|response| response.status) {

@@ -65,7 +65,8 @@ impl Executor {
     /// Chooses by rendezvous hashing, so that all servers of a step and all replays choose the same kind of file.
     fn choose_file(&self, server: usize, damage: Damage, choice: u16) -> Option<PathBuf> {
         let server = &self.cluster.servers[server];
-        let (data, older) = (server.data(), server.control.join(OLDER_COPY));
+        let data = server.data();
+        let older = server.control.join(OLDER_COPY);
         let found =
             files::walk(&data).into_iter().filter_map(|path| Some(path.strip_prefix(&data).ok()?.to_owned()));
         let found = found.filter(|path| match damage {
@@ -134,7 +135,8 @@ impl Executor {
             return false;
         }
         let server = &self.cluster.servers[index];
-        let (path, older) = (server.data().join(&file), server.control.join(OLDER_COPY).join(&file));
+        let path = server.data().join(&file);
+        let older = server.control.join(OLDER_COPY).join(&file);
         let length = files::used_length(&path).unwrap_or(0);
         let offset = (length * u64::from(choice)) >> u16::BITS;
         let result = match damage {
@@ -157,10 +159,13 @@ impl Executor {
         };
         self.journal.note(format_args!("{} {} of {}{detail}", label(&damage), file.display(), server.name));
         self.journal.count(format!("damaged/{}", kind(&file).replace('/', ":")));
-        let (now, truth) = (self.journal.now(), &mut self.cluster.truth);
-        (truth.onset, truth.changed) = (now, now);
+        let now = self.journal.now();
+        let truth = &mut self.cluster.truth;
+        truth.onset = now;
+        truth.changed = now;
         let truth = &mut truth.servers[index];
-        (truth.integrity, truth.unable_to_repair) = (truth.integrity.max(integrity), now);
+        truth.integrity = truth.integrity.max(integrity);
+        truth.unable_to_repair = now;
         truth.diverged |= may_diverge;
         truth.was_damaged |= integrity != Integrity::Intact;
         true

@@ -134,7 +134,8 @@ impl Executor {
         let monitors = self.monitors.take();
         self.cluster.workload.paused.store(false, Ordering::Relaxed);
         self.commits_within(RECOVERY)?;
-        (self.monitors, self.cluster.truth.changed) = (monitors, self.journal.now());
+        self.monitors = monitors;
+        self.cluster.truth.changed = self.journal.now();
         Ok(true)
     }
 
@@ -244,8 +245,8 @@ impl Executor {
     /// The clients are paused, so a backup that begins now must restore the current keys exactly.
     fn restore_newest_backup(&mut self) -> Result<Result<(), String>> {
         self.wait(latency_allowance(&self.cluster))?;
-        let (count, limit) =
-            (backups::delivered(&self.cluster).len(), 3.0 * backups::deadline(&self.cluster));
+        let count = backups::delivered(&self.cluster).len();
+        let limit = 3.0 * backups::deadline(&self.cluster);
         if !self.wait_until(limit, |run| backups::delivered(&run.cluster).len() >= count + 3)? {
             return Ok(Err(format!("fewer than three backups were delivered in {limit} s")));
         }

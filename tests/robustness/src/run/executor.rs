@@ -69,12 +69,13 @@ impl Executor {
         }
         self.cluster.supervise()?;
         self.commands.reap(&mut self.cluster)?;
-        let (now, cluster) = (self.journal.now(), &mut self.cluster);
+        let now = self.journal.now();
+        let cluster = &mut self.cluster;
         let is_due = now >= self.checked + 1.0 && !cluster.workload.paused.load(Ordering::Relaxed);
         if let Some(monitors) = self.monitors.as_mut().filter(|_| is_due) {
             self.checked = now;
-            let (commit, intact) =
-                (cluster.workload.last_commit(), cluster.voters_with(Integrity::StateDamaged));
+            let commit = cluster.workload.last_commit();
+            let intact = cluster.voters_with(Integrity::StateDamaged);
             if self.in_outage != (now > commit + 6.0) {
                 self.in_outage ^= true;
                 self.journal.note(if self.in_outage {
@@ -180,7 +181,8 @@ impl Executor {
         servers: &[usize],
         body: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let (effect, others) = (Effect::DropAll, self.cluster.others(servers));
+        let effect = Effect::DropAll;
+        let others = self.cluster.others(servers);
         let links = servers.iter().flat_map(|a| others.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
         self.journal.note(format_args!("cutting off {}", self.cluster.names(servers)));
         self.cluster.begin(Fault {

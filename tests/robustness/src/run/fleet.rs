@@ -57,7 +57,8 @@ impl Executor {
         // A server that is down can neither wait nor leave.
         self.wait_for_steps()?;
         let _ = self.wait_until_whole()?;
-        let (shape, mut servers) = (&self.cluster.shape, self.cluster.all());
+        let shape = &self.cluster.shape;
+        let mut servers = self.cluster.all();
         servers.shuffle(random);
         servers
             .sort_by_key(|it| (shape.policy == Policy::ReadReplicas && *it >= shape.voters, *it == target));
@@ -79,7 +80,8 @@ impl Executor {
     /// Powers off each server whose command has succeeded, and repeats the refused ones.
     fn leave_together(&mut self, mut servers: Vec<usize>, random: &mut impl Rng) -> Result<bool> {
         self.expect_command(|run| {
-            let (mut commands, mut result) = (Vec::new(), Ok(()));
+            let mut commands = Vec::new();
+            let mut result = Ok(());
             for server in std::mem::take(&mut servers) {
                 let script = run.script(Command::Leave, false, server, random);
                 commands.push((
@@ -101,7 +103,8 @@ impl Executor {
 
     /// Ends the run if the quorum is lost, because every later check would fail for the same reason.
     fn expect_quorum_without(&mut self, gone: &[usize]) -> Result<()> {
-        let (start, names) = (self.journal.now(), self.cluster.names(gone));
+        let start = self.journal.now();
+        let names = self.cluster.names(gone);
         let commits = self.expect("quorum", "maintenance/quorum-lost", RECOVERY, |run| {
             let message = format!("no write commits without {names}; {}", run.cluster.roles.describe());
             Ok(if run.cluster.workload.last_commit() > start { Ok(()) } else { Err(message) })
@@ -175,7 +178,8 @@ impl Executor {
             return Ok(());
         }
         let are_members = self.expect("readmission", "healing/not-readmitted", RECOVERY, |run| {
-            let (names, roles) = (run.cluster.names(&run.nonmembers(removed)), run.cluster.roles.describe());
+            let names = run.cluster.names(&run.nonmembers(removed));
+            let roles = run.cluster.roles.describe();
             Ok(if names.is_empty() {
                 Ok(())
             } else {

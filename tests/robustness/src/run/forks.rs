@@ -65,13 +65,18 @@ impl Executor {
     fn unmonitored(&mut self, body: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let monitors = self.monitors.take();
         body(self)?;
-        let (now, truth) = (self.journal.now(), &mut self.cluster.truth);
-        (self.monitors, truth.changed, truth.commanded) = (monitors, now, Some(now));
+        let now = self.journal.now();
+        let truth = &mut self.cluster.truth;
+        self.monitors = monitors;
+        truth.changed = now;
+        truth.commanded = Some(now);
         Ok(())
     }
 
     fn roll_back(&mut self, servers: &[usize], keep: Keep, random: &mut impl Rng) -> Result<()> {
-        let (start, all, intact) = (self.journal.now(), self.cluster.all(), self.cluster.others(servers));
+        let start = self.journal.now();
+        let all = self.cluster.all();
+        let intact = self.cluster.others(servers);
         let saved = self.write_to_all(&all)?;
         let save =
             |run: &mut Self| Ok(servers.iter().try_for_each(|it| run.cluster.servers[*it].save_volume())?);
@@ -115,7 +120,8 @@ impl Executor {
             self.partitioned(&intact, diverge)
         }?;
         self.meet(intact[0], servers[0])?;
-        let (mut original, mut fork) = (Side { servers: intact, keys }, fork);
+        let mut original = Side { servers: intact, keys };
+        let mut fork = fork;
         if keep == Keep::Original {
             // The kept server continues alone, so the other intact ones rejoin it too.
             original.servers.shuffle(random);
@@ -126,7 +132,8 @@ impl Executor {
     }
 
     fn recover_by_mistake(&mut self, servers: &[usize], keep: Keep, random: &mut impl Rng) -> Result<()> {
-        let (start, majority) = (self.journal.now(), self.cluster.others(servers));
+        let start = self.journal.now();
+        let majority = self.cluster.others(servers);
         self.write_to_all(&self.cluster.all())?;
         // In the longer time, the majority may remove the silent servers.
         let duration = *[3.0, 3.0, RECOVERY].choose(random).expect("a duration");
@@ -171,11 +178,12 @@ impl Executor {
     /// Continues with one side, and returns the keys that the other has set aside.
     fn choose(&mut self, keep: Keep, original: &Side, fork: &Side, random: &mut impl Rng) -> Result<Keys> {
         let (kept, other) = if keep == Keep::Original { (original, fork) } else { (fork, original) };
-        let (via, earlier) =
-            (*kept.servers.choose(random).expect("a server"), self.set_aside(&other.servers));
+        let via = *kept.servers.choose(random).expect("a server");
+        let earlier = self.set_aside(&other.servers);
         self.reunite(via, &other.servers)?;
         self.cluster.all().into_iter().try_for_each(|server| self.expect_keys(server, &kept.keys))?;
-        let (backups, mut found) = (self.set_aside(&other.servers), Keys::new());
+        let backups = self.set_aside(&other.servers);
+        let mut found = Keys::new();
         if !earlier.is_subset(&backups) {
             self.journal.violation("fork/data-destroyed", format_args!("one of {earlier:?} was deleted"));
         }

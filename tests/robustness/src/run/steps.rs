@@ -41,7 +41,8 @@ impl Executor {
 
     /// Returns whether the step had an effect.
     fn act(&mut self, step: &Step, servers: &[usize], random: &mut impl Rng) -> Result<bool> {
-        let (action, duration) = (step.action, Seconds::from(step.for_s));
+        let action = step.action;
+        let duration = Seconds::from(step.for_s);
         if action == Action::Disk(DiskFault::PowerCut)
             && self.cluster.shape.has_database()
             && step.choice % 2 == 1
@@ -157,7 +158,8 @@ impl Executor {
     }
 
     fn start_client(&mut self, load: Load, server: usize, duration: Seconds) {
-        let (workload, until) = (Arc::clone(&self.cluster.workload), self.journal.now() + duration);
+        let workload = Arc::clone(&self.cluster.workload);
+        let until = self.journal.now() + duration;
         self.clients.push(std::thread::spawn(move || match load {
             Load::Overwrite => {
                 bulk::overwrite(&workload, bulk::COMPACTION_MB + 2 * workload.shape.state_mb, RECOVERY);
@@ -191,7 +193,8 @@ impl Executor {
 
     /// Kills servers that the cluster claims to do without, while all other faults go on.
     pub(super) fn expect_to_survive(&mut self, victims: &[usize], claim: &str) -> Result<()> {
-        let (names, limit) = (self.cluster.names(victims), outage_limit(&self.cluster));
+        let names = self.cluster.names(victims);
+        let limit = outage_limit(&self.cluster);
         self.journal.note(format_args!("killing {names}, as {claim} allows"));
         self.holds_faults = true;
         if !self.during(Action::Process(ProcessFault::Kill), victims, |run| run.commits_within(limit))? {

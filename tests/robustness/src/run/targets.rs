@@ -21,7 +21,8 @@ pub(super) fn servers(
     let first =
         |count: usize, test: &dyn Fn(&usize) -> bool| all.iter().copied().filter(test).take(count).collect();
     let follows = |server: &usize| voters.contains(server) && Some(*server) != leader;
-    let (minority, zone) = (voters.len().saturating_sub(1) / 2, random.random_range(0..ZONES));
+    let minority = voters.len().saturating_sub(1) / 2;
+    let zone = random.random_range(0..ZONES);
     let chosen: Vec<usize> = match target {
         Target::Leader => Vec::from_iter(leader),
         Target::Nonvoter if voters.len() < all.len() => first(1, &|it| !voters.contains(it)),

@@ -15,7 +15,8 @@ impl Executor {
     /// Opens a view on these servers until they lose power, and writes until their logs are compacted. The view keeps
     /// SQLite from syncing by itself, so only `Durable::sync` protects the commands that have left the log.
     pub(super) fn compact_during_view(&mut self, servers: &[usize]) -> Result<()> {
-        let (workload, servers) = (Arc::clone(&self.cluster.workload), servers.to_vec());
+        let workload = Arc::clone(&self.cluster.workload);
+        let servers = servers.to_vec();
         let client = std::thread::spawn(move || {
             let compacted = |server| {
                 let own = workload.get(server, "agent/self").ok()?;

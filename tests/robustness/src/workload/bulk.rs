@@ -19,7 +19,8 @@ pub(crate) fn overwrite(workload: &Workload, megabytes: u64, limit: Seconds) -> 
     // Random, so that backups do not compress well.
     let mut bytes = vec![0_u8; 750_000 / VALUES_PER_MB as usize];
     rand::rng().fill(&mut bytes[..]);
-    let (value, deadline) = (BASE64_STANDARD.encode(bytes), workload.journal.now() + limit);
+    let value = BASE64_STANDARD.encode(bytes);
+    let deadline = workload.journal.now() + limit;
     let mut written = 0;
     while written < megabytes * VALUES_PER_MB && workload.journal.now() < deadline {
         let path = format!("kv/large/{}", written % (workload.shape.state_mb * VALUES_PER_MB).max(1));

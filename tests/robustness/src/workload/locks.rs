@@ -48,7 +48,8 @@ impl Session<'_> {
 
     /// Records an operation with an unknown outcome, and returns its position.
     fn invoke(&self, kind: &str) -> usize {
-        let (call, locks) = (self.workload.journal.micros(), &mut self.workload.records.lock().locks);
+        let call = self.workload.journal.micros();
+        let locks = &mut self.workload.records.lock().locks;
         locks.push(json!({
             "Client": self.client, "Session": self.number, "Kind": kind, "Result": "unknown", "Call": call, "Return": PENDING,
         }));
@@ -57,12 +58,14 @@ impl Session<'_> {
 
     fn complete(&self, position: usize, result: &str) {
         let operation = &mut self.workload.records.lock().locks[position];
-        (operation["Result"], operation["Return"]) = (result.into(), self.workload.journal.micros().into());
+        operation["Result"] = result.into();
+        operation["Return"] = self.workload.journal.micros().into();
     }
 
     /// Uses a session for a while, or until an outcome is unknown, and destroys it.
     fn run(&self) {
-        let (id, mut unknown) = (self.create(), None);
+        let id = self.create();
+        let mut unknown = None;
         while unknown.is_none() && rand::random_ratio(19, 20) {
             self.workload.think();
             let kind = ["acquire", "release", "read"][rand::random_range(0..3)];

@@ -20,7 +20,8 @@ pub(super) fn add_to_set(workload: &Workload, server: usize) {
         let sent = workload.journal.now();
         let result = workload.request(server, "PUT", &format!("kv/{key}"), &value);
         let acknowledged = result.as_ref().is_ok_and(|response| response.body.trim() == "true");
-        let (returned, mut records) = (workload.journal.now(), workload.records.lock());
+        let returned = workload.journal.now();
+        let mut records = workload.records.lock();
         if acknowledged || is_refusal(&result) {
             records.set.push(Write {
                 key,

@@ -49,7 +49,8 @@ pub(super) fn read(workload: &Workload, server: usize) {
 pub(super) fn write(workload: &Workload, server: usize) {
     static NEXT_VALUE: AtomicU64 = AtomicU64::new(1);
     loop {
-        let (client, value) = (Client::next(workload, server), NEXT_VALUE.fetch_add(1, Ordering::Relaxed));
+        let client = Client::next(workload, server);
+        let value = NEXT_VALUE.fetch_add(1, Ordering::Relaxed);
         match rand::random_range(0..10) {
             0 => client.write(Action::Delete, || client.send("DELETE", "", "")),
             1..5 => client.write(Action::Put(value), || client.send("PUT", "", &value.to_string())),

@@ -30,7 +30,8 @@ impl ElectionSafety {
         if !step.became_leader() {
             return Ok(());
         }
-        let (core, node) = (step.core(), step.node);
+        let core = step.core();
+        let node = step.node;
         let first = *self.leaders.entry(core.term()).or_insert(node);
         if first != node {
             let other = &step.servers[first].peer.id;

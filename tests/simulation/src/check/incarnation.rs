@@ -31,7 +31,8 @@ impl Incarnations {
     /// The candidate expects another incarnation of the voter, or this one has lost its data.
     pub fn check_vote(&self, voter: &SimServer, candidate: usize, term: Term) -> Verdict {
         let Some((configuration, last)) = self.campaigns.get(&(candidate, term)) else { return Ok(()) };
-        let (id, actual) = (&voter.peer.id, voter.disk.hard_state.incarnation);
+        let id = &voter.peer.id;
+        let actual = voter.disk.hard_state.incarnation;
         let expected = configuration.voter_or_member(id).map(|server| server.incarnation);
         if expected != Some(actual) {
             return Err(format!(

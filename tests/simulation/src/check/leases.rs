@@ -22,7 +22,8 @@ pub fn holds_valid_lease(server: &SimServer, now: Time) -> bool {
 /// While one server holds a lease, another holds one too, leads a newer term, or commits.
 pub fn check_step(step: &Step<'_>, committed_before: u64, commit: &CommittedLog) -> Verdict {
     let (core, server) = (step.core(), step.server());
-    let (has_lease, leads) = (holds_valid_lease(server, step.now), core.role() == Role::Leader);
+    let has_lease = holds_valid_lease(server, step.now);
+    let leads = core.role() == Role::Leader;
     let commits = commit.len() > committed_before;
     if !(has_lease || leads || commits) {
         return Ok(());

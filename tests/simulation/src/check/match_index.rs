@@ -25,7 +25,8 @@ impl MatchIndexes {
     /// # Errors
     /// A match index decreased, or the leader went back to a replaced incarnation.
     pub fn check_step(&mut self, step: &Step<'_>, commit: &CommittedLog) -> Verdict {
-        let (core, node) = (step.core(), step.node);
+        let core = step.core();
+        let node = step.node;
         if core.role() != Role::Leader {
             return Ok(());
         }
@@ -43,11 +44,13 @@ impl MatchIndexes {
                 let (replaced_term, replaced) =
                     self.replaced.entry((node, other)).or_insert((term, BTreeSet::new()));
                 if *replaced_term != term {
-                    (*replaced_term, *replaced) = (term, BTreeSet::new());
+                    *replaced_term = term;
+                    *replaced = BTreeSet::new();
                 }
                 replaced.insert(previous);
                 if view.incarnation.is_none_or(|current| replaced.contains(&current)) {
-                    let (me, current) = (&core.me().id, view.incarnation);
+                    let me = &core.me().id;
+                    let current = view.incarnation;
                     return Err(format!(
                         "{me} reverts {} from incarnation {previous:?} to {current:?}",
                         server.peer.id

@@ -13,7 +13,9 @@ use crate::state_machine::Snapshot;
 /// # Errors
 /// An index or the term decreased, or the indexes are out of order.
 pub fn check_step(step: &Step<'_>) -> Verdict {
-    let (core, before, server) = (step.core(), step.before, step.server());
+    let core = step.core();
+    let before = step.before;
+    let server = step.server();
     let id = &core.me().id;
     if core.term() < before.term.max(server.highest_sent_term) {
         let highest = before.term.max(server.highest_sent_term);
@@ -41,7 +43,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
             core.last()
         ));
     }
-    let (applied, snapshot) = (server.state_machine.last_applied, core.snapshot().map(|meta| meta.last));
+    let applied = server.state_machine.last_applied;
+    let snapshot = core.snapshot().map(|meta| meta.last);
     if core.applied_index() > applied.index || snapshot.is_some_and(|snapshot| snapshot.index > applied.index)
     {
         return Err(format!(
@@ -72,7 +75,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
 /// It removes committed entries, a leader's own entries, or the entries after a matching snapshot (Raft paper,
 /// figure 13).
 pub fn check_write(step: &Step<'_>, write: &Write) -> Verdict {
-    let (core, before) = (step.core(), step.before);
+    let core = step.core();
+    let before = step.before;
     let id = &core.me().id;
     if let Some(base) = write.reset_to
         && step.server().log.term_at(base.index) == Some(base.term)

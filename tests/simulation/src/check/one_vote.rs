@@ -30,7 +30,8 @@ impl OneVote {
     /// # Errors
     /// The server already voted for another candidate in this term, or the vote is not durable.
     pub fn check_vote(&mut self, server: &SimServer, term: Term, candidate: &ServerId) -> Verdict {
-        let (voter, durable) = (&server.peer.id, &server.disk.hard_state);
+        let voter = &server.peer.id;
+        let durable = &server.disk.hard_state;
         let cast = self.votes.entry((voter.clone(), term)).or_default();
         let first = cast.entry(server.lost_disks.len()).or_insert_with(|| candidate.clone());
         if first != candidate {

@@ -189,7 +189,9 @@ impl QuorumContact {
         bound: Duration,
         round_trip_max: Duration,
     ) -> Verdict {
-        let (core, node, now) = (step.core(), step.node, local);
+        let core = step.core();
+        let node = step.node;
+        let now = local;
         if core.role() != Role::Leader {
             self.since.remove(&node);
             return Ok(());

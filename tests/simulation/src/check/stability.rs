@@ -90,7 +90,9 @@ impl IncomingRequest {
     /// # Errors
     /// The request had an effect that it must not have.
     pub fn check_handled(&self, core: &RaftCore, effects: &[Effect]) -> Verdict {
-        let (me, from, after) = (&core.me().id, &self.from, ReceiverState::of(core));
+        let me = &core.me().id;
+        let from = &self.from;
+        let after = ReceiverState::of(core);
         let term_before = self.before.term;
         let response = effects.iter().find_map(|effect| match effect {
             Effect::Respond { reply, response } if *reply == self.reply => Some(response),

@@ -12,9 +12,11 @@ use super::{Step, Verdict};
 /// # Errors
 /// The server still leads, or starts a campaign.
 pub fn check_step(step: &Step<'_>, local: Time, config: &Config) -> Verdict {
-    let (core, before) = (step.core(), step.before);
+    let core = step.core();
+    let before = step.before;
     let Some((_, issued)) = step.server().unconfirmed_writes.front() else { return Ok(()) };
-    let (id, stalled_for) = (&core.me().id, local.since(*issued));
+    let id = &core.me().id;
+    let stalled_for = local.since(*issued);
     let limit = config.disk_stall_limit;
     if core.role() == Role::Leader && stalled_for > limit + config.heartbeat_interval {
         return Err(format!("{id} still leads, but its disk has been stalled for {stalled_for:?}"));

@@ -214,7 +214,8 @@ impl Regions {
         self.enter_if("E04", stale_term && !matches!(request, Request::TimeoutNow { .. }));
         match request {
             Request::Vote { term, last, .. } => {
-                let (own_last, me) = (before.last, &step.core.me().id);
+                let own_last = before.last;
+                let me = &step.core.me().id;
                 let voted = before.voted_for.as_ref().filter(|_| *term == before.term);
                 self.enter_if("E01", voted.is_some_and(|candidate| candidate != from));
                 let started = self.start_terms.get(&step.node) == Some(term);
@@ -249,7 +250,8 @@ impl Regions {
     }
 
     fn on_append(&mut self, step: &ObservedStep<'_>, prev: LogIndex, entries: &[raft::core::Entry]) {
-        let (before, server) = (&step.before, step.server());
+        let before = &step.before;
+        let server = step.server();
         let end = prev.0 + entries.len() as u64;
         let log_unchanged = step.core.last() == before.last;
         let already_stored = entries.iter().all(|entry| server.log.covers(entry.id));
@@ -276,7 +278,8 @@ impl Regions {
 
     fn on_snapshot_request(&mut self, step: &ObservedStep<'_>, request: &Request) {
         let Request::InstallSnapshot { meta, .. } = request else { return };
-        let (before, last) = (&step.before, meta.last.index);
+        let before = &step.before;
+        let last = meta.last.index;
         let restores = step.effects.iter().any(|effect| matches!(effect, Effect::Restore { .. }));
         let resets = step.effects.iter().any(|e| matches!(e, Effect::Persist(w) if w.reset_to.is_some()));
         self.enter_if("P01", restores && resets && before.last.index >= last);
@@ -326,7 +329,8 @@ impl Regions {
     }
 
     fn on_other_input(&mut self, step: &ObservedStep<'_>, input: &Input) {
-        let (before, server) = (&step.before, step.server());
+        let before = &step.before;
+        let server = step.server();
         let disk = &server.disk;
         match input {
             Input::Tick => {

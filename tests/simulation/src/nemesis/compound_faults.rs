@@ -212,7 +212,8 @@ impl World {
             .filter(|node| *node != leader)
             .filter(|node| {
                 let id = &self.servers[*node].peer.id;
-                let (is_new, is_old) = (new.is_voter(id), votes_in_old(id));
+                let is_new = new.is_voter(id);
+                let is_old = votes_in_old(id);
                 if cut_new_side && !transfers { is_new && !is_old } else { is_old && !is_new }
             })
             .collect();

@@ -182,7 +182,8 @@ impl Operator {
 
     /// Waits for the recovery time, and checks that the cluster has its best tolerance by then.
     pub(super) fn wait_for_recovery(&mut self) {
-        let (began, best) = (self.world.now, self.best_tolerance());
+        let began = self.world.now;
+        let best = self.best_tolerance();
         let recovered =
             |this: &mut Self| this.tolerance() >= Some(best) || this.unreplaced_dead_voter().is_some();
         self.wait_until(RECOVERY_TIME, recovered);
@@ -215,7 +216,8 @@ impl Operator {
             let decisions: Vec<String> = task.plan.decisions.iter().map(ToString::to_string).collect();
             format!(", leader {:?}, voters {:?}, {decisions:?}", task.state.leader, task.state.voters)
         });
-        let (machines, fault) = (self.machines(), self.fault);
+        let machines = self.machines();
+        let fault = self.fault;
         self.world.check(name, Err(format!("{message}: machines {machines:?}, fault {fault:?}{context}")));
     }
 }

@@ -310,7 +310,10 @@ impl Disk {
     /// Makes the oldest unsynced change durable. Returns false if there is none.
     pub fn sync_one(&mut self, known_logs: KnownLogs<'_>) -> bool {
         match self.unsynced.pop_front() {
-            Some(Change::Vote(term, vote)) => (self.term, self.voted_for) = (term, vote),
+            Some(Change::Vote(term, vote)) => {
+                self.term = term;
+                self.voted_for = vote;
+            }
             Some(Change::Truncate(keep)) => self.log.truncate(keep),
             Some(Change::Append(entry)) => self.log.push(entry),
             Some(Change::Replace(prefix)) => self.log = known_logs.entries(prefix).to_vec(),
@@ -364,15 +367,19 @@ impl Server {
     /// Restarts the server, with `kept` unsynced changes surviving and `commit` as the commit index on its disk.
     /// Returns whether the entries up to that index are in fact committed.
     fn restart(&mut self, known_logs: KnownLogs<'_>, kept: usize, commit: usize) -> bool {
-        (self.role, self.restoring, self.commit) = (Role::Follower, None, 0);
+        self.role = Role::Follower;
+        self.restoring = None;
+        self.commit = 0;
         self.abandoned_restore = <(Term, usize)>::default();
         let Some(disk) = &mut self.disk else { return true };
         (0..kept).for_each(|_| _ = disk.sync_one(known_logs));
         disk.unsynced.clear();
-        (disk.snapshot, disk.pending_snapshots) = (disk.newest(known_logs), Vec::new());
+        disk.snapshot = disk.newest(known_logs);
+        disk.pending_snapshots = Vec::new();
         self.term = disk.recovered_term(known_logs);
         self.voted_for = disk.voted_for.filter(|_| self.term == disk.term);
-        let (snapshot, recovered) = (disk.snapshot, disk.recovered(known_logs).to_vec());
+        let snapshot = disk.snapshot;
+        let recovered = disk.recovered(known_logs).to_vec();
         self.commit = snapshot.through;
         if recovered == disk.log {
             self.log = recovered;
@@ -407,7 +414,8 @@ impl Server {
     }
 
     pub(crate) fn vote(&mut self, term: Term, voted_for: Option<Node>) {
-        (self.term, self.voted_for) = (term, voted_for);
+        self.term = term;
+        self.voted_for = voted_for;
         self.record_change(Change::Vote(term, voted_for));
     }
 
@@ -445,7 +453,8 @@ impl Server {
     /// Replaces a prefix of the log with a leader's snapshot, or the whole log if that abandons a restore. An abandoned
     /// restore stays on the disk, where a restart finds it unless the log supersedes it.
     fn install(&mut self, snapshot: SnapshotPrefix, known_logs: KnownLogs<'_>) {
-        let (through, end) = (snapshot.through, known_logs.end(snapshot));
+        let through = snapshot.through;
+        let end = known_logs.end(snapshot);
         let abandons_restore = through <= self.commit;
         if abandons_restore {
             self.abandoned_restore = last(&self.log[..self.commit]).max(self.abandoned_restore);

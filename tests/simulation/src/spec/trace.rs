@@ -135,7 +135,9 @@ impl RefinementChecker {
         let rules = Rules::default();
         action.enabled(&self.state, rules).map_err(|rule| {
             let server = &self.state.servers[action.node()];
-            let (term, role, end) = (server.term, server.role, server.log.len());
+            let term = server.term;
+            let role = server.role;
+            let end = server.log.len();
             format!("s{} ({role:?} in term {term}, {end} entries) may not {action:?}: {rule}", action.node())
         })?;
         action.apply(&mut self.state);
@@ -460,7 +462,8 @@ impl StepMapper<'_, '_> {
 
     fn was_sent(&self, append: &AppendRequest) -> bool {
         let Some(sent) = self.checker.state.messages.appends.get(&append.term) else { return false };
-        let (after, through) = (append.after.1, append.through());
+        let after = append.after.1;
+        let through = append.through();
         self.checker.incarnations.owner(sent.leader) == append.leader
             && through <= sent.log.len()
             && append.commit <= sent.commit
@@ -616,7 +619,9 @@ impl StepMapper<'_, '_> {
     /// Checks that the core's state matches the specification's.
     fn check_state(&mut self) -> Verdict {
         let members = self.checker.incarnations.members(self.step.core.configuration());
-        let (core, spec, node) = (self.step.core, self.spec(), self.node);
+        let core = self.step.core;
+        let spec = self.spec();
+        let node = self.node;
         let vote = core.hard_state().voted_for.as_ref().map(number_of);
         let actual = (
             core.term(),

@@ -36,7 +36,8 @@ impl World {
             return;
         }
         let duration = between(random, Duration::ZERO, self.options.config.election_timeout * 3);
-        let (generation, clock) = (self.servers[node].generation, self.servers[node].clock.local(self.now));
+        let generation = self.servers[node].generation;
+        let clock = self.servers[node].clock.local(self.now);
         self.record_coverage("lease reads with a stale clock reading");
         self.servers[node].paused_until = self.now + duration;
         self.schedule(duration, Event::StaleClockRead { node, generation, clock });

@@ -16,7 +16,8 @@ impl World {
         let configuration = self.servers[node].core.as_ref()?.configuration();
         let task = self.fleet.tasks.get_mut(&node)?;
         let called = task.loop_state.next_calls(configuration, &task.overrides, task.state.at);
-        let (tombstones, operators) = (&task.loop_state.memory.tombstones, &self.fleet.operators);
+        let tombstones = &task.loop_state.memory.tombstones;
+        let operators = &self.fleet.operators;
         let mut refused = false;
         let joiner =
             (0..self.servers.len()).filter(|it| !self.fleet.excluded.contains(it)).find(|candidate| {

@@ -193,7 +193,8 @@ impl World {
 
     /// Carries out the next operation of the update in progress.
     pub(super) fn continue_update(&mut self, node: usize, task_id: u64, outcome: &library::Outcome) {
-        let (local, exists) = (self.servers[node].clock.local(self.now), self.has_task(node, task_id));
+        let local = self.servers[node].clock.local(self.now);
+        let exists = self.has_task(node, task_id);
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
         task.stage = Stage::Updating;
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
@@ -271,7 +272,8 @@ impl World {
         task.checks.application_responded = known.is_ok();
         task.overrides.expire(at);
         task.storage_alarms.observe(at, &view, Vec::new());
-        let (overrides, loads_ledger) = (task.overrides.clone(), !task.ledger_loaded);
+        let overrides = task.overrides.clone();
+        let loads_ledger = !task.ledger_loaded;
         let (mut inputs, mut evidence) = Mutant::with_enabled(mutant, || {
             task.loop_state.record_responses(at, Some(config), known);
             task.loop_state.reported(latencies, reports);
@@ -310,7 +312,8 @@ impl World {
             task.loop_state.track(&inputs, evidence, &round, &promoter.requirements())
         });
         task.loop_state.decided(&mut round.clone());
-        (task.state, task.plan) = (round.state.clone(), round.plan.clone());
+        task.state = round.state.clone();
+        task.plan = round.plan.clone();
         self.update_replicated_ledgers();
         self.check_round(node, &inputs, &round);
         self.end_stop_approvals(node);
@@ -402,8 +405,9 @@ impl World {
         let builtin = builtin
             .filter(|builtin| builtin.upgrades().is_none_or(|upgrade| upgrade.target_version.is_none()));
         if let (Some(planned), Some(builtin)) = (&round.plan.step, builtin) {
-            let (state, overrides, min_quorum) =
-                (&round.state, inputs.overrides(), settings.config.min_quorum);
+            let state = &round.state;
+            let overrides = inputs.overrides();
+            let min_quorum = settings.config.min_quorum;
             let view = PolicyView { policies: &builtin.policies, state, overrides, min_quorum };
             verdict =
                 verdict.and_then(|()| view.check_step(planned).map_err(|message| ("policies", message)));
@@ -428,7 +432,8 @@ impl World {
 
     fn perform_step(&mut self, node: usize, task_id: u64, planned: &PlannedStep) {
         let Some(settings) = self.options.autopilot.clone() else { return };
-        let (local, mutant) = (self.servers[node].clock.local(self.now), self.options.mutant);
+        let local = self.servers[node].clock.local(self.now);
+        let mutant = self.options.mutant;
         let Some(plan) = self.fleet.tasks.get(&node).map(|task| task.plan.clone()) else { return };
         let decided_on = plan.configuration_index;
         let expected = Mutant::with_enabled(mutant, || expected(decided_on, CAPABILITIES));
@@ -536,7 +541,8 @@ impl World {
         match (&failure, task.plan.step.as_ref().map(|planned| &planned.reason)) {
             (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
             (None, Some(why)) => {
-                let (term, by) = (task.loop_state.term(), &Actor::AUTOPILOT);
+                let term = task.loop_state.term();
+                let by = &Actor::AUTOPILOT;
                 let index = Some(task.plan.configuration_index);
                 let performed = Performed { at: local, term, by, why, index, incarnation };
                 task.loop_state.performed(step, &performed);

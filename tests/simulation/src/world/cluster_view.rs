@@ -66,7 +66,8 @@ impl World {
     /// The reports of the members that the leader can reach.
     pub(super) fn member_reports(&self, leader: usize) -> BTreeMap<ServerId, MemberReport> {
         let Some(core) = &self.servers[leader].core else { return BTreeMap::new() };
-        let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
+        let id = |node: usize| self.servers[node].id();
+        let cuts = &self.network.cuts;
         let members: Vec<usize> =
             (0..self.servers.len()).filter(|node| core.configuration().server(id(*node)).is_some()).collect();
         let round_trip = |from: usize, to: usize| {

@@ -60,7 +60,8 @@ impl World {
     /// is turned back into one, and some committed entries are left to be applied from the disk. The returned `Prefix`
     /// describes that checkpoint and those entries.
     pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
-        let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
+        let server = &mut self.servers[node];
+        let mut prefix = Prefix::default();
         prefix.fence = server.disk.fence.clone();
         let applied = server.state_machine.last_applied;
         if self.options.log_cache_bytes.is_some() {
@@ -78,7 +79,8 @@ impl World {
         let evictable = if self.options.log_cache_bytes.is_some() { 0 } else { committed };
         for entry in persisted.entries.drain(..self.compaction_random.random_range(0..=evictable)) {
             prefix.summary.push(&entry);
-            (persisted.base, prefix.evicted_bytes) = (entry.id, prefix.evicted_bytes + entry.size());
+            persisted.base = entry.id;
+            prefix.evicted_bytes += entry.size();
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 prefix.configurations.push((entry.id.index, configuration.clone()));
             }

@@ -42,7 +42,8 @@ impl World {
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
         let from = self.servers[received.from].peer.clone();
-        let (request, expected_peer) = (received.request.clone(), received.expected_peer);
+        let request = received.request.clone();
+        let expected_peer = received.expected_peer;
         if request == Request::ReadIndex {
             self.checks.quorum_contact.record_read_index_request(reply, self.now);
         }

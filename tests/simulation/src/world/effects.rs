@@ -62,7 +62,8 @@ impl World {
         if server.disk.slow_until > now {
             latency *= 50;
         }
-        let (generation, through) = (server.generation, write.id);
+        let generation = server.generation;
+        let through = write.id;
         server.disk.queue.push_back(write);
         server.unconfirmed_writes.push_back((through, server.clock.local(now)));
         // Writes complete in order, and queued writes share a sync. `report_durable` decides in which order the core is
@@ -159,7 +160,8 @@ impl World {
             return;
         }
         for delay in self.network.route(node, target) {
-            let (received, snapshot) = (received.clone(), snapshot.clone().map(Box::new));
+            let received = received.clone();
+            let snapshot = snapshot.clone().map(Box::new);
             self.schedule(delay, Event::Request { node: target, received, snapshot });
         }
     }
@@ -294,8 +296,10 @@ impl World {
         if server.applying || server.restoring > 0 || server.is_apply_paused || server.to_apply.is_empty() {
             return;
         }
-        (server.applying, server.applying_since) = (true, self.now);
-        let (generation, idle) = (server.generation, server.apply_stalled_until.since(self.now));
+        server.applying = true;
+        server.applying_since = self.now;
+        let generation = server.generation;
+        let idle = server.apply_stalled_until.since(self.now);
         let latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
         self.schedule(idle + latency, Event::ApplyDone { node, generation });
     }

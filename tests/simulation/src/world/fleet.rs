@@ -197,7 +197,8 @@ impl World {
         self.trace(|| format!("{} is terminated", self.servers[node].id()));
         self.crash(node);
         let server = &mut self.servers[node];
-        (server.permanently_down, server.replaced) = (true, true);
+        server.permanently_down = true;
+        server.replaced = true;
         self.fleet.leaving.remove(&node);
         self.fleet.terminated.insert(node);
     }
@@ -445,7 +446,8 @@ impl World {
             self.transfer_leadership(leader, Some(node).filter(|node| *node != leader));
             return;
         }
-        let (id, address) = (self.servers[node].peer.id.clone(), self.servers[node].peer.address.clone());
+        let id = self.servers[node].peer.id.clone();
+        let address = self.servers[node].peer.address.clone();
         let Some(core) = &self.servers[leader].core else { return };
         let suffrage = core.configuration().server(&id).map(|server| server.suffrage);
         let safe = self.can_terminate(node) && node != leader;
@@ -490,7 +492,8 @@ impl World {
     }
 
     fn inject_application_fault(&mut self, node: usize, duration: Duration) {
-        let (now, until) = (self.now, self.now + duration);
+        let now = self.now;
+        let until = self.now + duration;
         let random = &mut self.fleet.random;
         let mut about = random.random_range(0..self.servers.len());
         match random.random_range(0..100) {

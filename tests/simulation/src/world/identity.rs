@@ -152,7 +152,8 @@ impl World {
     /// So in every configuration that may still be used, there must be no quorum made up of this server and the servers
     /// that lack its last entry or the highest term that it has sent.
     pub(crate) fn can_roll_back(&self, node: usize, copy: &Disk) -> bool {
-        let (last, term) = (self.servers[node].disk.log.last(), self.servers[node].highest_sent_term);
+        let last = self.servers[node].disk.log.last();
+        let term = self.servers[node].highest_sent_term;
         let is_caught_up = |disk: &Disk| {
             let in_snapshot = disk.newest_snapshot().is_some_and(|snapshot| snapshot.meta.last >= last);
             disk.hard_state.term >= term && (in_snapshot || disk.log.contains(last))

@@ -181,8 +181,8 @@ impl World {
             return false;
         }
         let snapshot = self.snapshot_for(node, request).map(Box::new);
-        let (from, origin) =
-            (self.servers[node].peer.clone(), (node, self.servers[node].generation, sequence));
+        let from = self.servers[node].peer.clone();
+        let origin = (node, self.servers[node].generation, sequence);
         let timeout = ForeignMessage::Timeout { origin, to: to.id.clone() };
         self.schedule(self.options.request_timeout, Event::Foreign(Box::new(timeout)));
         if snapshot.is_some() || !matches!(request, Request::InstallSnapshot { .. }) {
@@ -207,8 +207,8 @@ impl World {
     ) -> bool {
         let Some(origin) = received.from.checked_sub(FOREIGN_OFFSET) else { return false };
         self.record_coverage("clusters: responses to foreign requests");
-        let (from, origin) =
-            (self.servers[node].peer.id.clone(), (origin, received.generation, received.sequence));
+        let from = self.servers[node].peer.id.clone();
+        let origin = (origin, received.generation, received.sequence);
         self.enqueue_foreign(ForeignMessage::Response { origin, from, response: *response });
         true
     }
@@ -253,7 +253,8 @@ impl World {
                 self.next_token += 1;
                 let reply = ReplyToken(self.next_token);
                 let (sender, generation, sequence) = origin;
-                let (sender, request_copy) = (FOREIGN_OFFSET + sender, request.clone());
+                let sender = FOREIGN_OFFSET + sender;
+                let request_copy = request.clone();
                 let received = ReceivedRequest {
                     from: sender,
                     generation,

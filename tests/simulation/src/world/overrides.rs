@@ -43,7 +43,8 @@ impl World {
         let ms = Duration::from_millis;
         let node = random.random_range(0..self.servers.len());
         let server = self.servers[node].id().clone();
-        let (duration, starts_in) = (between(random, ms(200), ms(4000)), between(random, ms(0), ms(800)));
+        let duration = between(random, ms(200), ms(4000));
+        let starts_in = between(random, ms(0), ms(800));
         let cluster_wide = chance_per_mille(random, 300);
         let subject = (!cluster_wide).then(|| server.clone());
         let why = "operator".to_owned();
@@ -212,7 +213,9 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         let clock_jumps = self.counter(CLOCK_JUMPS);
         let Some(task) = self.fleet.tasks.get(&node) else { return };
-        let (task_id, term, given_at) = (task.id, task.loop_state.term(), (self.now, local));
+        let task_id = task.id;
+        let term = task.loop_state.term();
+        let given_at = (self.now, local);
         let guarantee = Guarantee {
             kind,
             task_id,
@@ -229,7 +232,9 @@ impl World {
     /// The guarantees that bind this server's task at the given local time.
     pub(super) fn binding_guarantees(&self, node: usize, local: Time) -> Vec<Guarantee> {
         let Some(task) = self.fleet.tasks.get(&node) else { return Vec::new() };
-        let (task_id, term, clock_jumps) = (task.id, task.loop_state.term(), self.counter(CLOCK_JUMPS));
+        let task_id = task.id;
+        let term = task.loop_state.term();
+        let clock_jumps = self.counter(CLOCK_JUMPS);
         let binds = |guarantee: &&Guarantee| guarantee.binds(task_id, term, (self.now, local), clock_jumps);
         self.fleet.operators.guarantees.iter().filter(binds).cloned().collect()
     }
@@ -338,8 +343,8 @@ impl World {
     fn request_safe_to_stop(&mut self, node: usize) -> Option<usize> {
         let leader = self.idle_leader()?;
         let (inputs, round) = self.on_demand_round(leader)?;
-        let (server, overrides) =
-            (self.servers[node].id().clone(), &self.fleet.tasks.get(&leader)?.overrides);
+        let server = self.servers[node].id().clone();
+        let overrides = &self.fleet.tasks.get(&leader)?.overrides;
         let response = Mutant::with_enabled(self.options.mutant, || {
             safe_to_stop(&round.state, overrides, &server, inputs.now)
         });
@@ -522,7 +527,8 @@ impl World {
                 self.fleet.gossip.get(&node).and_then(|gossip| gossip.last_direct_contact.get(&subject?));
             let dead = last_contact
                 .is_none_or(|last_contact| self.now.since(*last_contact) > settings.suspicion_timeout);
-            let (witness, is_lie) = (self.servers[node].id().clone(), lie.is_some());
+            let witness = self.servers[node].id().clone();
+            let is_lie = lie.is_some();
             WitnessReport { witness, dead: lie.map_or(dead, |lie| lie.dead), is_lie }
         };
         others.filter(member).filter(is_reachable).map(report_of).collect()

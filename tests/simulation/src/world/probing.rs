@@ -25,8 +25,8 @@ impl World {
         if probing.purpose != Purpose::Periodic {
             task.stage = Stage::Probing;
         }
-        let (pause, poll) =
-            (probing.next_pause(), ControlEvent::PollProbe { node, task_id: task.id, began: local });
+        let pause = probing.next_pause();
+        let poll = ControlEvent::PollProbe { node, task_id: task.id, began: local };
         task.probing = Some(probing);
         self.schedule_control(pause, poll);
         self.record_coverage("autopilot: probes");
@@ -50,7 +50,8 @@ impl World {
         if !self.has_task(node, task_id) {
             return;
         }
-        let (local, view) = (self.servers[node].clock.local(self.now), self.view(node));
+        let local = self.servers[node].clock.local(self.now);
+        let view = self.view(node);
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         let Some(mut probing) = task.probing.take_if(|probing| probing.probe.began() == began) else {
             return;

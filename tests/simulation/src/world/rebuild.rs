@@ -119,7 +119,8 @@ impl World {
     }
 
     fn replace_state(&mut self, node: usize, snapshot: &Snapshot) -> Result<(), &'static str> {
-        let (server, core) = (&self.servers[node], self.core(node));
+        let server = &self.servers[node];
+        let core = self.core(node);
         core.check_replacement(snapshot.meta.last, server.state_machine.last_applied.index)?;
         if server.restoring > 0 || server.pending_restore.is_some() || server.disk.is_failing() {
             return Err("the server is busy");

@@ -75,7 +75,8 @@ impl World {
         let mut files = self.servers[node].disk.files.take().expect("only files are damaged");
         files.replace_damaged(&snapshot, &format!("damaged-{}", self.servers[node].lost_disks.len()))?;
         self.wipe_disk(node);
-        (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
+        self.servers[node].disk.files = Some(files);
+        self.servers[node].disk.snapshots = vec![snapshot];
         self.record_coverage("damaged servers rejoined");
         Ok(())
     }

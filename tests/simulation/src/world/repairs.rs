@@ -113,7 +113,8 @@ impl World {
             members: (core.role() == Role::Leader).then(|| members.collect()),
             ..View::default()
         };
-        let (server, mut effects) = (&mut self.servers[node], Vec::new());
+        let server = &mut self.servers[node];
+        let mut effects = Vec::new();
         let repair = server.repair.get_or_insert_with(|| {
             repair::Repair::new(VERIFY_INTERVAL, server.repair_record.clone(), view.snapshot)
         });
@@ -168,8 +169,9 @@ impl World {
     /// Corrupts the log files of a running server, and checks that it can rewrite them from memory.
     fn damage_running_log(&mut self, node: usize) {
         let disk = &mut self.servers[node].disk;
-        let (base, entries, commit) =
-            (disk.log.last_compacted, disk.log.entries.iter().cloned().collect(), disk.log.commit);
+        let base = disk.log.last_compacted;
+        let entries = disk.log.entries.iter().cloned().collect();
+        let commit = disk.log.commit;
         let state = Recovered { hard_state: disk.hard_state.clone(), base, entries, commit };
         if let Some(files) = &mut disk.files {
             let verdict = files.damage_and_rewrite(&mut self.repairs_random, &state);

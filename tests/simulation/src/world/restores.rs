@@ -252,7 +252,8 @@ impl World {
             self.record_coverage("restores adopted by a leader");
             self.maybe_disrupt_restore(node);
         } else if size.is_some() {
-            let (generation, after) = (self.servers[node].generation, self.long_disk_delay());
+            let generation = self.servers[node].generation;
+            let after = self.long_disk_delay();
             self.schedule(after, Event::DeleteUnusedBackup { node, generation, last });
         }
     }

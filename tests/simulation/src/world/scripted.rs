@@ -163,7 +163,8 @@ impl World {
 
     /// Delivers all messages that a scenario held back with `hold_requests` or `hold_responses`, however old they are.
     pub fn deliver_held_messages(&mut self) {
-        (self.hold_requests, self.hold_responses) = (None, None);
+        self.hold_requests = None;
+        self.hold_responses = None;
         for event in std::mem::take(&mut self.held) {
             self.schedule(Duration::ZERO, event);
         }

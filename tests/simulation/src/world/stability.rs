@@ -17,7 +17,8 @@ impl World {
         // Let the cluster settle first: a server that was campaigning without pre-vote when the faults ended may still
         // depose the leader, and votes may split.
         self.run_until(self.options.config.election_timeout * 10, |_| false);
-        let (term, elections) = (self.highest_member_term(), self.checks.election_safety.elections());
+        let term = self.highest_member_term();
+        let elections = self.checks.election_safety.elections();
         self.snapshots_sent.clear();
         for _ in 0..PERIODS {
             if let Some(leader) = liveness::established_leader(&self.servers) {

@@ -31,7 +31,8 @@ impl World {
         if let Input::Propose { request, .. } = input
             && *is_quarantined
         {
-            let (before, refusal) = (CoreState::of(core), Refusal::NotLeader { leader: None });
+            let before = CoreState::of(core);
+            let refusal = Refusal::NotLeader { leader: None };
             return self.resolve(node, before, request, Outcome::Refused(refusal));
         }
         if let Input::Persisted { through } = &input {
@@ -48,8 +49,9 @@ impl World {
         {
             self.checks.quorum_contact.record_read(*request, self.now);
         }
-        let (before, coverage_before, input_copy) =
-            (CoreState::of(core), StateBefore::of(core), input.clone());
+        let before = CoreState::of(core);
+        let coverage_before = StateBefore::of(core);
+        let input_copy = input.clone();
         let stability_check =
             stability::IncomingRequest::of(core, &input, local, self.options.config.election_timeout);
         let mut effects = Vec::new();

@@ -87,7 +87,8 @@ impl Holster {
             Role::Leader => (self.random_deadline(timeout / 3), self.now + self.config.leader_quorum_timeout),
             Role::Shutdown => (Time::NEVER, Time::NEVER),
         };
-        (self.role, self.leader) = (role, leader);
+        self.role = role;
+        self.leader = leader;
         self.votes.clear();
         self.last_responses.clear();
     }

@@ -34,8 +34,8 @@ fn inject_fault(world: &mut World, peers: &[&str], last_clock_jump: &mut [u64]) 
         // After a heartbeat, a follower refuses to vote for a while. More than one clock jump can cut that time short.
         _ if last_clock_jump[index] + 10_000_000_000 < world.now.as_nanos() => {
             last_clock_jump[index] = world.now.as_nanos();
-            let (ahead, offset) =
-                (world.rng.random(), Duration::from_millis(world.rng.random_range(1..60_000)));
+            let ahead = world.rng.random();
+            let offset = Duration::from_millis(world.rng.random_range(1..60_000));
             world.jump_clock(id, ahead, offset);
         }
         _ => {}
@@ -68,7 +68,8 @@ fn leader_overlap_stays_within_bound() {
                 longest = longest.max(overlap);
             });
         }
-        (world.loss_percent, world.max_delay) = (0, Duration::from_millis(20));
+        world.loss_percent = 0;
+        world.max_delay = Duration::from_millis(20);
         world.heal();
         for id in peers {
             world.pause(id, Duration::ZERO);

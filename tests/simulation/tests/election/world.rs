@@ -174,7 +174,8 @@ impl World {
     pub(crate) fn jump_clock(&mut self, id: &str, ahead: bool, offset: Duration) {
         let clock = &mut self.servers.get_mut(id).expect("a server").clock;
         let now = clock.now(self.now);
-        (clock.at, clock.reading) = (self.now, if ahead { now + offset } else { now - offset });
+        clock.at = self.now;
+        clock.reading = if ahead { now + offset } else { now - offset };
         self.step(id, Input::Tick);
     }
 

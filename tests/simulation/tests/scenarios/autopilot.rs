@@ -143,7 +143,8 @@ fn a05_missing_application_data_changes_nothing() {
         let dead = followers(&mut world)[0];
         world.wait_for("the new server is a member", |world| world.suffrage(5).is_some());
         let until = world.now + seconds(60);
-        let (now, faults) = (world.now, world.fleet.application_faults.entry(leader).or_default());
+        let now = world.now;
+        let faults = world.fleet.application_faults.entry(leader).or_default();
         // The application fails queries, lists no servers, has no configuration, reports outdated statuses, reports the
         // status as unknown, or omits servers.
         match fault {

@@ -205,8 +205,8 @@ fn catalogue_lists_tests_of_every_item() {
         let names = found.get(&id).unwrap_or_else(|| panic!("{id} has no test"));
         (id, names.join(", "))
     };
-    let (scenarios, defects) =
-        (catalogue::ids().map(names).collect(), catalogue::ids().map(defects_line()).collect());
+    let scenarios = catalogue::ids().map(names).collect();
+    let defects = catalogue::ids().map(defects_line()).collect();
     catalogue::check("- scenarios:", &scenarios);
     catalogue::check("- planted defects:", &defects);
 }

@@ -228,7 +228,8 @@ fn l13_slow_state_machine_delays_reads_without_staleness() {
 #[test]
 fn l13_duplicate_and_late_messages_confirm_nothing_twice() {
     let mut options = Options::fault_free(3, 0);
-    (options.duplicates, options.late) = (1000, 200);
+    options.duplicates = 1000;
+    options.late = 200;
     options.delay = (Duration::from_micros(100), Duration::from_millis(40));
     let mut world = World::new(options);
     world.leader();

@@ -311,8 +311,8 @@ fn m12_servers_with_swapped_addresses_are_not_confused() {
     let (leader, b, c) = roles(&mut world);
     commit(&mut world, leader, 5);
     let swap = |world: &mut World| {
-        let (address_b, address_c) =
-            (world.servers[b].peer.address.clone(), world.servers[c].peer.address.clone());
+        let address_b = world.servers[b].peer.address.clone();
+        let address_c = world.servers[c].peer.address.clone();
         for node in [b, c] {
             world.crash(node);
         }

@@ -202,7 +202,10 @@ fn impossible_drain_reports_reason() {
 
 #[test]
 fn stop_approval_survives_failover() {
-    let mut world = cluster(5, 0, |settings| (settings.stores_ledgers, settings.probes) = (true, false));
+    let mut world = cluster(5, 0, |settings| {
+        settings.stores_ledgers = true;
+        settings.probes = false;
+    });
     let old = world.leader();
     world.wait_for("autopilot is running", |world| {
         world.autopilot_task(old).is_some_and(|task| task.ledger_loaded)
@@ -378,7 +381,8 @@ fn flapping_server_needs_longer_stabilization_time() {
 fn change_rate_limit_survives_failover() {
     let mut world = cluster(5, 2, |settings| {
         store_ledgers(settings);
-        (settings.config.changes.max, settings.config.changes.window) = (1, seconds(12));
+        settings.config.changes.max = 1;
+        settings.config.changes.window = seconds(12);
     });
     let old = world.leader();
     world.wait_for("the first server is promoted", |world| voters(world) == 6);

@@ -15,7 +15,8 @@ fn l12_deposed_leader_decisions_change_no_member() {
     let mut attempted_promotions = 0;
     for offset in 0..20 {
         let mut world = World::with_autopilot(3, 1, |settings| {
-            (settings.reconcile_interval, settings.probes) = (Duration::from_millis(200), false);
+            settings.reconcile_interval = Duration::from_millis(200);
+            settings.probes = false;
         });
         world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
         // Stop at varying points before the two-second stabilization time ends.

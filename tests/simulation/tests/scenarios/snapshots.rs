@@ -421,7 +421,8 @@ fn r03_append_spanning_snapshot_boundary_is_accepted() {
         entries.extend(world.core(leader).entries(last, last, usize::MAX));
     }
     world.run_for(seconds(1));
-    let (base, last) = (world.servers[follower].log.last_compacted.index, world.core(follower).last());
+    let base = world.servers[follower].log.last_compacted.index;
+    let last = world.core(follower).last();
     assert!(LogIndex(3) < base && base < last.index, "{base} and {last}");
     let prev = entries[2].id;
     let term = world.core(leader).term();

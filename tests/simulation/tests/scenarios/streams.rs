@@ -209,7 +209,8 @@ fn r12_follower_catches_up_after_disk_stall() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
-    let (term, limit) = (world.core(leader).term(), world.options.config.disk_stall_limit);
+    let term = world.core(leader).term();
+    let limit = world.options.config.disk_stall_limit;
     mark_end_of_setup();
     world.stall_disk(follower, limit * 3);
     let mut last = world.core(leader).last();

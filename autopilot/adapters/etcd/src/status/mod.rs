@@ -70,7 +70,8 @@ impl Member {
     }
 
     fn server(&self) -> Server {
-        let (id, address) = (self.id(), self.info.peer_urls.join(","));
+        let id = self.id();
+        let address = self.info.peer_urls.join(",");
         if self.info.is_learner { Server::nonvoter(id, address) } else { Server::voter(id, address) }
     }
 }
@@ -110,7 +111,8 @@ impl ClusterStatus {
 
     /// The cluster as its leader sees it.
     pub(crate) fn view(&self) -> ClusterView {
-        let (id, has_leader) = (self.source.header.member_id.to_server_id(), self.leader.is_ok());
+        let id = self.source.header.member_id.to_server_id();
+        let has_leader = self.leader.is_ok();
         let source = self.members.iter().find(|member| member.id() == id);
         let last = source.map_or(self.source.raft_index.0, |member| member.progress.durable.0);
         ClusterView {

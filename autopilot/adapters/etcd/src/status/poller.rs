@@ -59,7 +59,8 @@ pub(crate) struct Poller {
 impl Poller {
     pub(crate) fn new(options: Options) -> Result<Self, OptionsError> {
         let tls_files = options.tls_files();
-        let (endpoints, shared) = (options.urls()?, Shared::new(options)?);
+        let endpoints = options.urls()?;
+        let shared = Shared::new(options)?;
         let mut poller = Self {
             shared,
             endpoints,
@@ -129,7 +130,8 @@ impl Poller {
     }
 
     async fn collect(&mut self) -> Result<Arc<ClusterStatus>, ClusterError> {
-        let (mut responses, token) = (Responses::new(), self.shared.token());
+        let mut responses = Responses::new();
+        let token = self.shared.token();
         self.fetch_statuses(&mut responses).await?;
         let mut list = self.list(&responses).await?;
         // One side of a split brain may not list the other, which must still be polled.
@@ -150,7 +152,8 @@ impl Poller {
         let metrics_error = apply_leader_metrics(&list, &mut members).await;
         let MemberList { source, leader, split_brain, .. } = list;
         let index = LogIndex(source.raft_index.0);
-        let (at, tls_error) = (Instant::now(), self.tls_error.clone());
+        let at = Instant::now();
+        let tls_error = self.tls_error.clone();
         let mut cluster_status =
             ClusterStatus { at, source, leader, split_brain, metrics_error, tls_error, members, index };
         // `index` stands in for the configuration index, so it changes only when the membership does.
@@ -255,7 +258,8 @@ impl Poller {
             member.follows_leader =
                 status.leader == list.source.header.member_id && status.raft_term == list.source.raft_term;
             member.followed_at = member.follows_leader.then_some(now).or(member.followed_at);
-            (member.status, member.responded_at) = (status.clone(), Some(now));
+            member.status = status.clone();
+            member.responded_at = Some(now);
             member.progress.observe(status, self.latest_probe.map(|(index, _)| index));
             member.failure_detector = FailureDetector::default();
         } else {

@@ -29,10 +29,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         min_quorum: 3,
         ..Config::default()
     };
-    (config.removal.voter_after, config.health.suspension) = (Some(second), second);
+    config.removal.voter_after = Some(second);
+    config.health.suspension = second;
     application.set_config(Some(config));
 
-    let (servers, mut rafts, mut supervisors) = (Registry::default(), Vec::new(), Vec::new());
+    let servers = Registry::default();
+    let mut rafts = Vec::new();
+    let mut supervisors = Vec::new();
     for id in 0..4 {
         application.know(KnownServer::alive(id.to_string(), id.to_string()));
         let raft = start(&servers, id).await;

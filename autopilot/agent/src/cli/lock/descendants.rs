@@ -83,12 +83,15 @@ impl Descendants {
 
     /// Returns the descendants that have not exited, parents first.
     fn running(&self) -> Vec<Pid> {
-        let (mut rest, mut found) = (process_table(), Vec::<Process>::new());
+        let mut rest = process_table();
+        let mut found = Vec::<Process>::new();
         rest.retain(|process| !self.inherited.contains(&process.id));
-        let (mut parent, mut next) = (Some(getpid()), 0);
+        let mut parent = Some(getpid());
+        let mut next = 0;
         while let Some(id) = parent {
             found.extend(rest.extract_if(.., |process| process.parent == id.as_raw_nonzero().get()));
-            (parent, next) = (found.get(next).map(|process| process.id), next + 1);
+            parent = found.get(next).map(|process| process.id);
+            next += 1;
         }
         found.into_iter().filter(|process| process.state != 'Z').map(|process| process.id).collect()
     }

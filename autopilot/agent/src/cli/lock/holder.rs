@@ -106,7 +106,9 @@ impl<'a> LockClient<'a> {
     /// Waits for the lock and reports the cause of the wait, then watches its key in the background. Returns the key's
     /// `LockIndex`.
     pub(super) fn acquire(&mut self, interrupt: &Interrupt) -> Result<u64, String> {
-        let (started, timeout, mut last_cause) = (Instant::now(), self.args.timeout, None);
+        let started = Instant::now();
+        let timeout = self.args.timeout;
+        let mut last_cause = None;
         let give_up =
             |reason: &str| Err(format!("nothing was run, because the lock was not acquired: {reason}"));
         let held = loop {
@@ -204,7 +206,8 @@ impl<'a> LockClient<'a> {
     /// is the modify index that was read, or `None` if the key did not exist.
     fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, AcquireError> {
         let check = if version.is_some() { "check-index" } else { "check-not-exists" };
-        let (key, value) = (&self.key, BASE64.encode(OWN_VALUE));
+        let key = &self.key;
+        let value = BASE64.encode(OWN_VALUE);
         let operations = json!([
             { "KV": { "Verb": check, "Key": key, "Index": version } },
             { "KV": { "Verb": "lock", "Key": key, "Value": value, "Flags": LOCK_FLAGS, "Session": session.id } },

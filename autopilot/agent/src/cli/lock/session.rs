@@ -30,7 +30,8 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn create(cluster: &Failover, name: &str, ttl: Duration) -> Result<Arc<Self>, RequestError> {
         let clock = Clock::system();
-        let (sent_at, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());
+        let sent_at = clock.now();
+        let body = json!({ "Name": name, "TTL": format(ttl) }).to_string();
         let created: Value = cluster.json(&Request::new(Method::Put, "/session/create").body(body))?;
         let id = created["ID"].as_str().unwrap_or_default().to_owned();
         let session =

@@ -244,7 +244,8 @@ pub(super) fn preview(
     let generated = names.iter().filter(|(id, _)| id.len() >= 12);
     lines.push(generated.fold(plan.to_string(), |text, (id, name)| text.replace(id, name)));
     let name = |id: &String| names.get(id).unwrap_or(id).clone();
-    let (mut voters, leader) = (voters.iter().map(name).collect::<Vec<_>>(), name(&leader));
+    let mut voters = voters.iter().map(name).collect::<Vec<_>>();
+    let leader = name(&leader);
     voters.sort();
     lines.push(format!(
         "Result: voters {}; leader {leader}; failure tolerance {failure_tolerance}",

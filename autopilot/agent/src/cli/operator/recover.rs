@@ -29,7 +29,8 @@ pub(crate) struct RecoverArgs {
 }
 
 pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, CommandError> {
-    let (client, format) = (args.common.client()?, args.common.format());
+    let client = args.common.client()?;
+    let format = args.common.format();
     let request = |method| {
         let request = Request::new(method, "/operator/raft/recover");
         args.lost.iter().fold(request, |request, server| request.parameter("lost", Some(server)))

@@ -32,7 +32,8 @@ pub(crate) struct SideArgs {
 }
 
 pub(super) fn keep(KeepArgs { dry_run, yes, server }: &KeepArgs) -> Result<Outcome, CommandError> {
-    let (client, format) = (server.common.client()?, server.common.format());
+    let client = server.common.client()?;
+    let format = server.common.format();
     let request = |method| Request::new(method, "/operator/raft/keep");
     let body = client.fetch(&request(Method::Get))?;
     let plan: KeepPlan = client.decode(&request(Method::Get), &body)?;

@@ -19,7 +19,9 @@ pub(super) fn run(
     let request = Request::new(Method::Post, "/operator/raft/verify")
         .parameter("wait", Some(wait))
         .parameter("keep", keep);
-    let (patient, sent, timeout) = (client.patient()?, request.clone(), common.timeout());
+    let patient = client.patient()?;
+    let sent = request.clone();
+    let timeout = common.timeout();
     let body = with_progress("verifying", Some(client.clone()), timeout, move |_| patient.fetch(&sent));
     let body = body.ok_or_else(|| client.timed_out(timeout))??;
     let verification: Verification = client.decode(&request, &body)?;

@@ -62,7 +62,8 @@ fn restore_stream(client: &Client, path: &Path, progress: &Progress) -> Result<(
     let mut source = BufReader::new(progress.local(input::open(path).map_err(failed)?));
     source.fill_buf().map_err(failed)?;
     progress.phase("connecting", Duration::ZERO);
-    let ((body, sink), (approve, approval)) = (io::pipe().map_err(failed)?, mpsc::channel());
+    let (body, sink) = io::pipe().map_err(failed)?;
+    let (approve, approval) = mpsc::channel();
     let client = client.clone();
     let uploading =
         std::thread::spawn(move || upload(&client, None, body.chain(EndOnApproval(Some(approval)))));

@@ -98,7 +98,8 @@ pub(super) fn save(client: &Client, path: &Path, timeout: Duration) -> Result<Me
     if output.file.is_terminal() {
         return Err(failed(io::Error::other("it is a terminal; redirect it, or name a file")));
     }
-    let (server, sink) = (client.clone(), output.file.try_clone().map_err(failed)?);
+    let server = client.clone();
+    let sink = output.file.try_clone().map_err(failed)?;
     let copied = with_progress("taking a snapshot", Some(client.clone()), timeout, move |progress| {
         let request = Request::new(Method::Get, "/snapshot").flag("stale", server.is_stale());
         server

@@ -91,12 +91,14 @@ impl EtcdArgs {
         // The agent removes dead voters sooner because they can rejoin. A removed etcd member cannot.
         settings.config = Config { removal: settings.config.removal, ..agent.autopilot.config() };
         let Config { removal, health, .. } = &mut settings.config;
-        (removal.voter_after, removal.nonvoter_after) = (Some(self.dead_after), Some(self.dead_after));
+        removal.voter_after = Some(self.dead_after);
+        removal.nonvoter_after = Some(self.dead_after);
         // A new member's grace period for joining must not outlast `--dead-after`.
         health.joining = health.joining.min(self.dead_after);
         settings.config.validate()?;
         let intervals = &mut settings.intervals;
-        (intervals.update, intervals.query) = (agent.update_interval, agent.update_interval.max(TIMEOUT_MAX));
+        intervals.update = agent.update_interval;
+        intervals.query = agent.update_interval.max(TIMEOUT_MAX);
         intervals.reconcile = agent.reconcile_interval;
         let api = self.listen.map(|address| format!(" (API at {address})")).unwrap_or_default();
         settings.act_as =

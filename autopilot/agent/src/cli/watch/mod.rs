@@ -107,7 +107,8 @@ async fn await_progress(
     mut report: Report,
     limit: Duration,
 ) -> Result<Report, ClusterError> {
-    let (first, deadline) = (report.state.clone(), tokio::time::Instant::now() + limit);
+    let first = report.state.clone();
+    let deadline = tokio::time::Instant::now() + limit;
     let stuck = |server: &ServerState| {
         let index = server.stats.last_index;
         index < first.last.index

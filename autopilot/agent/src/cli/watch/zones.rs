@@ -29,7 +29,10 @@ fn pair(text: &str) -> Result<(String, String), String> {
 
 /// Splits a line into entries at the commas, and stops at a comment. Neither is recognized inside quotes.
 fn entries(line: &str) -> Vec<&str> {
-    let (mut entries, mut start, mut end, mut quote) = (Vec::new(), 0, line.len(), None);
+    let mut entries = Vec::new();
+    let mut start = 0;
+    let mut end = line.len();
+    let mut quote = None;
     for (at, c) in line.char_indices() {
         match (quote, c) {
             (None, '"' | '\'') => quote = Some(c),

@@ -60,7 +60,8 @@ impl Scenario {
     ) -> Result<String, PhaseError> {
         let started = Instant::now();
         let new = labels.iter().map(|label| self.cluster.start(*label)).collect::<Result<Vec<_>, _>>()?;
-        let (mut reason, mut early) = (None, Vec::new());
+        let mut reason = None;
+        let mut early = Vec::new();
         self.wait_for(timeout, |cluster, observation| {
             reason =
                 reason.take().or_else(|| new.iter().find_map(|id| stabilization_reason(observation, id)));

@@ -53,7 +53,8 @@ impl GossipAddresses {
 
 impl ServerAddressProvider for GossipAddresses {
     fn address(&self, id: &ServerId) -> Option<ServerAddress> {
-        let (members, mut dialled) = (self.members.get()?, self.dialled.lock());
+        let members = self.members.get()?;
+        let mut dialled = self.dialled.lock();
         dialled.retain(|other, _| other != id && members.member(other.as_str()).is_some());
         let address = live_raft_address(&members.member(id.as_str())?)?;
         dialled.insert(id.clone(), address.clone());

@@ -100,7 +100,9 @@ impl Admission {
                 }
             };
             let mut locked_out = LockedOut::default();
-            (locked_out.id, locked_out.name, locked_out.reason) = (id.clone(), name.clone(), reason);
+            locked_out.id = id.clone();
+            locked_out.name = name.clone();
+            locked_out.reason = reason;
             excluded.push(locked_out);
         }
         *membership.diagnostics.rejected_servers.lock() = excluded;

@@ -148,7 +148,8 @@ fn names_with_verb(names: &[String], singular: &str, plural: &str) -> String {
 
 /// Returns the status of a server with an expected cluster size, and remembers any cluster that it sees.
 fn observe(Membership { cluster, replica, diagnostics, .. }: &Membership) -> BootstrapStatus {
-    let (members, expect) = (&cluster.members, replica.config.bootstrap_expect);
+    let members = &cluster.members;
+    let expect = replica.config.bootstrap_expect;
     let status = bootstrap_status(&members.list(), cluster.id.as_str(), expect, members.is_joined());
     let mut seen = diagnostics.seen_in_cluster.lock();
     if let BootstrapStatus::ClusterExists { name } = &status {

@@ -68,7 +68,8 @@ pub(crate) async fn send_to_candidates(
     let mut responses = JoinSet::new();
     for other in others {
         let (peers, method, body) = (peers.clone(), method.clone(), body.clone());
-        let (id, http) = (other.profile.id.clone(), other.profile.http);
+        let id = other.profile.id.clone();
+        let http = other.profile.http;
         responses.spawn(async move {
             let to = Peer { id: Some(id.clone()), http: http? };
             let response = tokio::time::timeout(TIMEOUT, send(&peers, method, &to, body)).await.ok()??;

@@ -19,7 +19,8 @@ struct MissingVoters {
 
 impl MissingVoters {
     fn detect(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
-        let (voters, before) = (state.voters.len(), state.stable_size?);
+        let voters = state.voters.len();
+        let before = state.stable_size?;
         if voters == 0 || voters >= before {
             return None;
         }
@@ -75,7 +76,8 @@ impl Tracker {
             }
             _ => {}
         }
-        (self.observed, self.logged) = (observed, counts);
+        self.observed = observed;
+        self.logged = counts;
         *membership.diagnostics.missing_voters.lock() = warning.map(|warning| warning.text);
     }
 }
@@ -89,7 +91,8 @@ mod tests {
     use super::*;
 
     fn removed(id: &str, seconds: u64, by: Actor) -> Tombstone {
-        let (id, why) = (ServerId::from(id), Reason::Failed { status: NodeStatus::Failed });
+        let id = ServerId::from(id);
+        let why = Reason::Failed { status: NodeStatus::Failed };
         let at = Time::from_millis(seconds * 1_000);
         Tombstone { id, incarnation: None, by, why, at, term: Term(1), index: None }
     }

@@ -16,7 +16,8 @@ pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
 
 /// Returns whether this server is a member, and another one may be running.
 fn has_peers(membership: &Membership) -> bool {
-    let (cluster, metrics) = (&membership.cluster, membership.cluster.raft.current_metrics());
+    let cluster = &membership.cluster;
+    let metrics = membership.cluster.raft.current_metrics();
     // Gossip alone may be blocked.
     let is_in_quorum =
         metrics.leader.is_some() && metrics.configuration.voters().any(|it| it.id != cluster.id);

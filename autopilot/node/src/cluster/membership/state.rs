@@ -73,7 +73,8 @@ impl Membership {
     /// list, they name machines that exist, so the silent ones may hold a cluster. Only the numbers are compared,
     /// because a server may advertise another address than the listed one.
     pub(super) fn check_discovered(&self) -> Result<(), String> {
-        let (members, mut listed) = (self.cluster.members.list(), self.diagnostics.discovered.lock().clone());
+        let members = self.cluster.members.list();
+        let mut listed = self.diagnostics.discovered.lock().clone();
         let alive: Vec<_> = members.iter().filter(|member| member.liveness == Liveness::Alive).collect();
         if listed.len() <= alive.len() {
             return Ok(());

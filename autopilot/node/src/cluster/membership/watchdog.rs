@@ -17,13 +17,15 @@ const STALLED_TICKS: u32 = 14;
 /// Runs until the server stops. `runtime` is the application's runtime, which is checked for being blocked.
 pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
     // An empty task that does not finish shows that the runtime is blocked.
-    let (mut probe, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
+    let mut probe = runtime.spawn(async {});
+    let mut applied = LogIndex::ZERO;
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
         tokio::time::sleep(TICK).await;
         blocked_ticks = blocked_ticks.saturating_add(1);
         if probe.is_finished() {
-            (probe, blocked_ticks) = (runtime.spawn(async {}), 0);
+            probe = runtime.spawn(async {});
+            blocked_ticks = 0;
         }
         let metrics = replica.raft.current_metrics();
         let is_restoring = metrics.snapshot_index > metrics.applied_index;
@@ -31,8 +33,8 @@ pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
         let obstacle = *replica.progress.obstacle.lock();
         let is_exempt = is_restoring && metrics.role == Role::Leader && obstacle.is_none();
         let is_stalled = metrics.applied_index == applied && metrics.commit_index > applied && !is_exempt;
-        (applied, stalled_ticks) =
-            (metrics.applied_index, if is_stalled { stalled_ticks.saturating_add(1) } else { 0 });
+        applied = metrics.applied_index;
+        stalled_ticks = if is_stalled { stalled_ticks.saturating_add(1) } else { 0 };
         let problems = [
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
             (stalled_ticks >= STALLED_TICKS && obstacle.is_some(), obstacle.unwrap_or_default()),

@@ -387,7 +387,8 @@ impl LeaderClient {
                 reply = reply.with_header(name, value);
             }
         }
-        (reply.content_type, reply.body) = (parts.headers.get(header::CONTENT_TYPE).cloned(), body);
+        reply.content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
+        reply.body = body;
         Ok(match rest {
             Some(rest) => reply.followed_by(rest, RESPONSE_TIMEOUT),
             None => reply,

@@ -88,7 +88,9 @@ async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
                 break;
             }
         }
-        let (mut body, mut replies, mut next) = (Vec::new(), Vec::new(), Some(first));
+        let mut body = Vec::new();
+        let mut replies = Vec::new();
+        let mut next = Some(first);
         while let Some(entry) = next.take() {
             if !entry.reply.is_closed() {
                 put_bytes(&mut body, &entry.extensions);
@@ -123,7 +125,8 @@ pub(super) fn outcomes(response: Outcome, length: usize) -> Vec<Outcome> {
 }
 
 fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
-    let (status, bytes) = (reader.u8()?, reader.bytes("response", usize::MAX)?);
+    let status = reader.u8()?;
+    let bytes = reader.bytes("response", usize::MAX)?;
     let text = || String::from_utf8_lossy(&bytes).into_owned();
     Ok(match status {
         APPLIED => Ok(bytes),
@@ -156,7 +159,8 @@ pub(super) async fn serve<F: Future<Output = Outcome>>(
 }
 
 fn read_batch(body: Bytes) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
-    let (mut reader, mut entries) = (Reader::new(body), Vec::new());
+    let mut reader = Reader::new(body);
+    let mut entries = Vec::new();
     while !reader.is_empty() && entries.len() < RECEIVED_ENTRIES_MAX {
         // Copies, because a slice in the log would keep the whole batch alive.
         let extensions = Bytes::copy_from_slice(&reader.bytes("extensions", 256)?);

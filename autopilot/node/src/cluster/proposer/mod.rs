@@ -66,7 +66,8 @@ impl Proposer {
     /// Returns the proposer, and the endpoints at which other servers forward and check commands.
     pub(crate) fn start(server: &ServerParts<'_>, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
         let replica = Arc::clone(server.replica);
-        let (leader, metrics) = (replica.cluster.leader.clone(), replica.raft.status_changes());
+        let leader = replica.cluster.leader.clone();
+        let metrics = replica.raft.status_changes();
         let (to_forward, task) = Outbox::new(batch::REQUESTS_MAX, move |body, length| {
             forward(leader.clone(), metrics.clone(), body, length)
         });
@@ -181,7 +182,8 @@ impl Proposer {
                     pooled.1 = None;
                 }
                 Err(error) => {
-                    (pooled.1, attempts.uncertain) = (None, true);
+                    pooled.1 = None;
+                    attempts.uncertain = true;
                     return Err(ApiError::OutcomeUnknown(error.to_string()));
                 }
             }

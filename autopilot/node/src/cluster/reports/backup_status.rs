@@ -96,7 +96,8 @@ mod tests {
 
     fn backup(time_unix_ms: u64, cluster: &str) -> Option<Backup> {
         let mut backup = Backup::default();
-        (backup.time_unix_ms, backup.cluster) = (time_unix_ms, cluster.to_owned());
+        backup.time_unix_ms = time_unix_ms;
+        backup.cluster = cluster.to_owned();
         Some(backup)
     }
 

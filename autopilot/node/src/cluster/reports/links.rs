@@ -28,8 +28,9 @@ const JUMBO_PERIOD: u64 = 10;
 
 /// Runs until the server stops.
 pub(crate) async fn run(cluster: Arc<ClusterClient>) {
-    let (mut running, mut pending, mut ticks) =
-        (FuturesUnordered::new(), BTreeSet::new(), tokio::time::interval(INTERVAL));
+    let mut running = FuturesUnordered::new();
+    let mut pending = BTreeSet::new();
+    let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (cluster, round_trips) = (&*cluster, &cluster.reports.round_trips);
     let mut tick = 0;
@@ -73,7 +74,8 @@ pub(crate) async fn measure(
     bytes: usize,
     limit: Duration,
 ) -> Option<Duration> {
-    let (peer, raft) = (cluster.peer(id)?, cluster.members.member(id.as_str())?.profile.raft?);
+    let peer = cluster.peer(id)?;
+    let raft = cluster.members.member(id.as_str())?.profile.raft?;
     if cluster.peers.is_partitioned(&peer) {
         return None;
     }

@@ -27,10 +27,13 @@ pub(crate) async fn run<F: Future<Output = ()>>(
 ) {
     let raft = &replica.raft;
     let ClusterClient { reports, members, .. } = &*replica.cluster;
-    let (mut leadership, mut gossip, mut ticks) =
-        (raft.leadership(), members.watch(), tokio::time::interval(INTERVAL));
+    let mut leadership = raft.leadership();
+    let mut gossip = members.watch();
+    let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut running, mut pending, mut led) = (FuturesUnordered::new(), BTreeSet::new(), None);
+    let mut running = FuturesUnordered::new();
+    let mut pending = BTreeSet::new();
+    let mut led = None;
     loop {
         tokio::select! {
             _ = ticks.tick() => {

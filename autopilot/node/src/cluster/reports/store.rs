@@ -56,7 +56,8 @@ impl Reports {
         let (mut members, mut for_autopilot) = (self.members.lock(), MemberReport::default());
         if let Some(previous) = members.remove(&id).filter(|it| it.generation == generation) {
             let MemberReport { not_ready, low_disk_space, .. } = previous.for_autopilot;
-            (for_autopilot.not_ready, for_autopilot.low_disk_space) = (not_ready, low_disk_space);
+            for_autopilot.not_ready = not_ready;
+            for_autopilot.low_disk_space = low_disk_space;
         }
         for_autopilot.security = security;
         members.insert(id, Polled { generation, report: None, for_autopilot });

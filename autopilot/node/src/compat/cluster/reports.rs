@@ -91,8 +91,8 @@ async fn round_trips_of(cluster: &ClusterClient, id: &ServerId, peer: &Peer) -> 
     let mut subjects = cluster.reports.round_trips.lock().clone();
     subjects.retain(|other, time| other != id && time.is_none());
     let ask = async |other: ServerId| {
-        let (path, started) =
-            (format!("{HEARS}{}?within=1500ms", encode(other.as_str(), "")), Instant::now());
+        let path = format!("{HEARS}{}?within=1500ms", encode(other.as_str(), ""));
+        let started = Instant::now();
         // The response takes a round trip to the member, and one from there.
         Some((other, get::<bool>(cluster, peer, &path).await?.then(|| started.elapsed() / 2)))
     };
@@ -113,7 +113,8 @@ pub(crate) async fn push(
     low_disk_space: impl Fn() -> Option<String>,
     certificate_expiry: impl Fn() -> Option<u64>,
 ) {
-    let (id, mut has_warned) = (encode(cluster.id.as_str(), ""), false);
+    let id = encode(cluster.id.as_str(), "");
+    let mut has_warned = false;
     loop {
         tokio::time::sleep(PUSH_INTERVAL).await;
         let is_polled = cluster.reports.polled_at.lock().is_some_and(|at| at.elapsed() < UNPOLLED_AFTER);

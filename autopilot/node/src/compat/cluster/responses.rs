@@ -47,8 +47,8 @@ mod tests {
     async fn missing_route_is_told_apart_from_missing_key() {
         let leader = ([127, 0, 0, 1], 8500).into();
         let response = autopilot_operator::http::not_found(axum::extract::Request::default()).await;
-        let (status, body) =
-            (response.status(), axum::body::to_bytes(response.into_body(), 1024).await.unwrap());
+        let status = response.status();
+        let body = axum::body::to_bytes(response.into_body(), 1024).await.unwrap();
         let text = missing_route(status, &body, "/new", leader).unwrap();
         assert!(text.starts_with(b"there is no endpoint /new on the leader"), "{text:?}");
         assert_eq!(missing_route(status, b"", "/new", leader), None);

@@ -113,7 +113,8 @@ fn default_of<T: Serialize + DeserializeOwned>(
         }
     });
     let value: T = msgpack::decode_edited(bytes, edits)?;
-    let (filled, mut default) = (bytes.sibling().with_value(&value).ok()?, None);
+    let filled = bytes.sibling().with_value(&value).ok()?;
+    let mut default = None;
     fields(&filled, names, |field| {
         if field_id(&field) == target {
             default = Some(field.value);

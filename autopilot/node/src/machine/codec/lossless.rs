@@ -31,7 +31,8 @@ pub(crate) fn decode_encoded<T: Serialize + DeserializeOwned>(bytes: &Encoded<'_
         if hash_field_paths(&reencoded) != written
             && let Some(name) = ignored_field::<T>(bytes, &reencoded)
         {
-            let (name, owner) = (String::from_utf8_lossy(&name), type_name::<T>());
+            let name = String::from_utf8_lossy(&name);
+            let owner = type_name::<T>();
             return Err(io::Error::other(format!(
                 "{owner} has no field `{name}`, so its value would be lost"
             )));

@@ -235,7 +235,8 @@ impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
             is_default: position.is_default || is_flagged,
             ..position
         };
-        let (end, Position { path, depth, is_default }) = (self.value(start, position)?, position);
+        let end = self.value(start, position)?;
+        let Position { path, depth, is_default } = position;
         (self.visit)(Field {
             name,
             path,

@@ -50,7 +50,8 @@ pub(crate) fn write<D: Durable>(
     out: &mut dyn Write,
     step: Step<'_>,
 ) -> io::Result<()> {
-    let (mut out, encoder) = (BufWriter::with_capacity(BUFFER_BYTES, out), Encoder::default());
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+    let encoder = Encoder::default();
     out.write_all(&[MAGIC, &header.encode()].concat())?;
     for_each::<D>(view, |row| {
         let bytes = encoder.encode(row)?;
@@ -81,7 +82,8 @@ pub(crate) fn read<Row>(
     mut decode: impl FnMut(&[u8]) -> io::Result<Row>,
     import: impl FnOnce(&mut dyn Iterator<Item = Row>) -> io::Result<()>,
 ) -> io::Result<Header> {
-    let (mut input, mut bytes) = (BufReader::with_capacity(BUFFER_BYTES, snapshot), Vec::new());
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, snapshot);
+    let mut bytes = Vec::new();
     input.by_ref().take((MAGIC.len() + Header::BYTES) as u64).read_to_end(&mut bytes)?;
     let header = bytes.strip_prefix(MAGIC).and_then(Header::decode).ok_or_else(other_kind)?;
     let mut next_row = || {
@@ -90,7 +92,8 @@ pub(crate) fn read<Row>(
     };
     let mut failure = None;
     let mut rows = std::iter::from_fn(|| next_row().map_err(|error| failure = Some(error)).ok()?).fuse();
-    let (imported, has_more) = (import(&mut rows), rows.next().is_some());
+    let imported = import(&mut rows);
+    let has_more = rows.next().is_some();
     failure.map_or(imported, Err)?;
     if has_more || !input.fill_buf()?.is_empty() {
         return Err(io::Error::other("the snapshot continues after the last row that was imported"));

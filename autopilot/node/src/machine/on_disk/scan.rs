@@ -55,7 +55,8 @@ impl<D: Durable> Scan<D> {
         name: &'static str,
         scan: impl FnOnce(&D::View, Step<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
-        let (opened, database) = (self.view?, self.database);
+        let opened = self.view?;
+        let database = self.database;
         let mut operation = database.progress.work.begin(name, &database.data_dir);
         let mut step = || database.published().and_then(|_| operation.step());
         let result = catch_panic::<D, _>(|| scan(&opened.0, &mut step))?;

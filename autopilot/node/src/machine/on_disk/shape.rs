@@ -33,10 +33,13 @@ impl Shape {
 
     pub(super) fn sampled<D: Durable>(view: &D::View, applied: EntryId) -> Self {
         let mut shape = Self::declared::<D>();
-        let (encoder, deadline) = (Encoder::default(), Instant::now() + SAMPLING_TIME_MAX);
-        let (mut seen, mut size) = (BTreeSet::new(), 0);
+        let encoder = Encoder::default();
+        let deadline = Instant::now() + SAMPLING_TIME_MAX;
+        let mut seen = BTreeSet::new();
+        let mut size = 0;
         let scanned = rows::for_each::<D>(view, |row| {
-            let (bytes, known) = (encoder.encode(row)?, seen.len());
+            let bytes = encoder.encode(row)?;
+            let known = seen.len();
             seen.extend(codec::used_fields(row, &bytes)?);
             if seen.len() > known || shape.samples.is_empty() {
                 size += bytes.len();

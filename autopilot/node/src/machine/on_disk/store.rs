@@ -182,7 +182,8 @@ impl<D: Durable> DiskStore<D> {
 
     /// Leaves nothing to replay, since the next build may apply commands differently, and records the fields in use.
     fn finish(&self) -> io::Result<()> {
-        let (instance, failed) = (self.instance()?, Failure::of::<D>);
+        let instance = self.instance()?;
+        let failed = Failure::of::<D>;
         instance.sync().map_err(failed)?;
         let shape = codec::encode(&Shape::sampled::<D>(&self.view()?, self.applied))?;
         instance.commit(instance.begin().map_err(failed)?, &[(SHAPE, Some(&shape))]).map_err(failed)?;
@@ -319,7 +320,8 @@ impl<D: Durable> Store for DiskStore<D> {
     }
 
     fn export(&self, header: Header) -> SnapshotWriter {
-        let (scan, applied) = (Scan::begin(&self.database), self.applied);
+        let scan = Scan::begin(&self.database);
+        let applied = self.applied;
         Box::new(move |out| {
             scan.run("export", applied, |view, step| rows::write::<D>(view, header, out, step))
         })
@@ -346,7 +348,8 @@ impl<D: Durable> Store for DiskStore<D> {
     }
 
     fn digest(&self) -> Digester {
-        let (scan, applied) = (Scan::begin(&self.database), self.applied);
+        let scan = Scan::begin(&self.database);
+        let applied = self.applied;
         Box::new(move || scan.run("digest", applied, rows::digest::<D>))
     }
 }

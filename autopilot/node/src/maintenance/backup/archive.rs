@@ -57,7 +57,9 @@ pub(super) fn write_with(
     const SYNC_BYTES: usize = 1 << 20;
     let write = || {
         let mut packer = Packer::new(meta, state, unix_ms() / 1000)?;
-        let (mut file, mut buffer, mut has_more) = (files::create(path)?, Vec::new(), true);
+        let mut file = files::create(path)?;
+        let mut buffer = Vec::new();
+        let mut has_more = true;
         while has_more {
             if cancelled.is_cancelled() {
                 return Err(io::Error::other("it was cancelled"));

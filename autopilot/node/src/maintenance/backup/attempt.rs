@@ -78,7 +78,8 @@ impl Attempts {
         &self,
         work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let (in_use, directory) = (Arc::clone(&self.in_use).lock_owned().await, Arc::clone(&self.directory));
+        let in_use = Arc::clone(&self.in_use).lock_owned().await;
+        let directory = Arc::clone(&self.directory);
         let (done, result) = oneshot::channel();
         let run = async {
             std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -108,10 +109,13 @@ impl Attempts {
     /// Returns `None` if the volume was full and an old backup has given way. Only writing a compressed archive shows
     /// whether it fits.
     async fn try_take(&self) -> Result<Option<Backup>, String> {
-        let (mut backup, replica) = (Backup::default(), Arc::clone(&self.replica));
-        (backup.time_unix_ms, backup.cluster) = (unix_ms(), self.directory.cluster.clone());
+        let mut backup = Backup::default();
+        let replica = Arc::clone(&self.replica);
+        backup.time_unix_ms = unix_ms();
+        backup.cluster = self.directory.cluster.clone();
         let snapshot = archive::open_current(&replica.raft).await.map_err(|error| error.to_string())?;
-        (backup.index, backup.node) = (snapshot.0.last.index.0, replica.config.node_name.clone());
+        backup.index = snapshot.0.last.index.0;
+        backup.node = replica.config.node_name.clone();
         if !update_position(&replica.raft, &self.directory).await {
             return Err("the server is fenced, or its log conflicts with the leader's".to_owned());
         }

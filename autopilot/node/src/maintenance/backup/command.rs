@@ -11,8 +11,9 @@ use crate::system::shell::{ERROR_BYTES_MAX, Running, failure};
 /// Runs `command` in a shell, with the backup on standard input and its path as an argument, so that the shell does not
 /// interpret the path. `scratch_dir` is a directory for the command's standard error. Dropping the future kills it.
 pub(super) async fn run(command: &str, backup: &Path, scratch_dir: &Path) -> io::Result<()> {
-    let (mut shell, backup, scratch_dir) =
-        (Command::new("/bin/sh"), backup.to_owned(), scratch_dir.to_owned());
+    let mut shell = Command::new("/bin/sh");
+    let backup = backup.to_owned();
+    let scratch_dir = scratch_dir.to_owned();
     shell.args(["-c", command, "backup"]).arg(&backup).stdout(Stdio::null());
     let (running, mut stderr) = files::unblock(move || {
         let stderr = files::unlinked(&scratch_dir)?;

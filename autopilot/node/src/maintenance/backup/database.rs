@@ -32,7 +32,8 @@ pub(super) async fn try_restore(
     let to = from.max(replica.progress.format());
     let run = move || {
         staged.rewind()?;
-        let (mut input, mut migrated) = (BufReader::new(&staged), files::unlinked(&data_dir)?);
+        let mut input = BufReader::new(&staged);
+        let mut migrated = files::unlinked(&data_dir)?;
         envelope::copy_sessions(&mut input, &mut migrated)?;
         let (mut file, format, bytes) = match trial.run(&mut input, from, to, &mut migrated)? {
             Some(tried) => (if tried.is_migrated { migrated } else { staged }, to, tried.bytes),
@@ -58,7 +59,8 @@ pub(super) async fn try_restore(
 
 /// Fails if voters lack the space for the import, and those that have it are no quorum.
 async fn check_followers(Replica { cluster, raft, .. }: &Replica, bytes: u64) -> io::Result<()> {
-    let (configuration, reports) = (raft.configuration().configuration, fetch_all(cluster).await);
+    let configuration = raft.configuration().configuration;
+    let reports = fetch_all(cluster).await;
     let followers =
         reports.iter().flatten().filter(|it| it.id != cluster.id && configuration.is_voter(&it.id));
     let shortages: Vec<_> =
@@ -75,7 +77,8 @@ pub(super) async fn wait_for_quorum(replica: &Replica, index: LogIndex) -> Resul
     let waits = configuration
         .voters()
         .map(|it| replica.while_working(&it.id, PATIENCE, applied(replica, &it.id, index)));
-    let (mut waits, mut missing) = (waits.collect::<FuturesUnordered<_>>(), configuration.quorum());
+    let mut waits = waits.collect::<FuturesUnordered<_>>();
+    let mut missing = configuration.quorum();
     while missing > 0 {
         let Some(Some(result)) = replica.halted.run_until_cancelled(waits.next()).await else {
             return Err(ApiError::applied_but(

@@ -156,7 +156,8 @@ impl Directory {
         cluster: Option<ClusterId>,
         name: Option<String>,
     ) -> Arc<Self> {
-        let (application, cluster) = (application.to_owned(), cluster_name(cluster));
+        let application = application.to_owned();
+        let cluster = cluster_name(cluster);
         Arc::new(Self {
             config,
             application,
@@ -255,7 +256,9 @@ impl Directory {
     ///
     /// `added` is kept, but has no priority in the order, or two servers could delete each other's backup.
     pub(super) fn prune(&self, added: Option<&Path>) -> io::Result<()> {
-        let (mut newer, mut newer_delivered, mut result) = (0, 0, Ok(()));
+        let mut newer = 0;
+        let mut newer_delivered = 0;
+        let mut result = Ok(());
         for (position, backup) in self.list().own.into_iter().rev().enumerate() {
             let (exists, is_delivered) = (backup.exists(), backup.is_delivered());
             let is_added =

@@ -78,7 +78,8 @@ impl Schedule {
             return false;
         }
         let interval = config.as_ref().map_or(0, |config| config.interval.as_millis());
-        (status.interval_ms, status.since_unix_ms) = (u64::try_from(interval).unwrap_or(u64::MAX), unix_ms());
+        status.interval_ms = u64::try_from(interval).unwrap_or(u64::MAX);
+        status.since_unix_ms = unix_ms();
         status.failure = None;
         status.shortage = None;
         self.config.send_replace(config);
@@ -146,7 +147,8 @@ impl Schedule {
     /// Runs until the server stops. `others` queries the other members for their backup status.
     pub(crate) async fn run<F: Future<Output = Vec<BackupStatus>>>(self: Arc<Self>, others: impl Fn() -> F) {
         let Replica { application, budget, raft, .. } = &*self.replica;
-        let (mut configs, mut previous) = (self.config.subscribe(), None);
+        let mut configs = self.config.subscribe();
+        let mut previous = None;
         loop {
             let (config, cluster) = (configs.borrow_and_update().clone(), cluster_of(raft));
             let destination = config.as_ref().map(|config| (config.dir.clone(), config.command.clone()));
@@ -189,7 +191,8 @@ impl Schedule {
         mut at_once: bool,
         others: impl Fn() -> F,
     ) {
-        let (raft, interval) = (&self.replica.raft, attempts.directory.config.interval);
+        let raft = &self.replica.raft;
+        let interval = attempts.directory.config.interval;
         let mut quorum_since = Instant::now();
         while attempts.directory.cluster == self.cluster() {
             sleep(TICK).await;
@@ -215,7 +218,8 @@ impl Schedule {
                     is_running_elsewhere |= other.is_running;
                     self.record_backup(other.last).await;
                 }
-                let (status, now) = (self.status(), unix_ms());
+                let status = self.status();
+                let now = unix_ms();
                 if !status.is_due(now, delay) {
                     continue;
                 }
@@ -255,7 +259,8 @@ impl Schedule {
 
     /// Marks an attempt as slow once it is, and returns its error once it has also outlasted the interval.
     async fn deadline(&self, interval: Duration) -> String {
-        let (started, budget) = (Instant::now(), Arc::clone(&self.replica.budget));
+        let started = Instant::now();
+        let budget = Arc::clone(&self.replica.budget);
         sleep(MINUTE).await;
         let bytes = files::unblock(move || budget.next_snapshot_bytes()).await.unwrap_or(0);
         sleep(Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).await;

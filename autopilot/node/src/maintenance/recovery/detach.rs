@@ -109,7 +109,8 @@ impl DetachRequest {
     /// # Errors
     /// The file cannot be written.
     pub fn submit(self) -> Result<PathBuf, DetachError> {
-        let (path, owner) = (self.path.join(FILE), fs::metadata(&self.path)?);
+        let path = self.path.join(FILE);
+        let owner = fs::metadata(&self.path)?;
         if !is_requested(&self.path) {
             let file = File::create_new(&path)?;
             // Only root may do this. The server never opens the file, so it works with any owner.
@@ -138,8 +139,8 @@ pub(crate) fn apply(
     machine: &mut dyn StateMachine,
     server: Server,
 ) -> Result<(), DetachError> {
-    let (mut log, snapshots) =
-        (directory.log(LogOptions::default())?, directory.snapshots(snapshots_retained)?);
+    let mut log = directory.log(LogOptions::default())?;
+    let snapshots = directory.snapshots(snapshots_retained)?;
     let has_database = machine.load_checkpoint()?.is_some();
     let detached = recovery::detach_cluster(&mut log, &snapshots, machine, server, rand::random())?;
     remove_durably(directory.path(), &FORGOTTEN)?;

@@ -72,7 +72,8 @@ impl Recoverer {
     async fn other_side(&self) -> Result<Servers, ApiError> {
         let deadline = Instant::now() + SEARCH_TIME;
         loop {
-            let (metrics, own) = (self.replica.raft.current_metrics(), self.side().await?);
+            let metrics = self.replica.raft.current_metrics();
+            let own = self.side().await?;
             let leader = metrics.leader.as_ref().filter(|it| it.id != self.replica.cluster.id);
             let peers = match has_conflict(&metrics) {
                 true => Vec::from_iter(
@@ -117,7 +118,8 @@ impl Recoverer {
     /// Returns the plan, the servers of the other side, and those of this one.
     async fn plan_keep(&self) -> Result<(KeepPlan, Servers, Servers), ApiError> {
         let others = self.other_side().await?;
-        let (metrics, own) = (self.replica.raft.current_metrics(), self.side().await?);
+        let metrics = self.replica.raft.current_metrics();
+        let own = self.side().await?;
         if others.is_empty() && !is_shut_out(&metrics) {
             return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
         }
@@ -148,7 +150,8 @@ impl Recoverer {
     }
 
     async fn keep(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
-        let (replica, by) = (&*self.replica, call.actor()?.to_string());
+        let replica = &*self.replica;
+        let by = call.actor()?.to_string();
         let _running = self.begin()?;
         let (plan, others, members) = self.plan_keep().await?;
         let incomplete = |cause: &str| {
@@ -186,7 +189,8 @@ impl Recoverer {
 
     async fn rejoin_source(&self) -> Result<(Peer, Introduction), ApiError> {
         let source = self.other_side().await?.into_iter().find(|(_, it)| serves(it));
-        let (raft, metrics) = (&self.replica.raft, self.replica.raft.current_metrics());
+        let raft = &self.replica.raft;
+        let metrics = self.replica.raft.current_metrics();
         if !is_shut_out(&metrics) {
             return Err(refused("this server is not fenced and has no conflict"));
         }
@@ -215,7 +219,8 @@ impl Recoverer {
     }
 
     async fn rejoin(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
-        let (replica, by) = (&*self.replica, call.actor()?.to_string());
+        let replica = &*self.replica;
+        let by = call.actor()?.to_string();
         let _running = self.begin()?;
         let (peer, source) = self.rejoin_source().await?;
         let expected = replica.raft.current_metrics().last;

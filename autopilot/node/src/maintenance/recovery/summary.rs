@@ -11,21 +11,25 @@ use raft::repair::plan::{self, Plan, Response};
 pub(super) fn of(plan: &Plan, responses: &BTreeMap<ServerId, Response>) -> RecoveryPlan {
     let mut summary = RecoveryPlan::default();
     let source = plan.survivors.iter().find(|it| plan.has_joined(it)).unwrap_or(&plan.source);
-    (summary.source, summary.resumes) = (source.id.to_string(), plan.resumes);
+    summary.source = source.id.to_string();
+    summary.resumes = plan.resumes;
     for report in &plan.survivors {
         let mut entry = Survivor::default();
-        (entry.id, entry.node, entry.address) =
-            (report.id.to_string(), plan::name(responses, &report.id), report.address.to_string());
+        entry.id = report.id.to_string();
+        entry.node = plan::name(responses, &report.id);
+        entry.address = report.address.to_string();
         entry.voter = plan.members.is_voter(&report.id);
         if !plan.has_joined(report) {
-            (entry.last_term, entry.last_index) = (report.last.term.0, report.last.index.0);
+            entry.last_term = report.last.term.0;
+            entry.last_index = report.last.index.0;
         }
         summary.survivors.push(entry);
     }
     for server in &plan.lost {
         let mut entry = LostServer::default();
-        (entry.id, entry.node, entry.address) =
-            (server.id.to_string(), plan::name(responses, &server.id), server.address.to_string());
+        entry.id = server.id.to_string();
+        entry.node = plan::name(responses, &server.id);
+        entry.address = server.address.to_string();
         entry.voter = source.configuration.is_voter(&server.id);
         summary.lost.push(entry);
     }

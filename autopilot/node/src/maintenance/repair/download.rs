@@ -72,7 +72,8 @@ impl Download {
             let mut response = Response::new(self, self.request(kind.query()).await?);
             let meta = response.header().await?;
             self.budget.make_room_for_snapshot(meta.size).await?;
-            let ((sender, chunks), size) = (mpsc::sync_channel(CHUNKS_QUEUED_MAX), meta.size);
+            let (sender, chunks) = mpsc::sync_channel(CHUNKS_QUEUED_MAX);
+            let size = meta.size;
             let stored = store(meta, StateReader { chunks: Some(chunks), current: Bytes::new() });
             let (received, stored) = tokio::join!(response.forward(size, sender), stored);
             received.and(stored)

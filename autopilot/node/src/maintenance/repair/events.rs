@@ -100,7 +100,8 @@ pub(crate) async fn report_step_downs(replica: Arc<Replica>, events: Events) {
             Observation::SteppedDown { .. } | Observation::ApplyStalled { .. } | Observation::Role { .. }
         )
     });
-    let (mut leads, mut announced) = (replica.raft.current_metrics().role == Role::Leader, None);
+    let mut leads = replica.raft.current_metrics().role == Role::Leader;
+    let mut announced = None;
     while let Some(observation) = observer.next().await {
         match observation {
             Observation::SteppedDown { reason, .. } => announced = Some((reason, Instant::now())),

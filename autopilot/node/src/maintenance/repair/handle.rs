@@ -43,7 +43,8 @@ impl Repairer {
             record::load(&config.data_dir),
             archive::newest_snapshot(raft),
         );
-        let ((sender, requests), (published, state)) = (mpsc::channel(QUEUED_MAX), watch::channel(repair));
+        let (sender, requests) = mpsc::channel(QUEUED_MAX);
+        let (published, state) = watch::channel(repair);
         (Self { raft: raft.clone(), requests: sender, state }, Inbox { requests, published })
     }
 

@@ -41,7 +41,8 @@ impl IdentityCopy {
 
     /// Writes the copy, unless it is on disk already.
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
-        let (path, text) = (data_dir.join(FILE), files::encode_record(self));
+        let path = data_dir.join(FILE);
+        let text = files::encode_record(self);
         if fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) {
             Ok(())
         } else {

@@ -58,7 +58,8 @@ pub(super) async fn run(
         patience,
     };
     let store = async |meta: raft::core::SnapshotMeta, state| {
-        let (mut metrics, last) = (raft.metrics(), meta.last);
+        let mut metrics = raft.metrics();
+        let last = meta.last;
         within(patience, metrics.wait_for(|it| it.commit_index >= last.index)).await??;
         Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
     };

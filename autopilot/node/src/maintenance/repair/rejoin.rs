@@ -121,7 +121,8 @@ async fn attempt(
     rejoin: Rejoin,
     directory: Arc<Mutex<DataDirectory>>,
 ) -> Result<String, Failure> {
-    let (keeps_log, retained) = (rejoin.keeps_log(), config.raft.snapshots_retained);
+    let keeps_log = rejoin.keeps_log();
+    let retained = config.raft.snapshots_retained;
     let store = async |meta: SnapshotMeta, mut state: StateReader| {
         rejoin.check(&meta)?;
         files::unblock(move || {

@@ -94,7 +94,8 @@ fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option
         ));
         if stopping.is_cancelled() { Err(io::Error::other("the server is stopping")) } else { Ok(()) }
     };
-    let (mut damaged, mut is_log_damaged) = (Vec::new(), false);
+    let mut damaged = Vec::new();
+    let mut is_log_damaged = false;
     let files = scrubber.files().unwrap_or_else(|error| {
         damaged.push((None, error));
         Vec::new()

@@ -99,7 +99,8 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         }
         (id.clone(), condition)
     };
-    let (metrics, mut effects) = (raft.current_metrics(), Vec::new());
+    let metrics = raft.current_metrics();
+    let mut effects = Vec::new();
     let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
     let view = View {
         now: raft.now(),

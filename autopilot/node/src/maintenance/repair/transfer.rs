@@ -101,7 +101,8 @@ pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
 }
 
 async fn send(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (raft, params) = (&replica.raft, &call.params);
+    let raft = &replica.raft;
+    let params = &call.params;
     let unavailable = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
     if raft.current_metrics().conflict.is_some() {
         return Err(unavailable(&"its log conflicts with the leader's"));

@@ -275,17 +275,19 @@ impl Verifier {
 
     fn describe(&self, index: LogIndex, digests: &Digests, verdict: &Verdict) -> Verification {
         let mut verification = Verification::default();
-        let (mut groups, mut missing, mut diverged) =
-            (BTreeMap::<u64, Vec<String>>::new(), Vec::new(), Vec::new());
+        let mut groups = BTreeMap::<u64, Vec<String>>::new();
+        let mut missing = Vec::new();
+        let mut diverged = Vec::new();
         for (id, digest) in digests {
             let mut server = ReplicaDigest::default();
-            (server.id, server.node) = (id.to_string(), self.replica.cluster.name(id));
+            server.id = id.to_string();
+            server.node = self.replica.cluster.name(id);
             server.diverged = matches!(verdict, Verdict::Diverged(ids) if ids.contains(id));
             diverged.extend(server.diverged.then(|| server.node.clone()));
             match digest {
                 Ok(digest) => {
-                    (server.digest, server.build) =
-                        (format!("{:016x}", digest.state), format!("{:08x}", digest.program));
+                    server.digest = format!("{:016x}", digest.state);
+                    server.build = format!("{:08x}", digest.program);
                     groups.entry(digest.state).or_default().push(server.node.clone());
                 }
                 Err(error) => {
@@ -328,7 +330,8 @@ impl Verifier {
                 ),
             ),
         };
-        (verification.index, verification.result) = (index.0, Reason::new(code, &text));
+        verification.index = index.0;
+        verification.result = Reason::new(code, &text);
         verification
     }
 

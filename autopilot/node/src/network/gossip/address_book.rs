@@ -123,9 +123,11 @@ impl AddressBook {
             });
             changed |= entry.peer != peer;
             entry.peer = peer;
-            (entry.alive, entry.failed) = (alive, !alive);
+            entry.alive = alive;
+            entry.failed = !alive;
             if alive {
-                (entry.last_contact, entry.last_call) = (now, None);
+                entry.last_contact = now;
+                entry.last_call = None;
             }
         }
         self.guessed_addresses.retain(|id, _| !self.entries.contains_key(id) && !self.left.contains(id));

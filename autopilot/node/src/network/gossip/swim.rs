@@ -389,7 +389,8 @@ impl Gossip {
         let previous_list = Arc::clone(&self.member_list.borrow());
         let before: BTreeMap<&str, &MemberView> =
             previous_list.iter().map(|member| (member.profile.id.as_str(), member)).collect();
-        let (mut duplicate, mut forgotten) = (None, BTreeSet::new());
+        let mut duplicate = None;
+        let mut forgotten = BTreeSet::new();
         for member in self.foca.iter_membership_state() {
             let identity = member.id();
             let profile = &identity.profile;

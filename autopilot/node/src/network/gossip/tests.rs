@@ -324,7 +324,8 @@ async fn gossip_without_the_key_is_ignored() {
     wait_for_members(&a, &[("a", Alive), ("b", Alive)]).await;
     assert!(a.set_keyring(keyring(1)) && b.set_keyring(keyring(1)) && !b.set_keyring(keyring(1)));
 
-    let (keyless, other) = (start("open", &[], dir.path()).await, start("other", &[], dir.path()).await);
+    let keyless = start("open", &[], dir.path()).await;
+    let other = start("other", &[], dir.path()).await;
     other.set_keyring(keyring(2));
     let [to_a, to_open, to_other] = [&a, &keyless, &other].map(|member| member.address().to_string());
     let joins = tokio::join!(keyless.join(&to_a), other.join(&to_a), a.join(&to_open), a.join(&to_other));

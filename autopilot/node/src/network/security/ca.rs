@@ -123,8 +123,8 @@ pub fn make(
     let mut issued = Vec::new();
     for (subject, params) in servers.chain(clients) {
         let certificate_error = |cause| MakeError::Certificate { what: subject.id.clone(), cause };
-        let (mut params, key) =
-            (params.map_err(certificate_error)?, KeyPair::generate().map_err(certificate_error)?);
+        let mut params = params.map_err(certificate_error)?;
+        let key = KeyPair::generate().map_err(certificate_error)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, days);

@@ -37,7 +37,8 @@ impl Caller {
 
     /// Takes the token from the query, then Consul's header, then the bearer header, as Consul does.
     pub(crate) fn read(call: &Call) -> Self {
-        let (params, remote) = (&call.params, call.extensions.get::<Remote>());
+        let params = &call.params;
+        let remote = call.extensions.get::<Remote>();
         let text = |name: &str| call.header(name);
         let bearer = || {
             let (scheme, token) = text(header::AUTHORIZATION.as_str())?.split_once(' ')?;

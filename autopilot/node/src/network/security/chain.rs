@@ -24,11 +24,12 @@ pub(crate) fn verify(
     roots: &Arc<RootCertStore>,
     usage: Usage,
 ) -> Result<(), rustls::Error> {
-    let (provider, now) = (crypto_provider(), UnixTime::now());
+    let provider = crypto_provider();
+    let now = UnixTime::now();
     match usage {
         Usage::Server => {
-            let (leaf, algorithms) =
-                (ParsedCertificate::try_from(&chain[0])?, provider.signature_verification_algorithms.all);
+            let leaf = ParsedCertificate::try_from(&chain[0])?;
+            let algorithms = provider.signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&leaf, roots, &chain[1..], now, algorithms)
         }
         Usage::Client => {
@@ -110,7 +111,8 @@ pub(crate) fn expiry(chain: &[CertificateDer<'_>], bundle: &[CertificateDer<'_>]
             return earliest.min(ca);
         }
         let Some(issuer) = chain[1..].iter().filter(issued).max_by_key(|it| not_after(it)) else { break };
-        (current, earliest) = (issuer, earliest.min(not_after(issuer)));
+        current = issuer;
+        earliest = earliest.min(not_after(issuer));
     }
     earliest
 }

@@ -18,7 +18,8 @@ where
     program.build();
     let args: Vec<OsString> = args.into_iter().collect();
     let command = command_of(&args, program);
-    let (trailing, mut only_values_follow) = (start_of_trailing(&args, command), false);
+    let trailing = start_of_trailing(&args, command);
+    let mut only_values_follow = false;
     let rewrite = |(position, arg): (usize, OsString)| {
         only_values_follow |= arg == "--" || Some(position) == trailing;
         if position == 0 || only_values_follow { Some(arg) } else { go_flag(arg, command) }

@@ -59,7 +59,8 @@ impl Log {
 
     fn install(level: LogLevel, json: bool) -> Option<Self> {
         let (filter, level) = reload::Layer::new(filter(level));
-        let (logged, written) = (Arc::<AtomicUsize>::default(), Arc::default());
+        let logged = Arc::<AtomicUsize>::default();
+        let written = Arc::default();
         let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES).thread_name("log");
         let (queue, guard) = builder.finish(Stderr(Arc::clone(&written)));
         let log = Self { level, dropped: queue.error_counter(), logged: Arc::clone(&logged), written };
@@ -90,7 +91,8 @@ impl Logger for Log {
     }
 
     fn flush(&self) {
-        let (logged, deadline) = (self.logged.load(Ordering::Relaxed), Instant::now() + WRITE_TIMEOUT);
+        let logged = self.logged.load(Ordering::Relaxed);
+        let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.written.load(Ordering::Relaxed) + self.dropped_lines() < logged
             && Instant::now() < deadline
         {

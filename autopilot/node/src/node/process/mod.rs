@@ -146,11 +146,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
         // Signals must arrive while the application blocks its runtime.
         let signals = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listen = |kind| signals.block_on(async { signal(kind) });
-        let (interrupts, terminations, hangups) = (
-            listen(SignalKind::interrupt())?,
-            listen(SignalKind::terminate())?,
-            listen(SignalKind::hangup())?,
-        );
+        let interrupts = listen(SignalKind::interrupt())?;
+        let terminations = listen(SignalKind::terminate())?;
+        let hangups = listen(SignalKind::hangup())?;
         // Bound before the start, so that an early reload waits for it.
         let socket = args
             .reload_socket
@@ -184,7 +182,8 @@ fn with_sources(error: &dyn Error) -> String {
 /// Prints `agent ready: http=ADDRESS raft=ADDRESS gossip=ADDRESS id=ID` on standard output, unless that is closed or
 /// full.
 pub async fn announce<S>(node: &Node<S>) {
-    let (addresses, logger) = (node.addresses(), node.server.reloader.logger.clone());
+    let addresses = node.addresses();
+    let logger = node.server.reloader.logger.clone();
     let line = format!(
         "agent ready: http={} raft={} gossip={} id={}\n",
         addresses.http,

@@ -30,7 +30,8 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     }
     call.extensions.insert(caller.clone());
     let tokens = security.tokens();
-    (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());
+    call.may_operate = !tokens.is_enabled();
+    call.may_write = !tokens.is_enabled();
     if !tokens.is_enabled() || matches!(required, Permission::None) {
         return Ok(());
     }
@@ -75,7 +76,8 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     if let Some(missing) = missing {
         return Err(denied(&format!("token {name:?} {missing}")));
     }
-    (call.may_operate, call.may_write) = (permissions.operate, !permissions.write.is_empty());
+    call.may_operate = permissions.operate;
+    call.may_write = !permissions.write.is_empty();
     call.principal = Some(name).filter(|name| name != ANONYMOUS);
     Ok(())
 }

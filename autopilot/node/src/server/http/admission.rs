@@ -126,7 +126,8 @@ pub(super) async fn read<F: Future<Output = Result<Reply, ApiError>>>(
     serve: impl Fn(Arc<Call>) -> F,
 ) -> Result<Reply, ApiError> {
     let reply = serve(Arc::clone(&call)).await?;
-    let (account, bytes) = (account_of(&call), reply.memory_bytes());
+    let account = account_of(&call);
+    let bytes = reply.memory_bytes();
     // A stream of events or a backup may last for hours.
     if bytes <= SMALL_BYTES || (reply.is_streamed() && matches!(account, Account::Operator)) {
         return Ok(reply);

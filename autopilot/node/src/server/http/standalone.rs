@@ -50,7 +50,8 @@ impl ApiServer {
     /// A file is invalid, or the change needs a restart because it weakens security or enables TLS. Nothing was
     /// changed.
     pub fn reload(&self) -> Result<(), ConfigError> {
-        let (config, security) = (self.args.load()?, &self.security);
+        let config = self.args.load()?;
+        let security = &self.security;
         let needs_restart =
             |key| Err(ConfigError::Value { key, message: "this change needs a restart".to_owned() });
         if security.tokens().is_enabled() && !config.tokens.is_enabled() {

@@ -147,8 +147,8 @@ impl Host for NodeHost {
     }
 
     fn names(&self) -> Vec<ServerName> {
-        let (members, configuration) =
-            (&self.membership.cluster.members, self.membership.cluster.raft.configuration().configuration);
+        let members = &self.membership.cluster.members;
+        let configuration = self.membership.cluster.raft.configuration().configuration;
         let mut names = Vec::new();
         for member in members.list().iter() {
             let id = member.profile.id.as_str().into();
@@ -171,7 +171,8 @@ impl Host for NodeHost {
 
     fn progress(&self) -> LogProgress {
         let raft = &self.membership.cluster.raft;
-        let (metrics, mut progress) = (raft.current_metrics(), LogProgress::default());
+        let metrics = raft.current_metrics();
+        let mut progress = LogProgress::default();
         progress.commit_index = metrics.commit_index.0;
         progress.leader_contact = metrics
             .last_leader_contact
@@ -233,7 +234,8 @@ fn distant_voter(state: &State, election_timeout: Duration) -> Option<String> {
     let (round_trip, voter) =
         voters.filter_map(|it| Some((it.latency().round_trip?, it))).max_by_key(|(time, _)| *time)?;
     (round_trip > election_timeout * 9 / 10).then(|| {
-        let (name, millis) = (&voter.name, round_trip.as_millis());
+        let name = &voter.name;
+        let millis = round_trip.as_millis();
         format!("the round trip to voter {name} is {millis}ms, so elections may fail; set raft.election_timeout to {}ms or more on all servers", millis * 2)
     })
 }

@@ -12,7 +12,8 @@ pub(super) fn configured(
     promoter: &Arc<dyn Promoter>,
     settings: &Map<String, Value>,
 ) -> (Arc<dyn Promoter>, Vec<SettingsError>) {
-    let (mut promoter, mut errors) = (Arc::clone(promoter), Vec::new());
+    let mut promoter = Arc::clone(promoter);
+    let mut errors = Vec::new();
     if settings.is_empty() {
         return (promoter, errors);
     }

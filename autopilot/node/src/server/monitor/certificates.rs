@@ -34,8 +34,9 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
     loop {
         tokio::time::sleep(FILE_INTERVAL).await;
         let _reloading = monitor.security.reloading.lock().await;
-        let (polled, before, has_peers) =
-            (Arc::clone(&certificates), std::mem::take(&mut last_fingerprint), monitor.has_peers());
+        let polled = Arc::clone(&certificates);
+        let before = std::mem::take(&mut last_fingerprint);
+        let has_peers = monitor.has_peers();
         let poll = tokio::task::spawn_blocking(move || {
             let config = polled.current().config.clone();
             let fingerprint = config.fingerprint();

@@ -219,7 +219,8 @@ impl Budget {
 
     /// Makes room for a repair or a restore. If that is impossible, it fails and deletes nothing.
     pub(crate) async fn make_room(self: &Arc<Self>, bytes: u64) -> io::Result<()> {
-        let (budget, needed) = (Arc::clone(self), bytes.saturating_add(MARGIN_BYTES));
+        let budget = Arc::clone(self);
+        let needed = bytes.saturating_add(MARGIN_BYTES);
         let missing = move |usage: &Usage| needed.saturating_sub(usage.free);
         let usage = files::unblock(move || budget.evict(missing, |usage| missing(usage) > 0)).await?;
         if missing(&usage) == 0 { Ok(()) } else { Err(no_room(needed, &self.data_dir)) }

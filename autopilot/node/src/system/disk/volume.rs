@@ -74,8 +74,8 @@ pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
     usage.journal =
         children(data_dir).filter(|it| it.to_string_lossy().ends_with("-wal")).map(|it| size_of(&it)).sum();
     for path in children(&data_dir.join("snapshots")) {
-        let (bytes, name) =
-            (size_of(&path.join("state.bin")), path.file_name().unwrap_or_default().to_string_lossy());
+        let bytes = size_of(&path.join("state.bin"));
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         let index = name.split('-').nth(1).and_then(|index| index.parse().ok());
         if !name.starts_with(|first: char| first.is_ascii_digit()) {
             continue;

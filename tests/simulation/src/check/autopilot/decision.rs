@@ -156,7 +156,8 @@ impl Decision<'_> {
         let after = self.after()?;
         let healthy = |id: &ServerId| self.checks.observations.is_healthy(id);
         if !is_quorum(self.before(), healthy) || !is_quorum(&after, healthy) {
-            let (step, reason) = (self.step(), &self.planned.reason);
+            let step = self.step();
+            let reason = &self.planned.reason;
             return Err(format!("{step} ({reason}) lacks a healthy quorum, before or after: {after:?}"));
         }
         let shrinks = after.voters_count() < self.before().voters_count();
@@ -314,10 +315,8 @@ impl Decision<'_> {
         if !matches!(self.step(), Step::Promote { .. } | Step::Remove { .. } | Step::Swap { .. }) {
             return Ok(());
         }
-        let (before, after) = (
-            self.checks.observations.tolerance(self.before()),
-            self.checks.observations.tolerance(&self.after()?),
-        );
+        let before = self.checks.observations.tolerance(self.before());
+        let after = self.checks.observations.tolerance(&self.after()?);
         if after >= before {
             return Ok(());
         }

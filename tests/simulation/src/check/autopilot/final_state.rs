@@ -24,7 +24,8 @@ pub fn check_membership(
     leader: usize,
     task: &AutopilotTask,
 ) -> Verdict {
-    let (size, overrides) = (task.state.stable_size, &task.overrides);
+    let size = task.state.stable_size;
+    let overrides = &task.overrides;
     let core = servers[leader].core.as_ref().ok_or("the leader is down")?;
     let configuration = core.configuration();
     if configuration.is_joint() || core.configuration_index() > core.commit_index() {
@@ -60,7 +61,8 @@ pub fn check_membership(
             Some(_) => {}
         }
     }
-    let (members, voter_count) = (configuration.servers().len(), configuration.voters_count());
+    let members = configuration.servers().len();
+    let voter_count = configuration.voters_count();
     let eligible = configuration.servers().iter().filter(|member| !is_blocked(&member.id)).count();
     let expected = members.min(UnsafePromoter::VOTERS).min(eligible.max(1))
         ..=UnsafePromoter::VOTERS.max(settings.config.min_quorum);

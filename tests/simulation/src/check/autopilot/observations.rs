@@ -52,7 +52,10 @@ impl Observations {
     pub fn record(&mut self, inputs: &Inputs) {
         let gap = self.last_round_at.is_some_and(|at| inputs.now.since(at) > inputs.stats_age_max);
         if gap {
-            self.members.values_mut().for_each(|m| (m.healthy_since, m.unhealthy_since) = (None, None));
+            self.members.values_mut().for_each(|m| {
+                m.healthy_since = None;
+                m.unhealthy_since = None;
+            });
             self.quorum_since = None;
         }
         self.last_round_at = Some(inputs.now);

@@ -251,7 +251,8 @@ impl<'a> PolicyView<'a> {
     /// A server is unhealthy, or this one is the leader or a needed voter.
     pub fn check_restart(&self, id: &ServerId) -> Verdict {
         let required = self.policies.upgrade.as_ref().map_or(0, |upgrade| upgrade.tolerance);
-        let (is_voter, tolerance) = (self.state.voters.contains(id), self.tolerance(None));
+        let is_voter = self.state.voters.contains(id);
+        let tolerance = self.tolerance(None);
         let unhealthy = self.state.servers.values().find(|server| !server.health.healthy);
         if unhealthy.is_some()
             || (is_voter && tolerance <= required)

@@ -124,7 +124,8 @@ fn rotated(search_state: &SearchState) -> SearchState {
         .map(|((t, n), acknowledged)| ((*t, next(*n)), *acknowledged))
         .collect();
     for sent in messages.appends.values_mut() {
-        (sent.leader, sent.log) = (next(sent.leader), log(&sent.log));
+        sent.leader = next(sent.leader);
+        sent.log = log(&sent.log);
     }
     other.state.committed = log(&state.committed);
     other

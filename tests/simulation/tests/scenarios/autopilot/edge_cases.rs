@@ -103,7 +103,9 @@ fn new_server_that_dies_before_snapshot_is_removed() {
     let mut settings = simulation::control_plane::AutopilotSettings::fault_free();
     settings.config.health.joining = seconds(3);
     options.autopilot = Some(settings);
-    (options.real_storage, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);
+    options.real_storage = false;
+    options.snapshot_every = 10;
+    options.config.trailing_logs = 0;
     let mut world = World::new(options);
     let leader = world.leader();
     commit(&mut world, leader, 40);
@@ -235,7 +237,8 @@ fn changing_all_addresses_loses_no_voter() {
     assert_eq!((removals(&world), voters(&world)), (0, 3));
     assert_eq!(world.counter("autopilot: promotions"), 0, "a moved server must not be treated as new");
     let leader = world.leader();
-    let (committed, members) = (world.checks.committed_log.len(), world.core(leader).configuration().clone());
+    let committed = world.checks.committed_log.len();
+    let members = world.core(leader).configuration().clone();
     (0..3).for_each(|node| move_to(&mut world, node, "lost"));
     world.run_for(seconds(20));
     assert!(!(0..3).any(|node| world.leads(node)));

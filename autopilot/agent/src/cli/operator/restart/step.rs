@@ -81,7 +81,8 @@ impl<'a> RollingRestart<'a> {
     pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, CommandError> {
         let interrupt = Interrupt::listen()
             .map_err(|error| CommandError::Aborted(format!("nothing was run: {error}")))?;
-        let (id, now) = (format!("{:016x}", rand::random::<u64>()), Instant::now());
+        let id = format!("{:016x}", rand::random::<u64>());
+        let now = Instant::now();
         Ok(Self {
             args,
             cluster,
@@ -100,9 +101,11 @@ impl<'a> RollingRestart<'a> {
 
     /// Handles one server. Its claim lasts until the next one is claimed, so that no other run can start in between.
     pub(super) fn restart(&mut self, server: &ServerState, label: String) -> Result<(), String> {
-        let (id, started) = (server.id.as_str(), Instant::now());
-        (self.label, self.deadline, self.renewed_at) =
-            (label, started + self.args.timeout.min(Duration::from_secs(1 << 30)), started);
+        let id = server.id.as_str();
+        let started = Instant::now();
+        self.label = label;
+        self.deadline = started + self.args.timeout.min(Duration::from_secs(1 << 30));
+        self.renewed_at = started;
         self.cluster.refresh();
         self.claimed.push(id.to_owned());
         self.wait_for("the claim", |run| Ok(run.claim(id)?))?;
@@ -278,7 +281,9 @@ impl<'a> RollingRestart<'a> {
     ) -> Result<T, String> {
         // Compare reasons without their digits, so that a countdown is shown only once.
         let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-        let (mut last, mut last_logged, started) = (String::new(), String::new(), Instant::now());
+        let mut last = String::new();
+        let mut last_logged = String::new();
+        let started = Instant::now();
         self.sleep_or_abort(Duration::ZERO)?;
         loop {
             let due = self.claimed.last().cloned().filter(|_| self.renewed_at.elapsed() >= RENEW_INTERVAL);
@@ -348,8 +353,9 @@ mod tests {
         let mut state = AutopilotState::default();
         for id in ["n1", "n2", "n3"] {
             let server = state.servers.entry(id.to_owned()).or_default();
-            (server.id, server.status, server.healthy) =
-                (id.into(), "voter".into(), !unhealthy.contains(&id));
+            server.id = id.into();
+            server.status = "voter".into();
+            server.healthy = !unhealthy.contains(&id);
             server.reasons.extend((!server.healthy).then(|| Reason::new("not-ready", &"it hangs")));
         }
         state

@@ -59,8 +59,9 @@ pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Mem
     let leaving =
         profile.id == membership.cluster.id.as_str() && membership.departure.stage() != Stage::Staying;
     let mut entry = Member::default();
-    (entry.name, entry.addr, entry.port) =
-        (profile.name.clone(), member.gossip.ip().to_string(), member.gossip.port());
+    entry.name = profile.name.clone();
+    entry.addr = member.gossip.ip().to_string();
+    entry.port = member.gossip.port();
     entry.tags = tags.map(|(name, value)| (name.to_owned(), value)).collect();
     entry.status = match member.liveness {
         Liveness::Alive if leaving => 2,
@@ -68,8 +69,12 @@ pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Mem
         Liveness::Left => 3,
         Liveness::Failed => 4,
     };
-    (entry.protocol_min, entry.protocol_max, entry.protocol_cur) = (1, 5, 2);
-    (entry.delegate_min, entry.delegate_max, entry.delegate_cur) = (2, 5, 4);
+    entry.protocol_min = 1;
+    entry.protocol_max = 5;
+    entry.protocol_cur = 2;
+    entry.delegate_min = 2;
+    entry.delegate_max = 5;
+    entry.delegate_cur = 4;
     entry
 }
 

@@ -145,7 +145,7 @@ fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &
     });
     let main_reason = api::Reason::new(reason.code(), reason);
     let mut body = Stop::default();
-    (body.server, body.reasons) =
-        (id.to_string(), std::iter::once(main_reason).chain(explanations).collect());
+    body.server = id.to_string();
+    body.reasons = std::iter::once(main_reason).chain(explanations).collect();
     Reply::json(call, &body).with_status(StatusCode::CONFLICT)
 }

@@ -34,18 +34,20 @@ pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) 
             peer.map(|peer| peer.match_id.index.0)
         };
         let mut entry = RaftServer::default();
-        (entry.id, entry.address) = (server.id.to_string(), server.address.to_string());
+        entry.id = server.id.to_string();
+        entry.address = server.address.to_string();
         entry.node =
             membership.cluster.members.name(server.id.as_str()).unwrap_or_else(|| "(unknown)".to_owned());
         entry.leader = metrics.leader.as_ref().is_some_and(|leader| leader.id == server.id);
         entry.protocol_version = String::from(if member.is_some() { PROTOCOL } else { "unknown" });
         entry.voter = server.suffrage == Suffrage::Voter;
-        (entry.last_index, entry.last_failure) =
-            (last_index, peer.and_then(|peer| peer.last_failure.clone()));
+        entry.last_index = last_index;
+        entry.last_failure = peer.and_then(|peer| peer.last_failure.clone());
         entry
     });
     let mut body = RaftConfiguration::default();
-    (body.servers, body.index) = (servers.collect(), metrics.configuration_index.0);
+    body.servers = servers.collect();
+    body.index = metrics.configuration_index.0;
     Ok(with_freshness(&membership.cluster.raft, Reply::json(&call, &body)))
 }
 

@@ -191,10 +191,9 @@ impl Gossip {
         if full && updates.iter().any(|(_, member)| self.known(member.id().address).is_none()) {
             return datagram[..header].into();
         }
-        let (accepted_updates, total) = (
-            updates.iter().filter(|(_, member)| self.cluster_mismatch(member.id()).is_none()),
-            updates.len(),
-        );
+        let accepted_updates =
+            updates.iter().filter(|(_, member)| self.cluster_mismatch(member.id()).is_none());
+        let total = updates.len();
         let mut length = header + 2;
         let within_limit = |update: &&[u8]| {
             length += update.len();
