@@ -43,5 +43,17 @@ impl NoLeader {
 
 /// Returns whether an operation of a transaction failed because its session does not exist.
 pub(super) fn is_invalid_session(reason: &str) -> bool {
-    reason.contains("invalid session")
+    // The reason begins with the key, which may contain any words.
+    reason.ends_with("invalid session")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_invalid_session;
+
+    #[test]
+    fn key_does_not_invalidate_its_session() {
+        assert!(is_invalid_session(r#"key "a": invalid session"#));
+        assert!(!is_invalid_session(r#"key "invalid session": another session holds the lock"#));
+    }
 }
