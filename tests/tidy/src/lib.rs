@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod architecture;
 mod codes;
 mod cycles;
 mod guards;

@@ -7,11 +7,26 @@ use crate::cycles::{ModulePath, module, named_paths, product_sources, read_paths
 use crate::source::{Source, words};
 
 /// Each root folder with all the modules directly in it, folders and files alike.
-const ORDERS: &[(&str, &[&str])] = &[
+pub(crate) const ORDERS: &[(&str, &[&str])] = &[
     ("autopilot/src/core", &["input", "safety", "update", "reconcile", "explain", "control"]),
     (
         "autopilot/src/driver",
         &["handle", "calls", "state", "task", "requests", "serve", "builder", "supervise"],
+    ),
+    (
+        "autopilot/node/src",
+        &[
+            "system",
+            "network",
+            "config",
+            "machine",
+            "cluster",
+            "maintenance",
+            "server",
+            "node",
+            "testing",
+            "compat",
+        ],
     ),
 ];
 
@@ -84,8 +99,12 @@ fn violations(dir: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let (_, root_file) = modules.iter().find(|(path, _)| *path == root).expect("a mod.rs or lib.rs");
     let aliases = Aliases::read(&root, &root_file.code());
     let rank = |path: &[String]| {
-        let name = path.strip_prefix(root.as_slice())?.first()?;
-        order.iter().position(|listed| listed == name)
+        let position = |name: &String| order.iter().position(|listed| listed == name);
+        match path.strip_prefix(root.as_slice())? {
+            // A part of `compat` ranks with the folder of the same name.
+            [compat, part, ..] if compat == "compat" => position(part).or_else(|| position(compat)),
+            below => position(below.first()?),
+        }
     };
     let mut found = Vec::new();
     for (position, name) in order.iter().enumerate() {
@@ -105,6 +124,8 @@ fn violations(dir: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
                 |path: ModulePath| if rank(&path).is_some() { vec![path] } else { aliases.targets(&path) };
             used = used.into_iter().flat_map(resolve).collect();
         }
+        // A module re-exports the deprecated names of its own items.
+        used.retain(|path| !path.iter().any(|name| name == "deprecated"));
         let later = used.iter().filter(|path| rank(path) > Some(own));
         found.extend(later.map(|path| format!("{} uses {}", source.path, path.join("::"))));
     }
