@@ -27,7 +27,7 @@ fn run(example: &str) {
 fn follow_leadership_removes_the_dead_leader() {
     run("follow_leadership");
     let (_, program) = include_str!("../examples/follow_leadership.rs").split_once("\n\n").expect("a header");
-    assert!(include_str!("../../README.md").contains(program), "the README shows this program");
+    assert!(include_str!("../../docs/guides/library.md").contains(program), "the guide shows this program");
 }
 
 #[test]
@@ -43,4 +43,10 @@ fn query_health_names_the_failed_check() {
 #[test]
 fn dead_server_removal_lists_removed_and_kept() {
     run("dead_server_removal");
+}
+
+#[test]
+fn sqlite_guide_shows_the_shop() {
+    let (_, program) = include_str!("../sqlite/examples/shop.rs").split_once("\n\n").expect("a header");
+    assert!(include_str!("../../docs/guides/sqlite.md").contains(program), "the guide shows this program");
 }
