@@ -13,6 +13,7 @@ use crate::driver::{Leadership, LeadershipSource};
 use crate::model::{Capabilities, ClusterError, ClusterView, Latency, ServerStats};
 use crate::ports::Cluster;
 
+/// *Requires feature `raft`.*
 #[async_trait]
 impl Cluster for Raft {
     fn capabilities(&self) -> Capabilities {
@@ -101,6 +102,7 @@ impl Cluster for Raft {
 }
 
 /// Does not keep the server running, except for the duration of each call.
+/// *Requires feature `raft`.*
 #[async_trait]
 impl Cluster for WeakRaft {
     fn capabilities(&self) -> Capabilities {
@@ -274,6 +276,7 @@ impl From<TransferError> for ClusterError {
     }
 }
 
+/// *Requires feature `raft`.*
 #[async_trait]
 impl LeadershipSource for raft::LeadershipWatch {
     async fn next(&mut self) -> Option<Leadership> {

@@ -18,6 +18,7 @@ use crate::model::{
 use crate::promoter::Promoter;
 
 /// The engine of this server: the Raft implementation that autopilot manages.
+/// *For authors of engines.*
 ///
 /// # Rules for an adapter
 ///

@@ -1,5 +1,5 @@
 //! The pure decision logic of the control loop. Each round maps [`Inputs`] and [`Evidence`] to a [`Round`]. This module
-//! reads no clock and does no I/O.
+//! reads no clock and does no I/O. *For authors of drivers, and for replay.*
 //!
 //! The source has six stages, each of which uses only the earlier ones:
 //!

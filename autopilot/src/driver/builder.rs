@@ -26,6 +26,7 @@ const COMMANDS_MAX: usize = 64;
 
 /// Configures and starts an [`Autopilot`]. A builder can be started repeatedly, but has one run at a time.
 /// Clones count as the same builder.
+/// *Requires feature `tokio`.*
 #[derive(Clone)]
 pub struct Builder {
     cluster: Arc<dyn Cluster>,
@@ -56,6 +57,7 @@ impl fmt::Debug for Builder {
     }
 }
 
+/// # Start
 impl Autopilot {
     /// Returns a builder for this Raft engine and application. Either may be a shared `Arc`.
     ///
@@ -160,6 +162,8 @@ impl Builder {
     /// Any earlier run of this builder is stopped and awaited first. Two builders on one engine do not
     /// coordinate: the engine still applies each change only to the configuration it was based on, but each run
     /// has its own limits and audit log.
+    ///
+    /// Most programs use [`supervise`](crate::supervise()), which calls this whenever the server gains leadership.
     ///
     /// # Panics
     /// Outside a tokio runtime with time enabled.

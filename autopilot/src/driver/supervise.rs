@@ -14,6 +14,8 @@ use super::builder::Builder;
 use super::handle::autopilot::Autopilot;
 
 /// Whether this server is the leader.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// This server is the leader.
@@ -26,6 +28,8 @@ pub enum Leadership {
 }
 
 /// A stream of leadership changes.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 #[async_trait]
 pub trait LeadershipSource: Send + 'static {
     /// Returns the next change, or `None` when the stream has ended. The first call returns the current status
@@ -34,6 +38,34 @@ pub trait LeadershipSource: Send + 'static {
 }
 
 /// A [`LeadershipSource`] over a watch channel. Yields the current value, then each observed change.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
+///
+/// # Example
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// use autopilot::testing::{FakeApplication, FakeCluster};
+/// use autopilot::{Autopilot, Leadership, Server, Term, WatchedLeadership, supervise};
+///
+/// // Fakes for your Raft implementation, and for an application that reports n1 as alive.
+/// let cluster = FakeCluster::new(vec![Server::voter("n1", "10.0.0.1:8300")]);
+/// let application = FakeApplication::knowing(&["n1"]);
+/// let (leadership, watched) = tokio::sync::watch::channel(Leadership::Follower);
+///
+/// let builder = Autopilot::builder(cluster, application);
+/// let supervisor = supervise(WatchedLeadership::from(watched), builder);
+/// leadership.send_replace(Leadership::Leader { term: Term(1) });
+/// let mut changes = supervisor.changes();
+/// changes.wait_for(Option::is_some).await.unwrap();
+/// assert!(supervisor.current().unwrap().state().healthy);
+///
+/// leadership.send_replace(Leadership::Follower); // stops autopilot
+/// changes.wait_for(Option::is_none).await.unwrap();
+/// supervisor.stop().await;
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct WatchedLeadership {
     receiver: watch::Receiver<Leadership>,
@@ -58,6 +90,7 @@ impl LeadershipSource for WatchedLeadership {
 }
 
 /// A handle to the task started by [`supervise`]. Cheap to clone; dropping it does not stop anything.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug)]
 pub struct Supervisor {
     cancel: CancellationToken,
@@ -92,6 +125,7 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 
 /// Starts autopilot whenever `source` reports that this server is the leader. Stops it, and waits for it to
 /// exit, whenever the term changes or leadership is lost.
+/// *Requires feature `tokio`.*
 ///
 /// If the source ends or panics, autopilot and the supervisor stop. A run that panics is restarted after one
 /// second, with exponential backoff up to one minute within a term. A run stopped through its own handle stays

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ServerStats;
 
 /// The features that a Raft engine supports. The default is all except `atomic`.
+/// *For authors of engines.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Capabilities {
     /// Non-voting members.
@@ -30,6 +31,7 @@ impl Default for Capabilities {
 }
 
 /// A cluster as one server sees it.
+/// *For authors of engines.*
 ///
 /// The view of a leader with one follower:
 ///

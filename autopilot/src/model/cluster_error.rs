@@ -4,6 +4,7 @@ use raft_types::{ConfigurationError, LogIndex, ServerId};
 use thiserror::Error;
 
 /// A failed request to the Raft engine.
+/// *For authors of engines.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterError {

@@ -13,6 +13,9 @@ use crate::model::{ServerState, State};
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
     /// unless too few eligible servers would remain for the number of voters that this promoter asks for.
+    ///
+    /// If the rule depends on more than the server itself, or only bars it from leading, use
+    /// [`PromoterExt::with_eligibility`].
     fn restrict(
         self,
         reason: impl Into<String>,
@@ -31,6 +34,8 @@ pub trait PromoterExt: Promoter + Sized {
     }
 
     /// Adds a rule to [`Promoter::eligibility`]. The stricter result applies.
+    ///
+    /// For servers that must never vote, use [`PromoterExt::restrict`].
     fn with_eligibility(
         self,
         rule: impl Fn(&PromoterInput<'_>, &ServerState) -> Eligibility + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! Promotion policies. A [`Promoter`] proposes changes, and autopilot decides which are safe.
+//! Promoters choose the voters. A [`Promoter`] proposes changes, and autopilot decides which are safe.
 //!
 //! | to | use |
 //! |---|---|
@@ -8,6 +8,14 @@
 //! | show structured details to operators | [`details`] |
 //! | keep state between rounds | [`Promoter::remember`] |
 //! | test one | [`testing`](crate::testing) |
+//!
+//! # Keep a server from voting
+//!
+//! | the rule | on an existing promoter | in your own |
+//! |---|---|---|
+//! | is a lasting property of the server, such as a tag | [`PromoterExt::restrict`] | [`Promoter::may_vote`] |
+//! | depends on the time, the memory or other servers | [`PromoterExt::with_eligibility`] | [`Promoter::eligibility`] |
+//! | only bars the server from leading | [`PromoterExt::with_eligibility`] | [`Promoter::eligibility`] |
 
 mod compose;
 mod eligibility;
@@ -30,11 +38,12 @@ pub use stable::StablePromoter;
 pub use crate::model::PromoterMemory;
 use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State, candidate_order};
 
-/// A policy that chooses the voters. It must be pure (results depend only on the arguments), so that recorded
+/// Chooses the voters. It must be pure (results depend only on the arguments), so that recorded
 /// rounds can be replayed.
 ///
-/// Only the name and [`Promoter::changes`] are required. Every other method defaults to the
-/// [wrapped](Promoter::wrapped) promoter, if there is one. Test a promoter with
+/// Only the name and [`Promoter::changes`] are required. The other methods default to the
+/// [wrapped](Promoter::wrapped) promoter, if there is one, but [`Promoter::with_settings`] and
+/// [`Promoter::describe`] do not. Test a promoter with
 /// [`Conformance`](crate::testing::Conformance).
 pub trait Promoter: Send + Sync + 'static {
     /// A short name for decisions and logs.
@@ -45,12 +54,15 @@ pub trait Promoter: Send + Sync + 'static {
     fn changes(&self, input: &PromoterInput<'_>) -> Changes;
 
     /// Returns the promoter that this one wraps. It handles every method that this one does not implement, except
-    /// [`Promoter::with_settings`]. Default: none.
+    /// [`Promoter::with_settings`], which fails, and [`Promoter::describe`], which calls this promoter's own methods.
+    /// Default: none.
     fn wrapped(&self) -> Option<&dyn Promoter> {
         None
     }
 
     /// Whether this server could ever vote. Default: every server could.
+    ///
+    /// See [which method to use](crate::promoter#keep-a-server-from-voting).
     fn may_vote(&self, server: &ServerState) -> bool {
         self.wrapped().is_none_or(|inner| inner.may_vote(server))
     }
@@ -58,6 +70,8 @@ pub trait Promoter: Send + Sync + 'static {
     /// Returns which roles the server may have now. Unlike [`Promoter::may_vote`], it can depend on the time, the memory
     /// and other servers. It is applied before [`Promoter::changes`], which then selects among the eligible servers.
     /// Default: [`Eligibility::Full`].
+    ///
+    /// See [which method to use](crate::promoter#keep-a-server-from-voting).
     fn eligibility(&self, input: &PromoterInput<'_>, server: &ServerState) -> Eligibility {
         self.wrapped().map(|inner| inner.eligibility(input, server)).unwrap_or_default()
     }
@@ -138,6 +152,10 @@ pub trait Promoter: Send + Sync + 'static {
 
     /// Returns this promoter with the fields of a JSON object in place of its own settings. [`Configurable`]
     /// implements it for any promoter that can be serialized.
+    ///
+    /// The default does not call the [wrapped](Promoter::wrapped) promoter, because it cannot rebuild your wrapper
+    /// around the result. In a wrapper of your own, call `with_settings` on the inner promoter and wrap what it
+    /// returns. The combinators of [`PromoterExt`] do that already.
     ///
     /// # Errors
     /// If the settings are invalid, or the promoter has none, which is the default.

@@ -24,6 +24,7 @@ const TAG_BYTES_MAX: usize = 4096;
 const NOT_INSTALLED: &str = "the `LedgerStateMachine` of this ledger was not given to `Raft::builder`";
 
 /// Why a server's tags were not set.
+/// *Requires feature `raft`.*
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetTagsError {
@@ -42,6 +43,7 @@ pub enum SetTagsError {
 }
 
 /// The ledger that a [`LedgerStateMachine`] holds, for [`RaftApplication::ledger`](crate::RaftApplication::ledger).
+/// *Requires feature `raft`.*
 #[derive(Clone, Debug)]
 pub struct ReplicatedLedger {
     replica: Arc<Replica>,
@@ -159,6 +161,7 @@ impl ReplicatedLedger {
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
+/// *Requires feature `raft`.*
 ///
 /// The inner state machine sees only its own commands. Existing data opens unchanged, and snapshots keep their format
 /// until the first ledger is stored. `Raft::restore` replaces only the inner state.

@@ -28,9 +28,99 @@ type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 
 /// An [`ApplicationIntegration`] for a program without gossip or a registry. The known servers are the members of the
 /// Raft configuration, and the leader's heartbeats are the failure detector.
+/// *Requires feature `raft`.*
 ///
 /// A server that was removed for silence is readmitted when it returns with its data. Any other joins through
 /// [`Autopilot::add_server`](crate::Autopilot::add_server).
+///
+/// # With your own HTTP server
+///
+/// Any HTTP server works. Its handlers share the `Raft` handle, which is cheap to clone, and your state machine's
+/// data.
+///
+/// ```
+/// use std::io::{self, Read, Write};
+/// use std::sync::{Arc, Mutex};
+/// use std::time::Duration;
+///
+/// use autopilot::{Autopilot, RaftApplication, Supervisor, supervise};
+/// use bytes::Bytes;
+/// use raft::core::Entry;
+/// use raft::{ProposeError, Raft, SnapshotWriter, StateMachine};
+///
+/// /// The data: one note.
+/// #[derive(Clone, Default)]
+/// struct Note(Arc<Mutex<Bytes>>);
+///
+/// impl StateMachine for Note {
+///     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+///         let mut note = self.0.lock().unwrap();
+///         commands.iter().map(|command| std::mem::replace(&mut *note, command.data.clone())).collect()
+///     }
+///
+///     fn snapshot(&self) -> SnapshotWriter {
+///         let note = self.0.lock().unwrap().clone();
+///         Box::new(move |out: &mut dyn Write| out.write_all(&note))
+///     }
+///
+///     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+///         let note = io::read_to_string(state)?;
+///         *self.0.lock().unwrap() = note.into();
+///         Ok(())
+///     }
+/// }
+///
+/// /// PUT /note
+/// async fn put(raft: &Raft, body: Bytes) -> (u16, String) {
+///     match raft.propose(body).await {
+///         Ok(applied) => (200, format!("stored at index {}", applied.id.index)),
+///         // Forward the request to the leader, or redirect the client.
+///         Err(ProposeError::NotLeader { leader }) => (503, format!("the leader is {leader:?}")),
+///         Err(error) if error.may_be_applied() => (500, format!("{error}; read before you try again")),
+///         Err(error) => (503, error.to_string()),
+///     }
+/// }
+///
+/// /// GET /note, fresh on every server
+/// async fn get(raft: &Raft, note: &Note) -> (u16, Bytes) {
+///     match raft.linearizable_read().await {
+///         Ok(_) => (200, note.0.lock().unwrap().clone()),
+///         Err(error) => (503, error.to_string().into()),
+///     }
+/// }
+///
+/// /// GET /health
+/// fn health(supervisor: &Supervisor) -> (u16, String) {
+///     let Some(autopilot) = supervisor.current() else { return (503, "ask the leader".into()) };
+///     let state = autopilot.state();
+///     (if state.healthy { 200 } else { 429 }, format!("{} more may fail", state.failure_tolerance))
+/// }
+///
+/// /// Call this once, after the start.
+/// fn keep_healthy(raft: &Raft) -> Supervisor {
+///     let application = RaftApplication::new(raft, Duration::from_secs(30));
+///     supervise(raft.leadership(), Autopilot::builder(raft.clone(), application))
+/// }
+///
+/// // One server in memory, as in a test. `raft/examples/three_servers.rs` has disks and sockets.
+/// use raft::storage::{MemoryLog, MemorySnapshots};
+/// use raft::{Configuration, Server, transport::MemoryNetwork};
+///
+/// tokio::runtime::Runtime::new().unwrap().block_on(async {
+///     let note = Note::default();
+///     let builder = Raft::builder("n1", note.clone()).log_store(MemoryLog::new());
+///     let builder = builder.snapshots(MemorySnapshots::default());
+///     let raft = builder.transport(MemoryNetwork::new().transport("n1:8300")).start().await.unwrap();
+///     let supervisor = keep_healthy(&raft);
+///     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await.unwrap();
+///     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
+///     autopilot.state_changes().wait_for(|state| state.healthy).await.unwrap();
+///
+///     assert_eq!(put(&raft, "milk".into()).await.0, 200);
+///     assert_eq!(get(&raft, &note).await, (200, "milk".into()));
+///     assert_eq!(health(&supervisor), (200, "0 more may fail".into()));
+/// });
+/// ```
 pub struct RaftApplication {
     raft: WeakRaft,
     dead_after: Duration,

@@ -19,6 +19,8 @@ const NO_QUORUM_WAIT: Duration = Duration::from_secs(1);
 const CONTACT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Three running voters of an engine. [`cluster_conformance`] leaves them unusable.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 #[async_trait]
 pub trait TestCluster: Send + Sync {
     /// Returns the adapters of the running servers, the same instances on each call, or a single adapter that
@@ -37,6 +39,8 @@ pub trait TestCluster: Send + Sync {
 
 /// Tests an adapter through a cluster's lifecycle: adds, promotes and demotes a server, transfers leadership,
 /// kills and removes a voter, and loses quorum. Operations outside its capabilities must fail as unsupported.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 ///
 /// # Panics
 /// If the adapter breaks a rule. The message names the rule.

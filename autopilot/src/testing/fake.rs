@@ -22,7 +22,7 @@ pub enum Behaviour {
     /// Responds immediately.
     #[default]
     Answer,
-    /// Responds after this delay.
+    /// Responds after this delay. *Requires feature `tokio`.*
     #[cfg(feature = "tokio")]
     Delay(Duration),
     /// Never responds.

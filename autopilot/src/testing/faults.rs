@@ -19,6 +19,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const OBSERVATION_TIME: Duration = Duration::from_secs(8);
 
 /// A [`TestCluster`] with fault injection, for [`fault_conformance`]. Dropping it must clear its faults.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 ///
 /// [`write`](Self::write) and [`voters`](Self::voters) are the ground truth: they must not use the adapter.
 #[async_trait]
@@ -46,6 +48,8 @@ pub trait FaultyCluster: TestCluster {
 }
 
 /// One scenario of [`fault_conformance`]. Each fault starts while the cluster is idle.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultScenario {
@@ -80,6 +84,8 @@ impl FaultScenario {
 
 /// Runs autopilot on every adapter, injects a fault, and checks directly in the Raft engine that writes still
 /// commit and that the right servers vote. Each scenario needs a new cluster of three voters.
+/// *For authors of engines.*
+/// *Requires feature `tokio`.*
 ///
 /// The suite uses tokio's clock, so an engine that does the same can be tested with time paused.
 ///

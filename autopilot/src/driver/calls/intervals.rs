@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 /// Autopilot's intervals and timeouts.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Intervals {
     /// How often the state is computed. Default: 2 s.

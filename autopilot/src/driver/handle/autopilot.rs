@@ -13,11 +13,12 @@ use super::command::{Caller, Command, Join, JoinKind, PreviewSettings, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, AuditEntry, Capacity, Event, Finding, Overrides, Plan, PruneReport,
-    ServerHealth, State,
+    Actor, AddServerOutcome, ApplyReport, AuditEntry, Capacity, Event, Finding, LeaveResponse, Overrides,
+    Plan, PruneReport, ServerHealth, State, Tombstone,
 };
 
 /// Whether autopilot runs.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// Not running, and holding no state.
@@ -29,6 +30,41 @@ pub enum Status {
 }
 
 /// A handle to one run of autopilot on the leader. Cheap to clone; dropping it does not stop anything.
+/// *Requires feature `tokio`.*
+///
+/// Get it from [`Supervisor::current`](crate::Supervisor::current) for each use: a handle from an earlier term stays
+/// stopped.
+///
+/// # Methods by task
+///
+/// * **[Start](#start)**: [`builder`](Self::builder)
+/// * **[Query health](#query-health)**: [`state`](Self::state), [`state_changes`](Self::state_changes),
+///   [`server_health`](Self::server_health), [`explain`](Self::explain), [`findings`](Self::findings),
+///   [`compute_state`](Self::compute_state), [`known_server`](Self::known_server),
+///   [`voters_count`](Self::voters_count), [`now`](Self::now)
+/// * **[Change membership and leadership](#change-membership-and-leadership)**: [`add_server`](Self::add_server),
+///   [`admit`](Self::admit), [`remove_dead_servers`](Self::remove_dead_servers), [`leave`](Self::leave),
+///   [`remove_server`](Self::remove_server), [`check_removal`](Self::check_removal),
+///   [`transfer_leadership`](Self::transfer_leadership), [`force`](Self::force), [`tombstones`](Self::tombstones)
+/// * **[Control the run](#control-the-run)**: [`stop`](Self::stop), [`status`](Self::status), [`term`](Self::term),
+///   [`enable_reconciliation`](Self::enable_reconciliation),
+///   [`disable_reconciliation`](Self::disable_reconciliation),
+///   [`is_reconciliation_enabled`](Self::is_reconciliation_enabled)
+/// * **[Preview changes](#preview-changes)**: [`last_plan`](Self::last_plan), [`plan`](Self::plan),
+///   [`apply`](Self::apply), [`preview`](Self::preview)
+/// * **[Drive an autoscaler](#drive-an-autoscaler)**: [`capacity`](Self::capacity),
+///   [`capacity_changes`](Self::capacity_changes)
+/// * **[Replay decisions](#replay-decisions)**: [`recorded_rounds`](Self::recorded_rounds), [`rounds`](Self::rounds),
+///   [`records`](Self::records)
+/// * **[Stop a server safely](#stop-a-server-safely)**: [`safe_to_stop`](Self::safe_to_stop),
+///   [`prepare_stop`](Self::prepare_stop), [`cancel_leave`](Self::cancel_leave)
+/// * **[Override decisions](#override-decisions)**: [`cordon`](Self::cordon), [`uncordon`](Self::uncordon),
+///   [`drain`](Self::drain), [`undrain`](Self::undrain), [`pause`](Self::pause), [`resume`](Self::resume),
+///   [`apply_override`](Self::apply_override), [`overrides`](Self::overrides),
+///   [`last_overrides`](Self::last_overrides)
+/// * **[Follow events and the audit log](#follow-events-and-the-audit-log)**: [`events`](Self::events),
+///   [`audit`](Self::audit), [`inherited_audit`](Self::inherited_audit), [`acting_as`](Self::acting_as),
+///   [`add_audit_note`](Self::add_audit_note), [`add_server_note`](Self::add_server_note), [`ledger`](Self::ledger)
 ///
 /// # Calls to the engine, application and promoter
 ///
@@ -104,6 +140,7 @@ impl fmt::Debug for Autopilot {
     }
 }
 
+/// # Query health
 impl Autopilot {
     /// Returns the latest state without blocking. Empty after a stop.
     #[must_use]
@@ -117,10 +154,17 @@ impl Autopilot {
         self.shared.state.clone()
     }
 
-    /// Returns the plan of the last round. Empty after a stop.
+    /// Returns a server's health, or `None` if it is not a member.
     #[must_use]
-    pub fn last_plan(&self) -> Arc<Plan> {
-        self.shared.plan.borrow().clone()
+    pub fn server_health(&self, id: &ServerId) -> Option<ServerHealth> {
+        self.shared.state.borrow().server(id).map(|server| server.health.clone())
+    }
+
+    /// Explains a member's health, suffrage and removal status as of the last round, without blocking. Returns
+    /// `None` for a non-member, and after a stop.
+    #[must_use]
+    pub fn explain(&self, server: &ServerId) -> Option<Explanation> {
+        explain(&self.state(), &self.last_plan(), server)
     }
 
     /// Returns what needs an operator's attention as of the last round: the engine's alarms, why failure
@@ -131,33 +175,34 @@ impl Autopilot {
         self.shared.findings.borrow().clone()
     }
 
-    /// Returns which machines to start and to terminate, as of the last round. Only a leader that has a quorum and has
-    /// loaded the ledger knows that; any other server returns `None`.
-    #[must_use]
-    pub fn capacity(&self) -> Option<Arc<Capacity>> {
-        self.shared.capacity.borrow().clone()
+    /// Computes a fresh state now. This affects neither [`Autopilot::state`] nor the decisions of the next round.
+    ///
+    /// Prefer [`Autopilot::state`], unless the last round is too old for your purpose.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn compute_state(&self) -> Result<Arc<State>, RequestError> {
+        self.call(|reply| Command::ComputeState { reply }).await
     }
 
-    /// Subscribes to changes of [`Autopilot::capacity`]. The channel closes when autopilot has stopped.
-    #[must_use]
-    pub fn capacity_changes(&self) -> watch::Receiver<Option<Arc<Capacity>>> {
-        self.shared.capacity.clone()
+    /// Returns what the application last reported about a server.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn known_server(
+        &self,
+        id: impl Into<ServerId>,
+    ) -> Result<Option<crate::KnownServer>, RequestError> {
+        let id = id.into();
+        self.call(|reply| Command::KnownServer { id, reply }).await
     }
 
-    /// Subscribes to new events. A receiver that lags by more than [`Autopilot::EVENTS_MAX`] events loses the
-    /// oldest and gets an error with their count.
-    #[must_use]
-    pub fn events(&self) -> broadcast::Receiver<Event> {
-        self.shared.events.subscribe()
-    }
-
-    /// How many events are buffered for slow receivers.
-    pub const EVENTS_MAX: usize = 256;
-
-    /// Returns a server's health, or `None` if it is not a member.
-    #[must_use]
-    pub fn server_health(&self, id: &ServerId) -> Option<ServerHealth> {
-        self.shared.state.borrow().server(id).map(|server| server.health.clone())
+    /// Queries the engine for the current number of voters.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn voters_count(&self) -> Result<usize, RequestError> {
+        self.call(|reply| Command::VotersCount { reply }).await
     }
 
     /// Returns the current time on the clock used for [`State::at`] and all other timestamps.
@@ -165,58 +210,15 @@ impl Autopilot {
     pub fn now(&self) -> Time {
         self.shared.now()
     }
+}
 
-    /// Returns the Raft term of this run. It makes no decisions in any other term, but see
-    /// [`Autopilot::enable_reconciliation`].
-    #[must_use]
-    pub fn term(&self) -> Term {
-        self.shared.term()
-    }
-
-    /// Returns whether autopilot is running.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let status = *self.shared.status.borrow();
-        if status == Status::Running && self.shared.cancel.is_cancelled() {
-            return Status::ShuttingDown;
-        }
-        status
-    }
-
-    /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
-    ///
-    /// From then on, a run without a supervisor continues whenever this server leads a later term, and loads the state
-    /// of the previous leader. So a program can start one run per server, and call this whenever it gains leadership.
-    pub fn enable_reconciliation(&self) {
-        self.shared.follows_terms.store(true, Ordering::Relaxed);
-        self.shared.reconciliation.store(true, Ordering::Relaxed);
-    }
-
-    /// Disables automatic promotions, demotions, removals and leadership transfers. Monitoring continues.
-    pub fn disable_reconciliation(&self) {
-        self.shared.reconciliation.store(false, Ordering::Relaxed);
-    }
-
-    /// Returns whether automatic changes are enabled.
-    #[must_use]
-    pub fn is_reconciliation_enabled(&self) -> bool {
-        self.shared.is_reconciliation_enabled()
-    }
-
-    /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
-    /// quorum needs or that still replicates, and change the address of a member that still responds. The engine's own
-    /// checks remain.
-    ///
-    /// An engine that resolves addresses by itself may already reach a member at its new address. Use this to record
-    /// that address in the configuration.
-    #[must_use]
-    pub fn force(&self) -> Self {
-        Self { skip_safety_check: true, ..self.clone() }
-    }
-
+/// # Change membership and leadership
+impl Autopilot {
     /// Adds a server as a non-voter; the promoter decides when to promote it. An existing member keeps its
     /// suffrage and gets the new address, once it no longer responds at the old one. Other members with the same
     /// address are removed first, if quorum allows.
+    ///
+    /// Use this for an operator's request, and [`Autopilot::admit`] for a server that asks to join.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
@@ -247,9 +249,34 @@ impl Autopilot {
         self.call(|reply| Command::AddServer { join, reply }).await
     }
 
+    /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
+    /// disabled. It waits neither for the grace period nor for a replacement, but the quorum and `min_quorum` are
+    /// kept. A server that still replicates or is in an approved restart is kept.
+    /// Reports the removed servers, and why the others were kept.
+    ///
+    /// # Errors
+    /// See [`PruneError`]; a follower names the leader. Dropping the future does not undo anything.
+    pub async fn remove_dead_servers(&self) -> Result<PruneReport, PruneError> {
+        self.call(|reply| Command::RemoveDead { reply }).await
+    }
+
+    /// Gracefully removes a member, if the cluster can continue without it. If its vote is needed, a healthy
+    /// non-voter is promoted first, without the stabilization time, or voters that have stopped are demoted. The leader
+    /// is not removed: after [`LeaveResponse::Leads`], transfer leadership and call this on the new leader.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
+    pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveResponse, RequestError> {
+        let id = server.into();
+        self.call(|reply| Command::Leave { id, reply }).await
+    }
+
     /// Removes a member on request, if the other voters are a working quorum without it; see [`Autopilot::force`].
     /// Returns the log index of the new configuration. If autopilot has already removed the server as dead, it stops
     /// counting the server as missing.
+    ///
+    /// To retire a running server, prefer [`Autopilot::leave`], which first replaces its vote if that is needed. For
+    /// servers that have failed, use [`Autopilot::remove_dead_servers`].
     ///
     /// # Errors
     /// See [`RemoveServerError`]. Dropping the future does not undo anything.
@@ -278,38 +305,106 @@ impl Autopilot {
         self.call(|reply| Command::Transfer { to, reply }).await
     }
 
-    /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
-    /// disabled. It waits neither for the grace period nor for a replacement, but the quorum and `min_quorum` are
-    /// kept. A server that still replicates or is in an approved restart is kept.
-    /// Reports the removed servers, and why the others were kept.
+    /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
+    /// quorum needs or that still replicates, and change the address of a member that still responds. The engine's own
+    /// checks remain.
     ///
-    /// # Errors
-    /// See [`PruneError`]; a follower names the leader. Dropping the future does not undo anything.
-    pub async fn remove_dead_servers(&self) -> Result<PruneReport, PruneError> {
-        self.call(|reply| Command::RemoveDead { reply }).await
+    /// An engine that resolves addresses by itself may already reach a member at its new address. Use this to record
+    /// that address in the configuration.
+    #[must_use]
+    pub fn force(&self) -> Self {
+        Self { skip_safety_check: true, ..self.clone() }
     }
 
-    /// Computes a fresh state now. This affects neither [`Autopilot::state`] nor the decisions of the next round.
+    /// Returns the records of removed servers, each with the actor and the reason: at most
+    /// [`History::TOMBSTONES_MAX`](crate::core::History::TOMBSTONES_MAX).
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
-    pub async fn compute_state(&self) -> Result<Arc<State>, RequestError> {
-        self.call(|reply| Command::ComputeState { reply }).await
+    pub async fn tombstones(&self) -> Result<Vec<Tombstone>, RequestError> {
+        self.call(|reply| Command::Tombstones { reply }).await
+    }
+}
+
+/// # Control the run
+impl Autopilot {
+    /// Stops autopilot and waits until it has stopped. No step is taken afterwards, and the state is empty. The
+    /// wait is bounded even if the engine or the application hangs. Idempotent and cancel safe.
+    ///
+    /// A change that was already submitted to the engine may still take effect.
+    pub async fn stop(&self) {
+        self.shared.cancel.cancel();
+        self.wait_for_exit().await;
     }
 
-    /// Explains a member's health, suffrage and removal status as of the last round, without blocking. Returns
-    /// `None` for a non-member, and after a stop.
+    /// Returns whether autopilot is running.
     #[must_use]
-    pub fn explain(&self, server: &ServerId) -> Option<Explanation> {
-        explain(&self.state(), &self.last_plan(), server)
+    pub fn status(&self) -> Status {
+        let status = *self.shared.status.borrow();
+        if status == Status::Running && self.shared.cancel.is_cancelled() {
+            return Status::ShuttingDown;
+        }
+        status
+    }
+
+    /// Returns the Raft term of this run. It makes no decisions in any other term, but see
+    /// [`Autopilot::enable_reconciliation`].
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.shared.term()
+    }
+
+    /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
+    ///
+    /// From then on, a run without a supervisor continues whenever this server leads a later term, and loads the state
+    /// of the previous leader. So a program can start one run per server, and call this whenever it gains leadership.
+    pub fn enable_reconciliation(&self) {
+        self.shared.follows_terms.store(true, Ordering::Relaxed);
+        self.shared.reconciliation.store(true, Ordering::Relaxed);
+    }
+
+    /// Disables automatic promotions, demotions, removals and leadership transfers. Monitoring continues.
+    ///
+    /// This affects only this run. For maintenance, prefer [`Autopilot::pause`], which expires by itself and is
+    /// stored in the ledger for the next leader.
+    pub fn disable_reconciliation(&self) {
+        self.shared.reconciliation.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether automatic changes are enabled.
+    #[must_use]
+    pub fn is_reconciliation_enabled(&self) -> bool {
+        self.shared.is_reconciliation_enabled()
+    }
+}
+
+/// # Preview changes
+impl Autopilot {
+    /// Returns the plan of the last round. Empty after a stop.
+    #[must_use]
+    pub fn last_plan(&self) -> Arc<Plan> {
+        self.shared.plan.borrow().clone()
     }
 
     /// Computes the steps that autopilot would take, from a fresh observation and without executing them.
+    ///
+    /// Use [`Autopilot::last_plan`] to see what was already decided, and [`Autopilot::preview`] to try other
+    /// settings.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn plan(&self) -> Result<DryRunPlan, RequestError> {
         self.call(|reply| Command::Plan { reply }).await
+    }
+
+    /// Executes the steps of a dry-run plan that are due now, even if reconciliation is disabled. Each step must
+    /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
+    ///
+    /// # Errors
+    /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
+    pub async fn apply(&self, plan: DryRunPlan) -> Result<ApplyReport, ApplyError> {
+        let plan = Box::new(plan);
+        self.call(|reply| Command::Apply { plan, reply }).await
     }
 
     /// Predicts the steps that autopilot would take with this configuration and, if given, this promoter. Changes
@@ -326,40 +421,31 @@ impl Autopilot {
         let settings = Box::new(PreviewSettings { config, promoter });
         self.call(|reply| Command::Preview { settings, reply }).await
     }
+}
 
-    /// Returns what the application last reported about a server.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. Cancel safe.
-    pub async fn known_server(
-        &self,
-        id: impl Into<ServerId>,
-    ) -> Result<Option<crate::KnownServer>, RequestError> {
-        let id = id.into();
-        self.call(|reply| Command::KnownServer { id, reply }).await
+/// # Drive an autoscaler
+impl Autopilot {
+    /// Returns which machines to start and to terminate, as of the last round. Only a leader that has a quorum and has
+    /// loaded the ledger knows that; any other server returns `None`.
+    #[must_use]
+    pub fn capacity(&self) -> Option<Arc<Capacity>> {
+        self.shared.capacity.borrow().clone()
     }
 
-    /// Executes the steps of a dry-run plan that are due now, even if reconciliation is disabled. Each step must
-    /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
-    ///
-    /// # Errors
-    /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
-    pub async fn apply(&self, plan: DryRunPlan) -> Result<ApplyReport, ApplyError> {
-        let plan = Box::new(plan);
-        self.call(|reply| Command::Apply { plan, reply }).await
+    /// Subscribes to changes of [`Autopilot::capacity`]. The channel closes when autopilot has stopped.
+    #[must_use]
+    pub fn capacity_changes(&self) -> watch::Receiver<Option<Arc<Capacity>>> {
+        self.shared.capacity.clone()
     }
+}
 
-    /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::core::replay). At most 1,024 are
-    /// kept; fewer with more than 32 servers, or while a set of thousands of overrides keeps changing.
+/// # Replay decisions
+impl Autopilot {
+    /// Returns the latest rounds with their promoter settings, for a [`Replay`](crate::core::Replay) that
+    /// spans changes of them.
     ///
-    /// # Errors
-    /// See [`RequestError`]. Cancel safe.
-    pub async fn records(&self) -> Result<Vec<Arc<Record>>, RequestError> {
-        Ok(self.recorded_rounds().await?.into_iter().map(|round| round.record).collect())
-    }
-
-    /// Like [`Autopilot::records`], with each round's policy settings, for a [`Replay`](crate::core::Replay) that
-    /// spans policy changes.
+    /// Use this one by default. [`Autopilot::records`] returns the same rounds without the settings, and
+    /// [`Autopilot::rounds`] avoids copying the evidence into each record.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
@@ -370,29 +456,27 @@ impl Autopilot {
     /// Like [`Autopilot::recorded_rounds`], but cheaper: the records do not hold the evidence, so pass that to
     /// [`Replay::decide_with`](crate::core::Replay::decide_with).
     ///
+    /// Use it only if the cost of [`Autopilot::recorded_rounds`] matters.
+    ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
     pub async fn rounds(&self) -> Result<Vec<RecordedRound>, RequestError> {
         self.call(|reply| Command::Records { reply }).await
     }
 
-    /// Queries the engine for the current number of voters.
+    /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::core::replay). At most 1,024 are
+    /// kept; fewer with more than 32 servers, or while a set of thousands of overrides keeps changing.
+    ///
+    /// Prefer [`Autopilot::recorded_rounds`], which also has the promoter's settings.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
-    pub async fn voters_count(&self) -> Result<usize, RequestError> {
-        self.call(|reply| Command::VotersCount { reply }).await
+    pub async fn records(&self) -> Result<Vec<Arc<Record>>, RequestError> {
+        Ok(self.recorded_rounds().await?.into_iter().map(|round| round.record).collect())
     }
+}
 
-    /// Stops autopilot and waits until it has stopped. No step is taken afterwards, and the state is empty. The
-    /// wait is bounded even if the engine or the application hangs. Idempotent and cancel safe.
-    ///
-    /// A change that was already submitted to the engine may still take effect.
-    pub async fn stop(&self) {
-        self.shared.cancel.cancel();
-        self.wait_for_exit().await;
-    }
-
+impl Autopilot {
     /// Waits until the task has exited, for any reason.
     pub(crate) async fn wait_for_exit(&self) {
         let mut status = self.shared.status.clone();

@@ -6,6 +6,7 @@ use thiserror::Error;
 use crate::model::{ClusterError, InvalidOverride, Reason, Tombstone};
 
 /// An error that any request can return.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the other fields are self-explanatory")]
@@ -38,6 +39,7 @@ pub enum RequestError {
 }
 
 /// Why a server was not added.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AddServerError {
@@ -110,6 +112,7 @@ impl From<ClusterError> for AddServerError {
 }
 
 /// Why an operator override was rejected. Nothing was changed.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverrideError {
@@ -122,6 +125,7 @@ pub enum OverrideError {
 }
 
 /// Why a server was not removed.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RemoveServerError {
@@ -152,6 +156,7 @@ impl From<ClusterError> for RemoveServerError {
 }
 
 /// Why a dry-run plan, which the messages call a proposal, was not applied. Nothing was changed.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
@@ -183,6 +188,7 @@ impl From<ClusterError> for ApplyError {
 }
 
 /// Why dead server cleanup could not be evaluated. Removals made before the error appear in the events.
+/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PruneError {

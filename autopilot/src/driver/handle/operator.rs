@@ -1,36 +1,58 @@
-//! The handle's methods for operators: overrides, planned stops and departures, and the audit log.
+//! The handle's methods for operators: overrides, planned stops, events and the audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_types::ServerId;
+use tokio::sync::broadcast;
 
 use super::autopilot::Autopilot;
 use super::command::Command;
 use super::error::{OverrideError, RequestError};
-use crate::model::{
-    Actor, AuditEntry, Event, LeaveResponse, Ledger, OverrideRequest, Overrides, StopResponse, Tombstone,
-};
+use crate::model::{Actor, AuditEntry, Event, Ledger, OverrideRequest, Overrides, StopResponse};
 
+/// # Stop a server safely
 impl Autopilot {
-    /// Returns a handle whose requests are attributed to `by` in events and overrides. The default actor is
-    /// [`Actor::REQUESTER`]. The name is not verified; authentication is up to the caller.
-    #[must_use]
-    pub fn acting_as(&self, by: Actor) -> Self {
-        Self { by, ..self.clone() }
-    }
-
-    /// Applies an operator override. It lasts until it is lifted or expires, and survives failover if the
-    /// application stores the ledger. Returns the active overrides once they are stored.
+    /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
+    /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
     ///
-    /// Repeating a cordon or drain leaves the original in place. Repeating a pause or window restarts it.
+    /// A positive result places a hold, which is stored before the call returns: the server counts as down until it has
+    /// restarted and is healthy, or at most for the duration [`Overrides::LEAVING`]. Two concurrent callers cannot
+    /// break the quorum.
+    ///
+    /// Use this for a restart that can wait, [`Autopilot::prepare_stop`] for one that cannot, and
+    /// [`Autopilot::leave`] for a server that will not return.
     ///
     /// # Errors
-    /// See [`OverrideError`]. Dropping the future does not undo anything.
-    pub async fn apply_override(&self, request: OverrideRequest) -> Result<Arc<Overrides>, OverrideError> {
-        self.call(|reply| Command::Override { request, reply }).await
+    /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
+    pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
+        let id = server.into();
+        self.call(|reply| Command::SafeToStop { id, reply }).await
     }
 
+    /// Like [`Autopilot::safe_to_stop`], for a server that must stop soon. If the quorum needs it, this first makes room
+    /// as [`Autopilot::leave`] does. The server stays a member, because it may return.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
+    pub async fn prepare_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
+        let id = server.into();
+        self.call(|reply| Command::PrepareStop { id, reply }).await
+    }
+
+    /// Cancels a server's pending leave or its stop hold. The server then counts as available again, and may be
+    /// promoted or made leader.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
+    pub async fn cancel_leave(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
+        let id = server.into();
+        self.call(|reply| Command::CancelLeave { id, reply }).await
+    }
+}
+
+/// # Override decisions
+impl Autopilot {
     /// [Cordons](crate::overrides::OverrideRequest::Cordon) a server.
     ///
     /// # Errors
@@ -92,7 +114,20 @@ impl Autopilot {
         self.apply_override(OverrideRequest::Resume).await
     }
 
+    /// Applies an operator override. It lasts until it is lifted or expires, and survives failover if the
+    /// application stores the ledger. Returns the active overrides once they are stored.
+    ///
+    /// Repeating a cordon or drain leaves the original in place. Repeating a pause or window restarts it.
+    ///
+    /// # Errors
+    /// See [`OverrideError`]. Dropping the future does not undo anything.
+    pub async fn apply_override(&self, request: OverrideRequest) -> Result<Arc<Overrides>, OverrideError> {
+        self.call(|reply| Command::Override { request, reply }).await
+    }
+
     /// Returns the active operator overrides, including those that earlier leaders stored.
+    ///
+    /// Use this to base a decision on, and [`Autopilot::last_overrides`] for a display that must not wait.
     ///
     /// # Errors
     /// See [`RequestError`]; [`RequestError::LedgerUnread`] until the ledger is loaded. Cancel safe.
@@ -106,29 +141,19 @@ impl Autopilot {
     pub fn last_overrides(&self) -> Arc<Overrides> {
         self.shared.overrides.borrow().clone()
     }
+}
 
-    /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
-    /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
-    ///
-    /// A positive result places a hold, which is stored before the call returns: the server counts as down until it has
-    /// restarted and is healthy, or at most for the duration [`Overrides::LEAVING`]. Two concurrent callers cannot
-    /// break the quorum.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
-    pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
-        let id = server.into();
-        self.call(|reply| Command::SafeToStop { id, reply }).await
+/// # Follow events and the audit log
+impl Autopilot {
+    /// Subscribes to new events. A receiver that lags by more than [`Autopilot::EVENTS_MAX`] events loses the
+    /// oldest and gets an error with their count.
+    #[must_use]
+    pub fn events(&self) -> broadcast::Receiver<Event> {
+        self.shared.events.subscribe()
     }
 
-    /// Returns the records of removed servers, each with the actor and the reason: at most
-    /// [`History::TOMBSTONES_MAX`](crate::core::History::TOMBSTONES_MAX).
-    ///
-    /// # Errors
-    /// See [`RequestError`]. Cancel safe.
-    pub async fn tombstones(&self) -> Result<Vec<Tombstone>, RequestError> {
-        self.call(|reply| Command::Tombstones { reply }).await
-    }
+    /// How many events are buffered for slow receivers.
+    pub const EVENTS_MAX: usize = 256;
 
     /// Returns the audit log of this leader: the last [`Autopilot::AUDIT_MAX`] changes and overrides, oldest first.
     /// [`Autopilot::inherited_audit`] has those of earlier leaders.
@@ -142,50 +167,18 @@ impl Autopilot {
     /// How many entries [`Autopilot::audit`] keeps.
     pub const AUDIT_MAX: usize = 1_024;
 
-    /// Returns the current ledger. The application receives the same ledger to store after every reconcile.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. Cancel safe.
-    pub async fn ledger(&self) -> Result<Ledger, RequestError> {
-        self.call(|reply| Command::Ledger { reply }).await
-    }
-
-    /// Gracefully removes a member, if the cluster can continue without it. If its vote is needed, a healthy
-    /// non-voter is promoted first, without the stabilization time, or voters that have stopped are demoted. The leader
-    /// is not removed: after [`LeaveResponse::Leads`], transfer leadership and call this on the new leader.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
-    pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveResponse, RequestError> {
-        let id = server.into();
-        self.call(|reply| Command::Leave { id, reply }).await
-    }
-
-    /// Like [`Autopilot::safe_to_stop`], for a server that must stop soon. If the quorum needs it, this first makes room
-    /// as [`Autopilot::leave`] does. The server stays a member, because it may return.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
-    pub async fn prepare_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
-        let id = server.into();
-        self.call(|reply| Command::PrepareStop { id, reply }).await
-    }
-
-    /// Cancels a server's pending leave or its stop hold. The server then counts as available again, and may be
-    /// promoted or made leader.
-    ///
-    /// # Errors
-    /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
-    pub async fn cancel_leave(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
-        let id = server.into();
-        self.call(|reply| Command::CancelLeave { id, reply }).await
-    }
-
     /// Returns up to [`AuditEntry::KEPT_MAX`] entries of the audit log that earlier leaders stored in the ledger,
     /// oldest first. Empty until the ledger is loaded.
     #[must_use]
     pub fn inherited_audit(&self) -> Arc<[AuditEntry]> {
         self.shared.inherited_audit.lock().clone()
+    }
+
+    /// Returns a handle whose requests are attributed to `by` in events and overrides. The default actor is
+    /// [`Actor::REQUESTER`]. The name is not verified; authentication is up to the caller.
+    #[must_use]
+    pub fn acting_as(&self, by: Actor) -> Self {
+        Self { by, ..self.clone() }
     }
 
     /// Adds a note to the audit log that the next leader inherits. A note records an action of the application, such as
@@ -218,5 +211,13 @@ impl Autopilot {
             subject: Some((server, code.into())),
             text: text.into(),
         })
+    }
+
+    /// Returns the current ledger. The application receives the same ledger to store after every reconcile.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Cancel safe.
+    pub async fn ledger(&self) -> Result<Ledger, RequestError> {
+        self.call(|reply| Command::Ledger { reply }).await
     }
 }
