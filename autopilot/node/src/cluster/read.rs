@@ -69,8 +69,8 @@ pub(crate) fn fenced(Fence { continues, reason, split, .. }: &Fence) -> String {
     };
     let split = split.as_ref().map_or_else(String::new, |Split { at, fenced_entries, continuing_entries, .. }| {
         format!(
-            "; from index {at} on, this side had committed {fenced_entries} entries and that one {continuing_entries} when \
-             they met"
+            "; from index {at} on, this side had committed at least {fenced_entries} entries and that one at least \
+             {continuing_entries} when they met"
         )
     });
     let more = match reason {

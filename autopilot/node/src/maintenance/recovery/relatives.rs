@@ -115,12 +115,13 @@ async fn visit(replica: &Replica, peer: &Peer, is_known: bool, has_lasted: bool)
         .then(|| format!("{} at {} {condition}{}", other.name, peer.http, describe_split(&own, &other)))
 }
 
-/// Says where two sides part and what each has committed since, as the end of a sentence about `other`.
+/// Says where two sides part and what each has committed since, as the end of a sentence about `other`. The
+/// counts are lower bounds, because a crash loses the latest commit index.
 pub(super) fn describe_split(own: &Side, other: &Introduction) -> String {
     let (own, theirs) = (&own.history, &other.side.history);
     own.parts_at(theirs).map_or_else(String::new, |at| {
         format!(
-            " (from index {at} on, it has committed {} entries and this side {})",
+            " (from index {at} on, it has committed at least {} entries and this side at least {})",
             theirs.entries_from(at),
             own.entries_from(at)
         )
