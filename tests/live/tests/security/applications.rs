@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use live_tests::agent::run;
-use live_tests::http::request_with;
+use live_tests::http::{Client, request_with};
 use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
 
 use super::{Credentials, command};
@@ -34,9 +34,11 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
     let done = AtomicBool::new(false);
     let count = AtomicUsize::new(0);
     let write = |url: &String| {
+        // The client must outwait the node's retries.
+        let client = Client::new(&access, live_tests::TIMEOUT).expect("a client");
         let mut values = Vec::new();
         while !done.load(Ordering::Relaxed) {
-            let value = request_with(&access, "POST", url, b"").and_then(|response| response.ok());
+            let value = client.request("POST", url, b"").and_then(|response| response.ok());
             values.push(value.expect("retried across the failover").parse().expect("a number"));
             count.fetch_add(1, Ordering::Relaxed);
         }
