@@ -51,10 +51,10 @@ impl Aliases {
                 let named = |name: &String| [scope.clone(), vec![name.clone()]].concat();
                 match path.as_slice() {
                     [target @ .., glob] if glob == "in" => {
-                        aliases.globs.push((scope.clone(), target.to_vec()))
+                        aliases.globs.push((scope.clone(), target.to_vec()));
                     }
                     [target @ .., keyword, name] if keyword == "as" => {
-                        aliases.names.push((named(name), target.to_vec()))
+                        aliases.names.push((named(name), target.to_vec()));
                     }
                     [.., name] => aliases.names.push((named(name), path.clone())),
                     [] => {}
