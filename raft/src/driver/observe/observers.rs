@@ -127,11 +127,6 @@ pub enum Observation {
         /// The target of the transfer.
         to: ServerId,
     },
-    /// A read found the log damaged, and the server has [rewritten](crate::Raft::rewrite_log) it.
-    LogRepaired {
-        /// What was wrong.
-        damage: String,
-    },
     /// The store or the state machine failed; the server takes no part until it is restarted.
     StorageFailed {
         /// The message of the error that stopped it.
@@ -153,6 +148,11 @@ pub enum Observation {
         term: Term,
         /// Why, for a log.
         reason: &'static str,
+    },
+    /// A read found the log damaged, and the server has [rewritten](crate::Raft::rewrite_log) it.
+    LogRepaired {
+        /// What was wrong.
+        damage: String,
     },
 }
 
