@@ -1,4 +1,4 @@
-//! Stage 5: what operators are told about a state and a plan: explanations, events and findings.
+//! Stage 5: explanations, events and findings about a state and a plan.
 //!
 //! The reasons themselves, with their codes and sentences, are in `model::reason`.
 

@@ -1,4 +1,4 @@
-//! Stage 2: what may never happen, whoever proposes it.
+//! Stage 2: what may never happen.
 //!
 //! A step must pass the quorum `checks` and the `limits` when it is planned, and the `gate` just before it is taken.
 
