@@ -78,6 +78,6 @@ def run(programs: Programs, rounds: int, _seconds: float | None) -> str:
     caption = (
         "Seconds from the SIGKILL of the leader until a write through a follower commits: median and range of "
         f"{rounds} rounds, each with a new cluster of three. strace delays every sync on all servers. A round fails "
-        f"after {TIMEOUT_SECONDS} s; failed rounds are ours / etcd's."
+        f"after {TIMEOUT_SECONDS} s; failed rounds are ours / etcd's. The ratio is that of the medians."
     )
     return section("Failover on slow disks", caption, ["sync", "agent", "etcd", "ratio", "failed rounds"], rows)
