@@ -29,6 +29,11 @@ struct Library;
 #[doc = include_str!("../../../docs/guides/node.md")]
 struct Nodes;
 
+/// The application in docs/guides/engines.md compiles.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/engines.md")]
+struct Engines;
+
 pub mod agent;
 pub mod cluster;
 pub mod doc_examples;

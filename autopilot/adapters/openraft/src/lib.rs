@@ -2,7 +2,7 @@
 //! Without either, this crate is empty. For a stable 0.10, depend on `autopilot-openraft-stable` instead.
 //!
 //! Pass `OpenRaftCluster::new(raft)` to `Autopilot::builder`, and its `leadership()` to `supervise`. The `heal`
-//! example is a complete program, and `docs/guides/engines.md` lists what each version supports.
+//! example is a complete program, and `docs/reference/engines.md` lists what each version supports.
 //!
 //! # No-ops on 0.9
 //!
