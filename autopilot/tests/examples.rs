@@ -50,3 +50,16 @@ fn sqlite_guide_shows_the_shop() {
     let (_, program) = include_str!("../sqlite/examples/shop.rs").split_once("\n\n").expect("a header");
     assert!(include_str!("../../docs/guides/sqlite.md").contains(program), "the guide shows this program");
 }
+
+#[test]
+fn durable_state_guide_quotes_the_notes() {
+    let unindent = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let example = unindent(include_str!("../node/examples/notes.rs"));
+    let mut sections = include_str!("../../docs/guides/durable-state.md").split("\n## ");
+    let section = sections.find(|section| section.starts_with("What to implement")).expect("the section");
+    let listings: Vec<_> = section.split("```").filter_map(|it| it.strip_prefix("rust,ignore\n")).collect();
+    assert!(!listings.is_empty());
+    for item in listings.iter().flat_map(|listing| listing.split("\n\n")) {
+        assert!(example.contains(&unindent(item)), "the example lacks:\n{item}");
+    }
+}
