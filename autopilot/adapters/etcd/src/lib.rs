@@ -2,7 +2,7 @@
 //!
 //! [`EtcdCluster`] is the etcd adapter for your own [`Autopilot`](autopilot::Autopilot). A [`Watcher`] is the command
 //! `autopilot watch etcd` without the printing: it follows etcd's leader, and uses a lock so that only one watcher
-//! makes changes. See `docs/guides/engines.md` for the rules.
+//! makes changes. See `docs/reference/engines.md` for the rules.
 //!
 //! ```
 //! use autopilot_etcd::{EtcdCluster, Options, OptionsError, Settings, Watcher};
