@@ -14,7 +14,9 @@ CLIENTS = [1, 64]
 
 
 def measure(program: Command, clients: int, seconds: float) -> Result:
-    return Result(**service.measure([*program, "--clients", clients, "--seconds", seconds], 1, seconds + 60)[0])
+    [measurement] = service.measure([*program, "--clients", clients, "--seconds", seconds], 1, seconds + 60)
+    del measurement["peak_mb"]
+    return Result(**measurement)
 
 
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:
