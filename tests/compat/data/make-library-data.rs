@@ -1,5 +1,5 @@
 //! Writes the data of a program on `raft` and `autopilot` into a directory: a durable state machine that holds the
-//! ledger, recorded rounds and reasons.
+//! ledger and tags, the history of its log, recorded rounds and reasons.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, run it with the directory, and archive that.
 
@@ -84,19 +84,30 @@ fn main() -> Result<(), server::Error> {
         Reason::NoGain,
         Reason::Ineligible { may_vote: true, rule: "it is a spot instance".to_owned() },
         Reason::TooFewEligible { voters: 3, rule: "it is a spot instance".to_owned() },
+        Reason::AwaitsRepair { server: "n1".into() },
+        Reason::MakesRoom { server: "n1".into() },
+        Reason::ReportedAlive,
+        Reason::RespondsAgain,
     ];
     std::fs::write(dir.join("reasons.json"), json!(reasons).to_string())?;
-    // The server leads in the terms 2 and 3. The snapshot holds the first ledger, and the log after it the second.
+    // The server leads in the terms 2 and 3. The snapshot holds what the first wrote, and the log after it the rest.
     tokio::runtime::Runtime::new()?.block_on(async {
         for ledger in &ledgers[1..] {
             let (machine, stored) = LedgerStateMachine::new(store::Store::open(&dir.join("state.redb"))?);
             let raft = server::start(&dir, machine).await?;
             raft.propose("key=x").await?;
+            if ledger.term() == Term(2) {
+                stored.set_tags(&raft, "n1", [("zone", "a")]).await?;
+            } else {
+                stored.set_tags(&raft, "n2", [("zone", "b")]).await?;
+            }
+            raft.record_acknowledgements(vec![format!("left-in-{}", ledger.term()).into()]).await?;
             let application = RaftApplication::new(&raft, Duration::from_secs(2)).ledger(stored);
             application.store_ledger(&Arc::new(ledger.clone())).await?;
             if ledger.term() == Term(2) {
                 raft.snapshot().await?;
             }
+            std::fs::write(dir.join("history.json"), json!(raft.side().await?.history).to_string())?;
             raft.shutdown().await;
         }
         Ok(())

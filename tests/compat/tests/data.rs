@@ -3,6 +3,8 @@
 
 #[path = "../../../raft/examples/durable/server.rs"]
 mod server;
+#[path = "../data/sqlite.rs"]
+mod sqlite;
 #[path = "../../../raft/examples/durable/store.rs"]
 mod store;
 
@@ -18,30 +20,41 @@ use autopilot::{
     ApplicationIntegration, Config, Ledger, PromoterExt, RaftApplication, Reason, StablePromoter,
 };
 use autopilot_node::Node;
+use autopilot_node::config::AgentConfig;
 use flate2::read::GzDecoder;
-use live_tests::http::{get, put};
+use live_tests::http::{get, put, request};
+use live_tests::process::{printed, run};
 use live_tests::{Agent, wait_for};
+use raft::History;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The archives of `make-data`.
-const AGENTS: [&str; 3] = ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2"];
+const AGENTS: [&str; 4] = ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3"];
 /// The archives of `make-application-data`, each with its route and the files to delete from its data directory. The
 /// server then rebuilds its database from the snapshot, or from the log alone.
-const APPLICATIONS: [(&str, &str, &[&str]); 6] = [
+const APPLICATIONS: [(&str, &str, &[&str]); 9] = [
     ("counter-0.1.0", "/counter", &[]),
     ("counter-0.1.1", "/counter", &[]),
     ("counter-0.1.2", "/counter", &[]),
+    ("counter-0.1.3", "/counter", &[]),
     ("notes-0.1.2", "/notes/key", &[]),
     ("notes-0.1.2", "/notes/key", &["notes.redb"]),
     ("notes-0.1.2", "/notes/key", &["notes.redb", "snapshots"]),
+    ("notes-0.1.3", "/notes/key", &[]),
+    ("notes-0.1.3", "/notes/key", &["notes.redb"]),
 ];
+/// The same for the application in `sqlite.rs`.
+const SQLITE: [(&str, &[&str]); 3] =
+    [("sqlite-0.1.3", &[]), ("sqlite-0.1.3", &["sqlite.db"]), ("sqlite-0.1.3", &["sqlite.db", "snapshots"])];
 /// The archives of `make-recovery-data`.
-const RECOVERIES: [&str; 1] = ["recovery-0.1.2"];
+const RECOVERIES: [&str; 2] = ["recovery-0.1.2", "recovery-0.1.3"];
+/// The archives of `make-fork-data`.
+const FORKS: [&str; 1] = ["fork-0.1.3"];
 /// The archives of `make-library-data.rs`.
-const LIBRARIES: [&str; 1] = ["library-0.1.2"];
+const LIBRARIES: [&str; 2] = ["library-0.1.2", "library-0.1.3"];
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
@@ -88,6 +101,23 @@ fn children(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("a file").path()).collect()
 }
 
+fn find_child(dir: &Path, part: &str) -> Option<PathBuf> {
+    children(dir)
+        .into_iter()
+        .find(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(part)))
+}
+
+fn remove_files(dir: &Path, names: &[&str]) {
+    for path in names.iter().map(|name| dir.join(name)) {
+        fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).expect("the file");
+    }
+}
+
+fn use_any_ports(config: &mut AgentConfig) {
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
+}
+
 fn remove_keys(object: &mut Value, keys: &[&str]) {
     object.as_object_mut().expect("an object").retain(|key, _| !keys.contains(&key.as_str()));
 }
@@ -118,10 +148,11 @@ fn check_agent_data(name: &str) {
         ("tombstones", "/v1/operator/autopilot/tombstones"),
         ("members", "/v1/operator/raft/configuration"),
         ("sessions", "/v1/session/list"),
+        ("capacity", "/v1/operator/autopilot/capacity"),
     ] {
         let text = match fs::read_to_string(dir.path().join(name).with_extension("json")) {
-            // Earlier archives have no sessions.
-            Err(_) if name == "sessions" => continue,
+            // Earlier archives lack these.
+            Err(_) if ["sessions", "capacity"].contains(&name) => continue,
             text => text.expect("a recorded response"),
         };
         let mut old: Value = serde_json::from_str(&text).expect("JSON");
@@ -182,9 +213,7 @@ fn typed_data_and_backups_open() {
 fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
     let dir = unpack(name);
     let mut agent = Agent::new(dir.path(), "n1");
-    for path in deleted.iter().map(|file| agent.data.join(file)) {
-        fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).expect("the file");
-    }
+    remove_files(&agent.data, deleted);
     agent.example = name.split('-').next();
     agent.start(&[]);
     let append = || {
@@ -195,6 +224,27 @@ fn check_application_data(name: &'static str, route: &str, deleted: &[&str]) {
     let backup = fs::read(dir.path().join("backup.snap")).expect("the backup");
     wait_for("the restore", || agent.request("PUT", "/v1/snapshot", &backup)?.ok());
     assert_eq!(append(), "71", "{name} without {deleted:?}");
+}
+
+#[test]
+fn sqlite_data_and_backups_open() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    for (name, deleted) in SQLITE {
+        let dir = unpack(name);
+        let data = dir.path().join("n1");
+        remove_files(&data, deleted);
+        let builder = sqlite::builder().data_dir(&data).configure(use_any_ports);
+        let node = runtime.block_on(builder.start()).expect("the start");
+        let send = |method, path, body: &[u8]| {
+            wait_for(path, || request(method, &format!("http://{}{path}", node.addresses().http), body)?.ok())
+        };
+        assert_eq!(send("POST", "/rows", b"x"), "101", "{name} without {deleted:?}");
+        send("PUT", "/v1/snapshot", &fs::read(dir.path().join("backup.snap")).expect("the backup"));
+        assert_eq!(send("POST", "/rows", b"x"), "71", "{name} without {deleted:?}");
+        runtime.block_on(node.stop());
+        // A rebuild from the snapshot would hide that the database was unreadable.
+        assert_eq!(find_child(&data, "damaged"), None);
+    }
 }
 
 #[test]
@@ -228,6 +278,103 @@ fn both_sides_of_a_recovery_open() {
     }
 }
 
+/// Returns a stopped server for one of the directories of `make-fork-data`.
+fn fork_agent(dir: &TempDir, copy: &str, id: &str) -> Agent {
+    let mut agent = Agent::new(&dir.path().join(copy), id);
+    agent.flags.push("--cluster-name=production".to_owned());
+    agent
+}
+
+fn read_key(agent: &Agent) -> String {
+    wait_for("the key", || get(&agent.url("/v1/kv/key?raw"))?.ok())
+}
+
+#[test]
+fn cluster_name_and_backup_lineage_keep_their_meaning() {
+    for dir in FORKS.map(unpack) {
+        let unnamed = Agent::new(&dir.path().join("single"), "n1");
+        let refusal = printed(&run(&mut unnamed.command()));
+        assert!(refusal.contains("production"), "{refusal}");
+
+        let backups = dir.path().join("single/backups");
+        let mut others = children(&backups);
+        others.sort();
+        // The hidden file comes first. Retention reaches the oldest backup last.
+        let oldest = others.remove(1);
+        let mut agent = fork_agent(&dir, "single", "n1");
+        let backup_dir = format!("--backup-dir={}", backups.display());
+        agent.start(&[&backup_dir, "--backup-interval=1s", "--backup-retain=1", "--backup-command=true"]);
+        wait_for("retention", || if oldest.exists() { Err(format!("{oldest:?}")) } else { Ok(()) });
+        assert_eq!(others.iter().filter(|file| file.exists()).count(), 3, "{others:?}");
+    }
+}
+
+#[test]
+fn copy_with_a_short_log_is_detached() {
+    for dir in FORKS.map(unpack) {
+        let mut agent = fork_agent(&dir, "detached", "n1");
+        agent.start(&[]);
+        agent.wait_for_log("starting without the end of the log");
+        // As one of three voters, it could not serve this.
+        assert_eq!(read_key(&agent), "copied");
+    }
+}
+
+#[test]
+fn fence_and_unconfirmed_address_keep_their_meaning() {
+    for dir in FORKS.map(unpack) {
+        let read = |file| fs::read_to_string(dir.path().join("fenced").join(file)).expect("the file");
+        decode_whole::<raft::fence::Record>(&read("n1/fence"));
+        // The placeholder for a rollback to 0.1.2 must not become a second fence.
+        let record: raft::repair::Record = decode_whole(&read("n1/rebuilds"));
+        assert!(record.superseded.is_some_and(|(own, other)| other == own.successor(0)));
+        let mut agent = fork_agent(&dir, "fenced", "n1");
+        agent.start(&[]);
+        let old: Value = decode_whole(&read("side.json"));
+        let new = get(&agent.url("/v1/agent/side")).expect("a response").json();
+        assert!(new["IsFenced"] == true && is_subset(&old["Side"], &new["Side"]), "{old}\nbecame\n{new}");
+
+        // Gossip cannot change a confirmed address.
+        let mut moved = fork_agent(&dir, "fenced", "n4");
+        moved.start(&["--join", &agent.gossip]);
+        wait_for("the new address", || {
+            let known = read("n1/known-servers.json");
+            if known.contains(&moved.raft) { Ok(()) } else { Err(known) }
+        });
+    }
+}
+
+#[test]
+fn both_histories_of_a_rejoined_server_open() {
+    for dir in FORKS.map(unpack) {
+        let mut agent = fork_agent(&dir, "rejoined", "n1");
+        let set_aside = find_child(&agent.data, "set-aside-").expect("the old data");
+        for (data, value) in [(agent.data.clone(), "original"), (set_aside.clone(), "recovered")] {
+            agent.kill();
+            fs::write(data.join("detach"), "").expect("the request");
+            agent.data = data;
+            agent.start(&[]);
+            assert_eq!(read_key(&agent), value);
+        }
+        wait_for("a write", || put(&agent.url("/v1/kv/key"), b"new")?.ok());
+        let backup = fs::read(set_aside.join("backup.snap")).expect("the backup");
+        wait_for("the restore", || put(&agent.url("/v1/snapshot"), &backup)?.ok());
+        assert_eq!(read_key(&agent), "recovered");
+    }
+}
+
+/// The snapshot holds one tag, mark and departure, and the log after it another of each.
+async fn check_history_and_tags(dir: &Path, raft: &raft::Raft, application: &RaftApplication) {
+    let old: History = decode_whole(&fs::read_to_string(dir.join("history.json")).expect("the history"));
+    let mut new = raft.side().await.expect("a running server").history;
+    new.truncate_after(old.last());
+    assert_eq!(new, old);
+    raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.expect("a second member");
+    let servers = application.known_servers().await.expect("the members");
+    let tags: Value = servers.iter().map(|server| json!(*server.meta)).collect();
+    assert_eq!(tags, json!([{ "zone": "a" }, { "zone": "b" }]));
+}
+
 /// Without its database, the server reads the snapshot and the log in place of the checkpoint.
 #[test]
 fn replicated_ledger_opens() {
@@ -240,7 +387,11 @@ fn replicated_ledger_opens() {
             let stored = runtime.block_on(async {
                 let raft = server::start(dir.path(), machine).await.expect("the start");
                 assert_eq!(raft.propose("key=x").await.expect("a write").response, "3");
-                let stored = RaftApplication::new(&raft, Duration::MAX).ledger(ledger).load_ledger().await;
+                let application = RaftApplication::new(&raft, Duration::MAX).ledger(ledger);
+                if name != "library-0.1.2" {
+                    check_history_and_tags(dir.path(), &raft, &application).await;
+                }
+                let stored = application.load_ledger().await;
                 raft.shutdown().await;
                 stored.expect("no error").expect("a ledger").ledger
             });
@@ -279,10 +430,7 @@ fn evidence_and_reasons_keep_their_meaning() {
 fn durable_data_and_backup_open() {
     let (dir, runtime) = (unpack("notes-0.1.1"), tokio::runtime::Runtime::new().expect("a runtime"));
     let open = |path: &Path| Ok((store::Store::open(&path.join("notes.redb")).expect("the database"), ()));
-    let builder = Node::raw_builder("notes", open).data_dir(dir.path().join("n1")).configure(|config| {
-        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-        (config.raft_addr, config.http_addr, config.gossip_addr) = (any_port, any_port, any_port);
-    });
+    let builder = Node::raw_builder("notes", open).data_dir(dir.path().join("n1")).configure(use_any_ports);
     let node = runtime.block_on(builder.start()).expect("the start");
     let append =
         || wait_for("a write", || runtime.block_on(node.propose("key=x")).map_err(|error| error.to_string()));

@@ -1,0 +1,51 @@
+//! An application on `autopilot-sqlite` with two migrations and every type of value.
+//!
+//! Copy it to `tests/compat/examples` in a checkout of the release, build it, and run
+//! `make-application-data PROGRAM /rows ARCHIVE TERM`.
+
+use autopilot_node::axum::routing::{Router, post};
+use autopilot_node::{Builder, Error, OnDisk};
+use autopilot_sqlite::{Command, Context, Result, Sqlite, rusqlite::Connection};
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Insert(String);
+
+impl Command for Insert {
+    /// The number of intact rows.
+    type Response = u32;
+
+    // The deleted row leaves a sequence that the remaining rows do not imply.
+    const MIGRATIONS: &[&str] = &[
+        "CREATE TABLE items (id INTEGER PRIMARY KEY AUTOINCREMENT, word, number, fraction, bytes, absent);
+         CREATE TABLE emptied (id INTEGER PRIMARY KEY AUTOINCREMENT);
+         INSERT INTO emptied VALUES (7); DELETE FROM emptied",
+        "CREATE INDEX by_word ON items (word);
+         CREATE VIRTUAL TABLE words USING fts5 (word);
+         CREATE TRIGGER indexes AFTER INSERT ON items BEGIN INSERT INTO words VALUES (new.word); END",
+    ];
+
+    fn apply(self, db: &Connection, _: &Context) -> Result<u32> {
+        db.execute("INSERT INTO items VALUES (NULL, ?, -5000000000, 0.1, x'00ff', NULL)", [self.0])?;
+        let count = "SELECT count(*) FROM items INDEXED BY by_word
+                     WHERE word = 'x' AND (number, fraction, bytes, absent) IS (-5000000000, 0.1, x'00ff', NULL)
+                     AND id IN (SELECT rowid FROM words('x'))
+                     AND ('emptied', 7) IN sqlite_sequence";
+        Ok(db.query_one(count, [], |row| row.get(0))?)
+    }
+
+    fn required_format(&self) -> u32 {
+        2
+    }
+}
+
+pub(crate) fn builder() -> Builder<OnDisk<Sqlite<Insert>>> {
+    autopilot_sqlite::builder("rows").routes(|node| {
+        let insert = |word| async move { Ok::<_, Error>(node.propose(&Insert(word)).await??.to_string()) };
+        Router::new().route("/rows", post(insert))
+    })
+}
+
+#[cfg(not(test))]
+fn main() -> std::process::ExitCode {
+    builder().main()
+}
