@@ -299,7 +299,8 @@ fn cluster_name_and_backup_lineage_keep_their_meaning() {
         let backups = dir.path().join("single/backups");
         let mut others = children(&backups);
         others.sort();
-        // The hidden file comes first. Retention reaches the oldest backup last.
+        // The hidden file comes first. Retention goes from the newest backup to the oldest, which are both its own.
+        others.pop();
         let oldest = others.remove(1);
         let mut agent = fork_agent(&dir, "single", "n1");
         let backup_dir = format!("--backup-dir={}", backups.display());
