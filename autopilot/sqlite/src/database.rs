@@ -62,11 +62,13 @@ impl<C> Sqlite<C> {
         // A copy that was made with `VACUUM INTO` has lost the mode.
         db.execute_batch("PRAGMA journal_mode = WAL")?;
         let wal = Wal::start(db, &path)?;
+        wal.check()?;
         let writer = Mutex::new(Some(Writer::open(&path, &wal)?));
         Ok(Self { path, readers: Arc::default(), writer, wal, commands: PhantomData })
     }
 
     fn take_writer(&self) -> Result<Writer> {
+        self.wal.check()?;
         self.writer.lock().take().map_or_else(|| Writer::open(&self.path, &self.wal), Ok)
     }
 }
@@ -89,11 +91,13 @@ impl<C: Command> Durable for Sqlite<C> {
     }
 
     fn commit(&self, transaction: Transaction, checkpoint: &[(&[u8], Option<&[u8]>)]) -> DatabaseResult<()> {
+        self.wal.check()?;
         *self.writer.lock() = transaction.0.commit(checkpoint)?;
         Ok(())
     }
 
     fn view(&self) -> DatabaseResult<View> {
+        self.wal.check()?;
         Ok(View::open(&self.path, &self.readers)?)
     }
 

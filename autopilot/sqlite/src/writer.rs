@@ -4,6 +4,7 @@
 //! setting or order of parsing distinguishes this server from one that has restarted.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use autopilot_node::{Context, DatabaseResult};
 use rusqlite::config::DbConfig;
@@ -41,6 +42,7 @@ const SETUP: &str = "
 #[derive(Debug)]
 pub(crate) struct Writer {
     db: Connection,
+    wal: Arc<wal::Shared>,
     guard: Guard,
     clock: Clock,
     deferred_keys: Option<DeferredKeys>,
@@ -68,6 +70,7 @@ impl Writer {
         let (has_full_text, may_roll_back) = (has("fts5"), has("rollback"));
         Ok(Self {
             db,
+            wal: Arc::clone(&wal.shared),
             guard,
             clock,
             deferred_keys,
@@ -230,7 +233,7 @@ impl Drop for Writer {
         // What is discarded may have filled the disk.
         if self.is_spent {
             let _ = self.db.execute_batch("ROLLBACK");
-            wal::truncate(&self.db);
+            self.wal.truncate(&self.db);
         }
     }
 }
