@@ -214,7 +214,6 @@ impl StdFileSystem {
     }
 }
 
-#[cfg_attr(not(unix), expect(unused_mut, reason = "the mode is only set on Unix"))]
 fn directory_builder(recursive: bool) -> fs::DirBuilder {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(recursive);
@@ -273,6 +272,19 @@ impl FileSystem for StdFileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        // Windows refuses while a file in the directory is open, if only for a moment or in a virus scanner.
+        #[cfg(windows)]
+        for pause_ms in [1, 4, 15, 60, 250, 1000] {
+            const ACCESS_DENIED: i32 = 5;
+            const SHARING_VIOLATION: i32 = 32;
+            match fs::rename(from, to) {
+                Err(error) if matches!(error.raw_os_error(), Some(ACCESS_DENIED | SHARING_VIOLATION)) => {
+                    #[allow(clippy::disallowed_methods, reason = "file system calls block")]
+                    std::thread::sleep(std::time::Duration::from_millis(pause_ms));
+                }
+                renamed => return renamed,
+            }
+        }
         fs::rename(from, to)
     }
 
@@ -301,12 +313,13 @@ impl FileSystem for StdFileSystem {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        // Windows has no way to sync a directory through a plain handle, and its renames are journalled.
-        if !cfg!(unix) {
-            return Ok(());
-        }
+        let mut options = fs::OpenOptions::new();
+        options.read(true);
+        // Windows opens a directory only with `FILE_FLAG_BACKUP_SEMANTICS`, and syncs only a writable handle.
+        #[cfg(windows)]
+        std::os::windows::fs::OpenOptionsExt::custom_flags(options.write(true), 0x0200_0000);
         let is_current_dir = path.as_os_str().is_empty();
-        fs::File::open(if is_current_dir { Path::new(".") } else { path })?.sync_all()
+        options.open(if is_current_dir { Path::new(".") } else { path })?.sync_all()
     }
 
     // The deprecated name of `spawn_background`, which wrappers may still forward to.

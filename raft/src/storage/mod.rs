@@ -362,8 +362,15 @@ impl StorageError {
     /// Returns whether stored data is corrupt, or the device cannot read it.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        // EIO, and the codes with which Linux file systems report a checksum mismatch: EBADMSG and EUCLEAN.
-        const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
+        const UNREADABLE: &[i32] = if cfg!(windows) {
+            // ERROR_CRC, ERROR_IO_DEVICE and ERROR_FILE_CORRUPT.
+            &[23, 1117, 1392]
+        } else if cfg!(target_os = "linux") {
+            // EIO, and the codes with which file systems report a checksum mismatch: EBADMSG and EUCLEAN.
+            &[5, 74, 117]
+        } else {
+            &[5]
+        };
         match self {
             Self::Corrupt { .. } => true,
             Self::Io { action: "read", source, .. } => {
@@ -382,12 +389,12 @@ impl StorageError {
 
 impl From<&StorageError> for FetchError {
     fn from(error: &StorageError) -> Self {
-        // ENOMEM, ENFILE and EMFILE.
-        const EXHAUSTED: [i32; 3] = [12, 23, 24];
+        // A lack of memory, of the system's resources, and of the process's file descriptors.
+        const EXHAUSTED: [i32; 3] = if cfg!(windows) { [8, 1450, 4] } else { [12, 23, 24] };
         match error {
             StorageError::Corrupt { .. } => Self::Corrupt,
             StorageError::Io { source, .. }
-                if cfg!(unix) && source.raw_os_error().is_some_and(|code| EXHAUSTED.contains(&code)) =>
+                if source.raw_os_error().is_some_and(|code| EXHAUSTED.contains(&code)) =>
             {
                 Self::Busy
             }

@@ -269,8 +269,7 @@ impl FileSnapshots {
             meta: meta.clone(),
             name,
             unfinished: Some(unfinished.to_owned()),
-            meta_file,
-            state_file,
+            files: Some(SinkFiles { meta: meta_file, state: state_file }),
             crc,
             written,
             synced: written,
@@ -461,8 +460,8 @@ struct FileSink {
     name: String,
     /// The current path of the directory to discard on drop; `None` once the snapshot is finished.
     unfinished: Option<PathBuf>,
-    meta_file: Box<dyn File>,
-    state_file: Box<dyn File>,
+    /// Closed before their directory is renamed or removed, as Windows requires.
+    files: Option<SinkFiles>,
     crc: Digest,
     /// Bytes written to the file.
     written: u64,
@@ -473,18 +472,28 @@ struct FileSink {
     failed: bool,
 }
 
+struct SinkFiles {
+    meta: Box<dyn File>,
+    state: Box<dyn File>,
+}
+
 impl FileSink {
+    fn files(&mut self) -> &mut SinkFiles {
+        self.files.as_mut().expect("only finishing or dropping the sink closes its files")
+    }
+
     fn write_through(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.failed {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
         }
         self.failed = true;
         for chunk in bytes.chunks(SYNC_BYTES as usize) {
-            self.state_file.write_at(self.written, chunk)?;
+            let offset = self.written;
+            self.files().state.write_at(offset, chunk)?;
             self.crc.write(chunk);
             self.written += chunk.len() as u64;
             if self.written - self.synced >= SYNC_BYTES {
-                self.state_file.sync_data()?;
+                self.files().state.sync_data()?;
                 self.synced = self.written;
             }
         }
@@ -505,13 +514,14 @@ impl FileSink {
         if self.failed {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
         }
-        self.state_file.sync_data()?;
+        self.files().state.sync_data()?;
         let meta = SnapshotMeta { size: self.written, ..self.meta.clone() };
         let stored = StoredMeta { meta: meta.clone(), crc: Some(self.crc.sum64()) };
         let text = stored.encode(&self.name)?;
-        self.meta_file.set_len(0)?;
-        self.meta_file.write_at(0, &text)?;
-        self.meta_file.sync_data()?;
+        self.files().meta.set_len(0)?;
+        self.files().meta.write_at(0, &text)?;
+        self.files().meta.sync_data()?;
+        self.files = None;
         let store = &self.store;
         check::write_meta_checksum(&*store.fs, unfinished, &text)?;
         store.fs.sync_dir(unfinished)?;
@@ -559,6 +569,7 @@ impl SnapshotSink for FileSink {
 
 impl Drop for FileSink {
     fn drop(&mut self) {
+        self.files = None;
         if let Some(unfinished) = &self.unfinished {
             discard(self.store.fs.as_ref(), unfinished);
         }

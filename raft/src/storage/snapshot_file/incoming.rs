@@ -195,7 +195,7 @@ fn save_progress(file: &mut FileSink, path: &Path, durable: &mut u64) -> io::Res
     file.flush_buffer()?;
     // After a failed sync, a later successful one proves nothing.
     let failed = std::mem::replace(&mut file.failed, true);
-    file.state_file.sync_data()?;
+    file.files().state.sync_data()?;
     let progress = format!("{} {:016x}\n", file.written, file.crc.sum64());
     let fs = file.store.fs.as_ref();
     replace_file(fs, &path.join(PROGRESS_FILE), progress.as_bytes())?;
