@@ -19,10 +19,15 @@ const FIRST_STATE_WAIT: Duration = Duration::from_secs(1);
 
 /// Spawns the task and waits up to [`FIRST_STATE_WAIT`] for the first state.
 pub(super) async fn launch(task: Task) {
+    // On timeout the task keeps running and tries again at the next update.
+    let _ = tokio::time::timeout(FIRST_STATE_WAIT, spawn(task)).await;
+}
+
+/// Not async, or the task would be compiled again in each crate that starts it.
+fn spawn(task: Task) -> oneshot::Receiver<()> {
     let (ready, first_state) = oneshot::channel();
     tokio::spawn(run_until_stopped(task, ready));
-    // On timeout the task keeps running and tries again at the next update.
-    let _ = tokio::time::timeout(FIRST_STATE_WAIT, first_state).await;
+    first_state
 }
 
 async fn run_until_stopped(mut task: Task, ready: oneshot::Sender<()>) {

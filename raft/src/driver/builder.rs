@@ -1,6 +1,7 @@
 //! Builds a server and starts it from its persisted state.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,6 +153,15 @@ impl RaftBuilder {
     /// # Panics
     /// As [`RaftBuilder::start`].
     pub async fn try_start(self) -> Result<Raft, StartFailure> {
+        self.launch_boxed().await
+    }
+
+    /// An `async fn` is compiled again in each crate that awaits it, and this one includes the actor.
+    fn launch_boxed(self) -> Pin<Box<dyn Future<Output = Result<Raft, StartFailure>> + Send>> {
+        Box::pin(self.launch())
+    }
+
+    async fn launch(self) -> Result<Raft, StartFailure> {
         self.config.validate().map_err(StartFailure::new)?;
         let mut log_store = self.log_store.expect("a log store is required");
         let snapshots = self.snapshots.expect("a snapshot store is required");

@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -197,6 +197,8 @@ impl Jobs {
     }
 
     pub(super) fn run(&self, work: impl Future<Output = ()> + Send + 'static) {
+        // Boxed, because tokio compiles much code for each type of task.
+        let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work);
         drop(self.executor.run(self.running.track_future(work)));
     }
 

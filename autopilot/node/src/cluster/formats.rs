@@ -21,6 +21,7 @@ use crate::cluster::reports::fetch::{fetch, fetch_all};
 use crate::machine::control::ControlCommand;
 use crate::machine::migration::{Attempt, Stage};
 use crate::machine::typed::INITIAL_STATE;
+use crate::system::tasks::spawn_blocking;
 
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -141,7 +142,7 @@ fn common_format(replica: &Replica, reports: &Reports) -> Option<u32> {
 async fn migration_obstacle(Replica { application, budget, cluster, .. }: &Replica) -> Option<String> {
     let budget = Arc::clone(budget);
     // It may write every table again, first to a journal.
-    let needed = 2 * tokio::task::spawn_blocking(move || budget.database_bytes()).await.unwrap_or(0);
+    let needed = 2 * spawn_blocking(move || budget.database_bytes()).await.unwrap_or(0);
     let own = application.migrations_id.unwrap_or(application.build_id);
     fetch_all(cluster).await.into_iter().find_map(|report| {
         let Some(report) = report else { return Some("a member does not respond".to_owned()) };

@@ -18,6 +18,7 @@ use crate::machine::work;
 use crate::network::address::Addresses;
 use crate::system::disk::budget::Budget;
 use crate::system::memory::MemoryBudget;
+use crate::system::tasks::spawn_blocking;
 
 pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
 
@@ -90,6 +91,6 @@ impl Replica {
     /// Returns the build id, even if it was not needed at startup.
     pub(crate) async fn build_id(&self) -> u32 {
         let application = self.application.clone();
-        tokio::task::spawn_blocking(move || application.compute_build_id()).await.unwrap_or_default()
+        spawn_blocking(move || application.compute_build_id()).await.unwrap_or_default()
     }
 }

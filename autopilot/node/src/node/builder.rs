@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use autopilot::Promoter;
-use autopilot_operator::Metrics;
 use autopilot_operator::http::{ApiError, Endpoint};
 use axum::Router;
 use bytes::Bytes;
@@ -375,12 +374,12 @@ impl<S: Send + Sync + 'static> Builder<S> {
             invalid,
         } = self;
         invalid.map_or_else(|| spec.application.validate(is_controlled), Err)?;
-        let metrics = Metrics::new();
         let open = |data_dir: &Path, application: &Application, progress| {
-            open(OpenContext { data_dir, application, progress, check_snapshot })
+            let (machine, state) = open(OpenContext { data_dir, application, progress, check_snapshot })?;
+            Ok((machine, state as Arc<dyn Any + Send + Sync>))
         };
-        let (server, listener, state) =
-            metrics.scope(Box::pin(server::start(spec, metrics.clone(), open))).await?;
+        let (server, listener, state) = server::start(spec, Box::new(open)).await?;
+        let state = state.downcast().expect("`open` returns this type");
         let (proposer, mut all_endpoints) = server.start_proposer(check_command);
         if is_controlled {
             // Do not accept forwarded proposals: this state machine can neither deduplicate nor validate them.

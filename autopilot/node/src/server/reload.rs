@@ -5,6 +5,7 @@ use std::fmt::{Debug, Display};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft::{ReloadError, ReloadableConfig};
 
@@ -15,6 +16,7 @@ use crate::network::security::chain::date;
 use crate::network::security::posture::Posture;
 use crate::server::log::Logger;
 use crate::server::monitor::SecurityMonitor;
+use crate::system::tasks::spawn_blocking;
 
 fn refused(reason: impl Display) -> ReloadError {
     ReloadError::Refused { reason: reason.to_string() }
@@ -38,15 +40,17 @@ pub(crate) struct Reloader {
 
 impl Reloader {
     /// Reads the arguments and files that the server was started from, and applies them.
-    pub(crate) async fn reread(&self) -> Result<(), ReloadError> {
-        if !self.layers.iter().any(|layer| matches!(layer, Layer::Arguments(_))) {
-            return Err(refused("this server was not started from arguments or a configuration file"));
-        }
-        let layers = self.layers.clone();
-        let loaded = tokio::task::spawn_blocking(move || Setup::load(layers)).await.map_err(refused)?;
-        let setup = loaded.map_err(refused)?;
-        setup.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        self.apply(&setup.config, Some(setup.resolve())).await
+    pub(crate) fn reread(&self) -> BoxFuture<'_, Result<(), ReloadError>> {
+        Box::pin(async {
+            if !self.layers.iter().any(|layer| matches!(layer, Layer::Arguments(_))) {
+                return Err(refused("this server was not started from arguments or a configuration file"));
+            }
+            let layers = self.layers.clone();
+            let loaded = spawn_blocking(move || Setup::load(layers)).await.map_err(refused)?;
+            let setup = loaded.map_err(refused)?;
+            setup.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+            self.apply(&setup.config, Some(setup.resolve())).await
+        })
     }
 
     fn fixed_settings_changed(&self, new: &ServerConfig) -> impl Iterator<Item = &'static str> {
@@ -79,7 +83,7 @@ impl Reloader {
             }
             needs_restart.extend(self.fixed_settings_changed(settings));
             let (monitor, settings) = (Arc::clone(monitor), settings.clone());
-            let checked = tokio::task::spawn_blocking(move || check_security(&monitor, &settings));
+            let checked = spawn_blocking(move || check_security(&monitor, &settings));
             certificates = checked.await.map_err(refused)??;
         }
         let before = monitor.raft.reloadable_config();
@@ -117,7 +121,7 @@ impl Reloader {
                 replaced.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.to_owned()),
             );
             let (posture, data_dir) = (monitor.posture(), self.started.base.data_dir.clone());
-            tokio::task::spawn_blocking(move || posture.record(&data_dir));
+            drop(spawn_blocking(move || posture.record(&data_dir)));
         }
         if self.logger.as_ref().is_some_and(|logger| logger.set_level(config.log_level)) {
             changed.push(format!("log_level is {:?}", config.log_level).to_lowercase());

@@ -1,4 +1,7 @@
 //! A running server: its tasks, and how it stops.
+//!
+//! An `async fn` is compiled again in each crate that awaits it. So the large futures are boxed here, which keeps them out
+//! of an application's build.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,6 +14,8 @@ use raft::Role;
 use raft::transport::TcpTransport;
 use tokio::net::TcpListener;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio_util::task::TaskTracker;
 
 use super::maintenance::Maintenance;
@@ -31,6 +36,7 @@ use crate::server::integration::ledger_age::LedgerArrival;
 use crate::server::integration::{canary, ignored_settings};
 use crate::server::monitor::{SecurityMonitor, certificates};
 use crate::system::runtime::Runtimes;
+use crate::system::tasks::spawn_blocking;
 
 /// How long a leadership transfer may delay a stop.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -45,7 +51,7 @@ impl Drop for StopOnDrop {
     fn drop(&mut self) {
         let server = Arc::clone(&self.0);
         if !server.replica.stopping.is_cancelled() {
-            self.0.runtimes.node.handle.spawn(async move { server.stop_immediately().await });
+            self.0.runtimes.node.handle.spawn(async move { server.stop_immediately().await }.boxed());
         }
     }
 }
@@ -92,13 +98,26 @@ impl Server {
             self.stop_immediately().await;
             return Err(error);
         }
+        self.start_tasks(listener, endpoints, routes);
+        Ok(())
+    }
+
+    fn start_tasks(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        endpoints: Vec<Endpoint>,
+        routes: Option<Router>,
+    ) {
         let Self { replica, cluster, membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
         let guard = StopOnDrop(Arc::clone(self));
-        runtimes.application.spawn(async move {
-            let guard = guard;
-            guard.0.replica.stopping.cancelled().await;
-        });
+        runtimes.application.spawn(
+            async move {
+                let guard = guard;
+                guard.0.replica.stopping.cancelled().await;
+            }
+            .boxed(),
+        );
         let _entered = runtimes.node.handle.enter();
         monitor.posture().record(&replica.config.data_dir);
         self.warn_if_exposed();
@@ -107,12 +126,14 @@ impl Server {
         let gateway = NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership));
         self.spawn(gateway.watches.clone().run(replica.raft.clone()));
         let router = gateway.router(endpoints, routes);
-        tasks.spawn(http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()));
-        tasks.spawn(Arc::clone(&self.operator).run());
-        tasks.spawn(bootstrap::run(Arc::clone(membership)));
-        tasks.spawn(leader::run(Arc::clone(membership)));
-        tasks.spawn(gossip_sync::run(Arc::clone(membership)));
-        tasks.spawn(removed::watch(Arc::clone(membership)));
+        tasks.spawn(
+            http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()).boxed(),
+        );
+        tasks.spawn(Arc::clone(&self.operator).run().boxed());
+        tasks.spawn(bootstrap::run(Arc::clone(membership)).boxed());
+        tasks.spawn(leader::run(Arc::clone(membership)).boxed());
+        tasks.spawn(gossip_sync::run(Arc::clone(membership)).boxed());
+        tasks.spawn(removed::watch(Arc::clone(membership)).boxed());
         self.spawn(halt_on_failure(Arc::clone(replica)));
         self.spawn(watchdog::run(Arc::clone(replica), runtimes.application.clone()));
         self.spawn(canary::run(replica.control.clone(), membership.supervisor.changes()));
@@ -132,13 +153,12 @@ impl Server {
         let name = &replica.config.node_name;
         let addresses = replica.addresses;
         tracing::info!(id = %cluster.id, %name, http = %addresses.http, raft = %addresses.raft, gossip = %addresses.gossip, version = replica.application.version, "started");
-        Ok(())
     }
 
     /// Runs a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn_on(
-            self.replica.stopping.clone().run_until_cancelled_owned(task),
+            self.replica.stopping.clone().run_until_cancelled_owned(task.boxed()),
             &self.runtimes.node.handle,
         );
     }
@@ -161,26 +181,40 @@ impl Server {
         }
     }
 
-    pub(crate) async fn stop(&self) {
-        self.transfer_leadership().await;
-        self.stop_immediately().await;
+    pub(crate) fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.transfer_leadership().await;
+            self.stop_immediately().await;
+        })
     }
 
-    async fn stop_immediately(&self) {
-        self.cluster.members.stop().await;
-        self.shut_down().await;
+    fn stop_immediately(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.cluster.members.stop().await;
+            self.shut_down().await;
+        })
     }
 
     pub(crate) async fn leave(&self, cancel_wait: impl Future<Output = ()>) {
         tokio::select! {
-            // A failure has been logged.
-            _ = leave::leave(&self.membership, false) => {}
+            () = self.request_removal() => {}
             () = cancel_wait => tracing::warn!("stopping now; the leader removes this server once gossip reports it as left"),
         }
-        // It still leads if it is the last server, or was not allowed to leave.
-        self.transfer_leadership().await;
-        self.cluster.members.leave().await;
-        self.shut_down().await;
+        self.finish_leaving().await;
+    }
+
+    fn request_removal(&self) -> BoxFuture<'_, ()> {
+        // A failure has been logged.
+        leave::leave(&self.membership, false).map(drop).boxed()
+    }
+
+    fn finish_leaving(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            // It still leads if it is the last server, or was not allowed to leave.
+            self.transfer_leadership().await;
+            self.cluster.members.leave().await;
+            self.shut_down().await;
+        })
     }
 
     async fn transfer_leadership(&self) {
@@ -240,7 +274,7 @@ impl Server {
         self.transport.stopped().await;
         tracing::info!("stopped");
         if let Some(logger) = self.reloader.logger.clone() {
-            let _ = tokio::task::spawn_blocking(move || logger.flush()).await;
+            let _ = spawn_blocking(move || logger.flush()).await;
         }
     }
 }

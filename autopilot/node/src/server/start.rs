@@ -1,5 +1,6 @@
 //! Opens the storage and the ports, then starts Raft, gossip and autopilot.
 
+use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,6 +12,7 @@ use autopilot::config::Intervals;
 use autopilot::{Autopilot, Promoter, Supervisor};
 use autopilot_operator::{Metrics, Operator};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft::transport::TcpTransport;
 use raft::{Raft, StateMachine};
@@ -55,6 +57,7 @@ use crate::server::monitor::SecurityMonitor;
 use crate::system::disk::budget::Budget;
 use crate::system::memory::MemoryBudget;
 use crate::system::runtime::{OwnedRuntime, Runtimes};
+use crate::system::tasks::spawn_blocking;
 
 /// The name of the file in the data directory.
 const GENERATION_FILE: &str = "generation";
@@ -101,17 +104,30 @@ struct Started {
     startup_parts: StartupParts,
 }
 
-/// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
-pub(crate) async fn start<T: Send + 'static>(
+/// The application's state. Its type is erased, so that the start is compiled once.
+type AnyState = Arc<dyn Any + Send + Sync>;
+/// Runs once the data directory is locked, and may block.
+type Open = Box<dyn FnOnce(&Path, &Application, Arc<Progress>) -> io::Result<(Machine, AnyState)> + Send>;
+
+/// Starts everything but the tasks of [`Server::launch`].
+pub(crate) fn start(
+    spec: ServerSpec,
+    open: Open,
+) -> BoxFuture<'static, Result<(Server, TcpListener, AnyState), StartError>> {
+    let metrics = Metrics::new();
+    Box::pin(async move { metrics.scope(Box::pin(start_with(spec, metrics.clone(), open))).await })
+}
+
+async fn start_with(
     mut spec: ServerSpec,
     metrics: Metrics,
-    open: impl FnOnce(&Path, &Application, Arc<Progress>) -> io::Result<(Machine, T)> + Send + 'static,
-) -> Result<(Server, TcpListener, T), StartError> {
+    open: Open,
+) -> Result<(Server, TcpListener, AnyState), StartError> {
     spec.setup.config.validate()?;
     spec.setup.config.join = spec.setup.config.targets()?;
     let runtimes = Runtimes::start().map_err(StartError::Threads)?;
     let mut application = spec.application.clone();
-    let identify = tokio::task::spawn_blocking(move || {
+    let identify = spawn_blocking(move || {
         application.init_build_id();
         application
     });
@@ -198,13 +214,13 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
 }
 
 /// Opens the data directory and the ports, and starts Raft and gossip.
-async fn start_replica<T>(
+async fn start_replica(
     ServerSpec { application, setup, partition, progress, repair_at_start, .. }: &ServerSpec,
     discovery: Arc<Discovery>,
     metrics: &Metrics,
     runtime: &OwnedRuntime,
-    open_machine: impl Future<Output = io::Result<(Machine, T)>>,
-) -> Result<(Started, TcpListener, T), StartError> {
+    open_machine: impl Future<Output = io::Result<(Machine, AnyState)>>,
+) -> Result<(Started, TcpListener, AnyState), StartError> {
     let settings @ ServerConfig { base: config, .. } = &setup.resolve();
     let may_repair = settings.repair_at_start.or(*repair_at_start).unwrap_or(false);
     let (events, queue) = Events::new();

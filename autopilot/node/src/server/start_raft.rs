@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use autopilot_operator::Metrics;
 use raft::recovery::{self, RecoverError};
-use raft::storage::{DataDirectory, LogOptions};
+use raft::storage::{DataDirectory, LogOptions, StorageError};
 use raft::transport::{TcpTransport, Transport};
 use raft::{Configuration, EntryId, Executor, Raft, RaftBuilder, Server, ServerId, StateMachine};
 
@@ -25,6 +25,8 @@ use crate::network::discovery::Discovery;
 use crate::network::partition::Partition;
 use crate::system::disk::budget::Budget;
 use crate::system::disk::{evidence, volume};
+use crate::system::files;
+use crate::system::tasks::spawn_blocking;
 
 pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
@@ -139,7 +141,7 @@ impl RaftStart {
             )?;
             Ok((directory, last, configuration))
         };
-        tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic")
+        spawn_blocking(read).await.expect("reading the disk does not panic")
     }
 
     fn is_at_member_address(&self, configuration: &Configuration) -> bool {
@@ -192,7 +194,7 @@ impl RaftStart {
         let retained = self.config.raft.snapshots_retained;
         let apply =
             move || detach::apply(&mut directory, retained, &mut machine, own).map(|()| (directory, machine));
-        tokio::task::spawn_blocking(apply).await.expect("reading the disk does not panic")
+        spawn_blocking(apply).await.expect("reading the disk does not panic")
     }
 
     /// Refuses to apply `peers.json` if another surviving server leads, or has entries that would be lost.
@@ -238,10 +240,11 @@ impl RaftStart {
                 &mut machine,
             )?;
             // It must not affect a later recovery.
-            let _ = std::fs::remove_file(directory.path().join(peers_file::FORCE_FILE));
+            let force = directory.path().join(peers_file::FORCE_FILE);
+            files::remove(&force).map_err(|error| StorageError::io("remove", force.display(), error))?;
             Ok((directory, machine, recovery))
         };
-        let recovered = tokio::task::spawn_blocking(recover).await.expect("reading the disk does not panic");
+        let recovered = spawn_blocking(recover).await.expect("reading the disk does not panic");
         let (directory, machine, recovery) = recovered.map_err(|cause| self.not_recovered(cause))?;
         if let Some(recovery) = recovery {
             self.events.report_as(

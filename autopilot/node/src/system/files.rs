@@ -9,6 +9,8 @@ use autopilot_operator::clock::date_of_unix_ms;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::system::tasks::spawn_blocking;
+
 /// Creates or truncates a file that only the owner can read.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
@@ -74,7 +76,7 @@ pub(crate) fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
 pub(crate) async fn unblock<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    spawn_blocking(work).await?
 }
 
 /// Formats a time for a file name, as in `20260131T120000Z`.

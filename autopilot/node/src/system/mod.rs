@@ -7,3 +7,4 @@ pub(crate) mod memory;
 pub(crate) mod notes;
 pub(crate) mod runtime;
 pub(crate) mod shell;
+pub(crate) mod tasks;

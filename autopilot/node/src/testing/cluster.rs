@@ -19,6 +19,7 @@ use crate::machine::progress::Progress;
 use crate::network::partition::Partition;
 use crate::node::Node;
 use crate::node::builder::Builder;
+use crate::system::tasks::spawn_blocking;
 
 /// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
 ///
@@ -312,7 +313,7 @@ impl<S: Comparable> TestCluster<S> {
             }
         }
         for (index, replica) in replicas {
-            let replayed = tokio::task::spawn_blocking(move || replica.replay()).await.expect("a replay");
+            let replayed = spawn_blocking(move || replica.replay()).await.expect("a replay");
             if let Some(result) = replayed {
                 panic!("apply is not deterministic: a replay on n{index} gives {result}");
             }

@@ -4,7 +4,9 @@
 //! thread until it returns, and no other call of its kind starts until then. So at most one thread is blocked
 //! per kind of call.
 
+use std::any::Any;
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -32,6 +34,8 @@ impl fmt::Display for CallError {
     }
 }
 
+type Output = Box<dyn Any + Send>;
+
 /// Serializes calls of one kind.
 #[derive(Debug, Default)]
 pub(crate) struct CallSlot {
@@ -46,6 +50,16 @@ impl CallSlot {
         timeout: Duration,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, CallError> {
+        let output = self.call_erased(timeout, Box::pin(async { Box::new(call.await) as Output })).await?;
+        Ok(*output.downcast().expect("the call returns this type"))
+    }
+
+    /// Not generic, because tokio compiles much code for each type of task.
+    async fn call_erased(
+        &self,
+        timeout: Duration,
+        call: Pin<Box<dyn Future<Output = Output> + Send>>,
+    ) -> Result<Output, CallError> {
         // A call that was cancelled during a poll releases the slot soon, unless it blocks.
         let guard = tokio::time::timeout(timeout / 4, self.lock.clone().lock_owned()).await;
         let guard = guard.map_err(|_| CallError::Blocked)?;

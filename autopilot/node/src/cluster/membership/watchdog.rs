@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use raft::{LogIndex, Role};
 use tokio::runtime::Handle;
 
@@ -17,14 +18,14 @@ const STALLED_TICKS: u32 = 14;
 /// Runs until the server stops. `runtime` is the application's runtime, which is checked for being blocked.
 pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
     // An empty task that does not finish shows that the runtime is blocked.
-    let mut probe = runtime.spawn(async {});
+    let mut probe = runtime.spawn(async {}.boxed());
     let mut applied = LogIndex::ZERO;
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
         tokio::time::sleep(TICK).await;
         blocked_ticks = blocked_ticks.saturating_add(1);
         if probe.is_finished() {
-            probe = runtime.spawn(async {});
+            probe = runtime.spawn(async {}.boxed());
             blocked_ticks = 0;
         }
         let metrics = replica.raft.current_metrics();

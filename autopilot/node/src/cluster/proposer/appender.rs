@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use raft::sessions::Session;
 use raft::{Applied, LogIndex, Metrics, ProposeError, Raft, Role, Term};
@@ -94,8 +95,8 @@ impl Appender {
         let ((local_to_pack, local_task), (forwarded_to_pack, forwarded_task)) = (packer(), packer());
         // Each runs on its callers' runtime, so that they fill its batch while it yields. Both outlast a stop, so that
         // the commands in flight get their responses.
-        server.runtimes.application.spawn(local_task);
-        server.runtimes.node.handle.spawn(forwarded_task);
+        server.runtimes.application.spawn(local_task.boxed());
+        server.runtimes.node.handle.spawn(forwarded_task.boxed());
         Self {
             replica,
             formats: Arc::clone(server.formats),

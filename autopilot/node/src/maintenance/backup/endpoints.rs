@@ -35,6 +35,7 @@ use crate::compat::cluster::policy_support;
 use crate::config::application::Application;
 use crate::machine::control::{ControlState, StagedBackup, StateError};
 use crate::system::files;
+use crate::system::tasks::spawn_blocking;
 
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a restore that was forwarded to the leader.
@@ -83,8 +84,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     if application.checks_snapshots && !application.is_typed() {
         let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
         let store = Arc::clone(&backups.replica.control.store);
-        let checked =
-            tokio::task::spawn_blocking(move || store.stage_backup(&mut state, &mut io::sink())).await;
+        let checked = spawn_blocking(move || store.stage_backup(&mut state, &mut io::sink())).await;
         if let Err(StateError::Read(error) | StateError::Write(error)) =
             checked.map_err(|error| snapshot_error(&error))?
         {
@@ -121,7 +121,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let server = Arc::clone(replica);
     let mut upload = Upload { body, chunk: Bytes::new(), runtime: Handle::current() };
-    let unpacked = tokio::task::spawn_blocking(move || {
+    let unpacked = spawn_blocking(move || {
         let unpacked = permit.and_then(|permit| Ok((permit, receive(&mut upload, &server)?)));
         if unpacked.is_err() {
             // Drain the upload, so that the client sees the error and not a broken pipe.

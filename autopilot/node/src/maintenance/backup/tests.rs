@@ -104,7 +104,8 @@ fn checksums_pass_sha256sum() {
     tar::Archive::new(flate2::read::GzDecoder::new(archive.as_slice()))
         .unpack(dir.path())
         .expect("a tar file");
-    let output =
-        std::process::Command::new("sha256sum").args(["--check", SUMS]).current_dir(dir.path()).output();
+    let check = |tool| std::process::Command::new(tool).args(["-c", SUMS]).current_dir(dir.path()).output();
+    // macOS may have only the second.
+    let output = check("sha256sum").or_else(|_| check("shasum"));
     assert!(output.expect("sha256sum runs").status.success());
 }

@@ -7,6 +7,7 @@ use raft::storage::{DataDirectory, StorageError};
 
 use crate::network::gossip::peer_file;
 use crate::system::files;
+use crate::system::tasks::spawn_blocking;
 
 /// An empty file in the data directory that gives the operator's consent. It applies to one start.
 const FORCE_FILE: &str = "log.force";
@@ -48,5 +49,5 @@ pub(crate) async fn accept_if_forced(mut directory: DataDirectory) -> Result<Dat
         files::remove(&path).map_err(|error| StorageError::io("remove", path.display(), error))?;
         Ok(directory)
     };
-    tokio::task::spawn_blocking(accept).await.expect("reading the disk does not panic")
+    spawn_blocking(accept).await.expect("reading the disk does not panic")
 }

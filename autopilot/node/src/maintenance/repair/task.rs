@@ -150,21 +150,24 @@ impl Task {
             Effect::Store(record) => store(&replica, record).await,
             Effect::Verify => {
                 let verifier = Arc::clone(&self.verifier);
-                self.work.spawn(async move { verifier.run_scheduled().await.map(Done::Verified) });
+                self.work.spawn(async move { verifier.run_scheduled().await.map(Done::Verified) }.boxed());
             }
             // Autopilot would do this within two rounds, but until then no request is served.
             Effect::TransferLeadership => {
-                self.work.spawn(async move {
-                    let autopilot = supervisor.current()?.acting_as(Actor::named("verification"));
-                    let _ = autopilot.transfer_leadership(None).await;
-                    None
-                });
+                self.work.spawn(
+                    async move {
+                        let autopilot = supervisor.current()?.acting_as(Actor::named("verification"));
+                        let _ = autopilot.transfer_leadership(None).await;
+                        None
+                    }
+                    .boxed(),
+                );
             }
             Effect::Rebuild { source, patience } => {
                 let evidence = Arc::clone(&self.evidence);
                 self.work.spawn(async move {
                     Some(Done::Rebuilt(rebuild::run(&replica, &source, patience, &evidence).await))
-                });
+                }.boxed());
             }
             Effect::Report(Change::Quarantined(verdict)) => {
                 let names: Vec<String> = verdict.sources.iter().map(|id| replica.cluster.name(id)).collect();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -51,7 +52,7 @@ impl Driver {
 
     /// Persists peer addresses to this file until the task exits.
     pub(super) fn persist_peers(&mut self, file: PathBuf) {
-        self.persist_task = Some(tokio::spawn(peer_file::persist(file, self.gossip.watch_peers())));
+        self.persist_task = Some(tokio::spawn(peer_file::persist(file, self.gossip.watch_peers()).boxed()));
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {

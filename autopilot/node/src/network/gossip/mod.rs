@@ -37,6 +37,7 @@ use peer_file::KnownPeer;
 use swim::{Gossip, Request, Subscriptions};
 
 use autopilot_operator::clock::unix_ms;
+use futures_util::FutureExt as _;
 
 use crate::network::address::bind_advice;
 use crate::network::discovery::{Discovery, Found};
@@ -249,10 +250,10 @@ impl Members {
             driver.persist_peers(file.to_owned());
         }
         let list = published.list.clone();
-        tokio::spawn(driver.run(queue));
+        tokio::spawn(driver.run(queue).boxed());
         let (resolved, joins) = watch::channel(discovery.is_empty().then(Vec::new));
         let names = JoinResolver { discovery: Arc::clone(&discovery), own: address, resolved, list };
-        tokio::spawn(names.run(requests.downgrade()));
+        tokio::spawn(names.run(requests.downgrade()).boxed());
         Ok(Self { requests, published, discovery, joins, keyring, address, id, datacenter })
     }
 

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::system::tasks::spawn_blocking;
+
 /// Limit on stored peers. A few suffice to discover the rest.
 pub(super) const PEERS_MAX: usize = 128;
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -89,7 +91,7 @@ pub(super) async fn persist(path: PathBuf, mut peers: watch::Receiver<Arc<[Known
     while peers.changed().await.is_ok() {
         let latest = Arc::clone(&peers.borrow_and_update());
         let target = path.clone();
-        let written = tokio::task::spawn_blocking(move || write(&target, &latest)).await;
+        let written = spawn_blocking(move || write(&target, &latest)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(
                 path = %path.display(), %error,

@@ -25,6 +25,8 @@ use crate::config::{ConfigError, Layer, Setup, SetupArgs, redact_usage_error};
 use crate::node::Node;
 use crate::node::builder::Builder;
 use crate::server::reload;
+use crate::system::tasks::spawn_blocking;
+use futures_util::FutureExt as _;
 
 /// How long work that cannot be cancelled may go on after the server has stopped.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -156,9 +158,9 @@ impl<S: Send + Sync + 'static> Builder<S> {
             .map(|path| signals.block_on(ReloadSocket::bind(path)))
             .transpose()?;
         let result = application.block_on(self.start()).map_err(Box::from).and_then(|node| {
-            signals.spawn(reload_on_sighup(hangups, node.clone()));
+            signals.spawn(reload_on_sighup(hangups, node.clone()).boxed());
             if let Some(socket) = socket {
-                signals.spawn(socket.serve(Arc::clone(&node.server.reloader)));
+                signals.spawn(socket.serve(Arc::clone(&node.server.reloader)).boxed());
             }
             signals.block_on(announce(&node));
             // Only now, because the start may read a certificate from standard input.
@@ -192,7 +194,7 @@ pub async fn announce<S>(node: &Node<S>) {
         node.id()
     );
     let write = move || logging::write_or_give_up(logger.as_deref(), io::stdout(), line);
-    let _ = tokio::task::spawn_blocking(write).await;
+    let _ = spawn_blocking(write).await;
 }
 
 /// Resolves at the first SIGINT or SIGTERM, or when standard input is closed. A later signal exits the process at
@@ -210,13 +212,16 @@ async fn shutdown(mut interrupts: Signal, mut terminations: Signal, closed: Opti
         _ = terminations.recv() => {}
         () = closed => {}
     }
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = interrupts.recv() => {}
-            _ = terminations.recv() => {}
+    tokio::spawn(
+        async move {
+            tokio::select! {
+                _ = interrupts.recv() => {}
+                _ = terminations.recv() => {}
+            }
+            std::process::exit(FORCED_EXIT_CODE);
         }
-        std::process::exit(FORCED_EXIT_CODE);
-    });
+        .boxed(),
+    );
 }
 
 /// Reloads the configuration at each SIGHUP, as sent by logrotate or a closing terminal. An

@@ -27,6 +27,7 @@ use crate::cluster::reports::store::Reports;
 use crate::machine::control::encoding::Outcome;
 use crate::machine::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 use crate::network::gossip::{Liveness, MemberView, Members};
+use crate::system::files;
 
 /// For this long after startup, a member that gossip has never shown counts as unknown, which autopilot leaves alone,
 /// and not as gone: gossip may not have converged yet.
@@ -98,7 +99,7 @@ async fn replicate_ledger(
 fn copy_unreadable(directory: &Path, replicated: &KeptLedger) -> io::Result<PathBuf> {
     let LedgerVersion { term, sequence } = replicated.made;
     let path = directory.join(format!("unreadable-ledger-{term}-{sequence}"));
-    std::fs::write(&path, &replicated.ledger)?;
+    files::replace(&path, &replicated.ledger)?;
     Ok(path)
 }
 

@@ -8,6 +8,7 @@ use crate::network::security::certificates::{
     Certificates, EXPIRY_WARNING_PERIOD, expiry_warning, time_until,
 };
 use crate::network::security::chain::date;
+use crate::system::tasks::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the certificate files are checked for changes.
@@ -37,7 +38,7 @@ pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certific
         let polled = Arc::clone(&certificates);
         let before = std::mem::take(&mut last_fingerprint);
         let has_peers = monitor.has_peers();
-        let poll = tokio::task::spawn_blocking(move || {
+        let poll = spawn_blocking(move || {
             let config = polled.current().config.clone();
             let fingerprint = config.fingerprint();
             let prepared = (fingerprint == before).then(|| polled.prepare(config, has_peers));

@@ -162,18 +162,18 @@ impl Simulation {
 }
 
 #[test]
-#[ignore = "slow"]
-fn hundred_servers_and_a_new_one_converge_quickly() {
+fn many_servers_and_a_new_one_converge_quickly() {
+    let last = std::env::var("GOSSIP_SERVERS").map_or(25, |count| count.parse().expect("a number")) - 1;
     let mut sim = Simulation::new(10);
-    for number in 0..99 {
+    for number in 0..last {
         sim.start(number);
     }
     assert!(sim.run_until_converged() <= Duration::from_secs(5));
     sim.add_all_to_raft();
     // Wait until the existing members are no longer gossiped about.
     sim.run(Duration::from_secs(10));
-    assert!(sim.alive_counts().iter().all(|count| *count == 99), "{:?}", sim.alive_counts());
-    sim.start(99);
+    assert!(sim.alive_counts().iter().all(|count| *count == usize::from(last)), "{:?}", sim.alive_counts());
+    sim.start(last);
     assert!(sim.run_until_converged() <= Duration::from_secs(5));
 }
 
