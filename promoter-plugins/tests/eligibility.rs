@@ -46,7 +46,6 @@ fn server_in_maintenance_keeps_its_vote_but_does_not_lead_even_if_preferred() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn maintenance_rule_conforms() {
     Conformance::new().tag("maintenance", ["", "", "disk"]).check(&with_maintenance(three_voters()));
 }

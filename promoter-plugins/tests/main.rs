@@ -1,9 +1,7 @@
 //! The integration tests of the policies, in one binary.
 
 mod composition;
-mod conformance;
 mod eligibility;
 mod examples;
 mod policies;
 mod read_replica;
-mod scenarios;

@@ -128,7 +128,6 @@ async fn leader_snapshot_ends_replay() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn log_grows_with_state_on_disk_only() {
     let mut cluster = start(&["a"], || Counter { padding_mib: 110, ..Counter::default() }).await;
     let first = cluster["a"].raft.snapshot().await.unwrap().last.index;
@@ -147,7 +146,6 @@ async fn log_grows_with_state_on_disk_only() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn slow_commands_keep_the_log_short() {
     let machine = || Counter { padding_mib: 110, delay: Duration::from_millis(10), ..Counter::default() };
     let cluster = start(&["a"], machine).await;

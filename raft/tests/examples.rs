@@ -2,19 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::RESTARTABLE_ADDRESS;
+use crate::support::restartable_address;
 
 fn example(name: &str) -> Command {
     let mut path = std::env::current_exe().unwrap();
     path.pop();
     path.set_file_name("examples");
-    path.push(name);
+    path.push(format!("{name}{}", std::env::consts::EXE_SUFFIX));
     assert!(path.exists(), "`cargo test` without --test builds {}", path.display());
     Command::new(path)
 }
@@ -97,9 +96,7 @@ fn wait_for_agreement(processes: &BTreeMap<String, Process>) -> String {
 
 #[test]
 fn election_processes_replace_killed_leader() {
-    let bind_free_port = || TcpListener::bind(RESTARTABLE_ADDRESS).unwrap();
-    let peers = [bind_free_port(), bind_free_port(), bind_free_port()]
-        .map(|port| port.local_addr().unwrap().to_string());
+    let peers = [(); 3].map(|()| restartable_address());
     let mut processes: BTreeMap<_, _> =
         peers.iter().map(|address| (address.clone(), Process::start(address, &peers))).collect();
     let first = wait_for_agreement(&processes);

@@ -4,17 +4,15 @@
 //! sockets, files, and the shortcuts that the driver takes with threads.
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
+#[allow(dead_code, reason = "the system tier uses the rest")]
 mod support;
 
-#[cfg(unix)]
-mod bad_input;
 mod batches;
 mod clock_jumps;
 mod cluster;
 mod cluster_id;
 mod compaction;
 mod core_restart;
-mod driver_simulation;
 mod durable;
 mod election;
 mod embedding;
@@ -27,6 +25,7 @@ mod group_commit;
 mod handle;
 mod identify;
 mod log_cache;
+mod open_files;
 mod operations;
 mod sessions;
 mod shared_lease;
@@ -34,7 +33,6 @@ mod snapshot_races;
 mod snapshot_streams;
 mod stalled_state_machine;
 mod storage_conformance;
-mod storage_crash;
 mod storage_repair;
 mod stream_layer;
 mod tcp_cluster;

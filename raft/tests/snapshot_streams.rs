@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, RESTARTABLE_ADDRESS, RaftExt as _, Stores, TestServer, bootstrap_all, read_to_end,
+    NEVER, RaftExt as _, Stores, TestServer, bootstrap_all, read_to_end, restartable_address,
     run_in_own_process, tcp_options, wait_until, with_timeout,
 };
 
@@ -298,7 +298,7 @@ async fn add_behind_proxy(
 ) -> (TestServer, String, Arc<ProxyStats>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.unwrap().local_addr().unwrap().to_string();
+    let backend = restartable_address();
     let member = start("d", dir, &backend, Some(address.clone())).await;
     let stats = Arc::new(ProxyStats::default());
     tokio::spawn(proxy(listener, backend.clone(), cuts.to_vec(), Arc::clone(&stats)));

@@ -5,7 +5,7 @@ use std::ops::{Index, IndexMut};
 use raft::transport::{MemoryNetwork, TcpOptions, TcpTransport};
 use raft::{Config, Configuration, Metrics, RaftBuilder, Role, Server, StartError, StateMachine};
 
-use super::{CommandRecorder, RESTARTABLE_ADDRESS, RaftExt as _, Stores, TestServer, address, wait_until};
+use super::{CommandRecorder, RaftExt as _, Stores, TestServer, address, restartable_address, wait_until};
 
 /// Servers that share a network and their settings. Index it by server id.
 pub(crate) struct Cluster<M = CommandRecorder> {
@@ -32,8 +32,8 @@ impl<M: StateMachine + Clone> Cluster<M> {
             return builder.transport(self.network.transport(address(id)));
         };
         let earlier = self.servers.iter().find(|server| server.id == id);
-        let address = earlier.map_or(RESTARTABLE_ADDRESS, |server| server.raft.address().as_str());
-        builder.transport(TcpTransport::bind(address, options).await.unwrap())
+        let address = earlier.map_or_else(restartable_address, |server| server.raft.address().to_string());
+        builder.transport(TcpTransport::bind(address.as_str(), options).await.unwrap())
     }
 
     /// Starts a server and adds it to `servers`, but not to the Raft configuration.

@@ -15,7 +15,7 @@ pub(crate) use endpoint::{ClosedPort, Endpoint, assert_wrong_server, read_to_end
 pub(crate) use machines::{CommandRecorder, Counter, Gate, GatedLog};
 pub(crate) use process::run_in_own_process;
 pub(crate) use server::{
-    RESTARTABLE_ADDRESS, Stores, TestServer, address, executor, memory_builder, no_elections, start_single,
+    Stores, TestServer, address, executor, memory_builder, no_elections, restartable_address, start_single,
     voters,
 };
 pub(crate) use transport::HookedTransport;

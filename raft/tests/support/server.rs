@@ -1,7 +1,8 @@
 //! A single running server.
 
-use std::sync::Arc;
+use std::net::{TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft::core::{Entry, HardState, Write};
@@ -13,10 +14,16 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{CommandRecorder, RaftExt as _, TIMEOUT};
 
-/// A bind address whose port stays free while its server restarts, because other sockets use 127.0.0.1. Only Linux has
-/// 127.0.0.2 by default.
-pub(crate) const RESTARTABLE_ADDRESS: &str =
-    if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+/// Returns an address whose port stays free while its server restarts, because it is below the ephemeral range.
+pub(crate) fn restartable_address() -> String {
+    /// The UDP port of the same number reserves it against other tests, in any process.
+    static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    let reserve = |address: &String| {
+        UdpSocket::bind(address).map(|socket| RESERVED.lock().unwrap().push(socket)).is_ok()
+            && TcpStream::connect_timeout(&address.parse().unwrap(), Duration::from_millis(100)).is_err()
+    };
+    (10_300..11_800).map(|port| format!("127.0.0.1:{port}")).find(reserve).expect("a free port")
+}
 
 /// The address of a server on a [`MemoryNetwork`]. An id that already is an address is returned unchanged.
 pub(crate) fn address(id: &str) -> String {

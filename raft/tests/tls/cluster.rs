@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::ca::TestCa;
 use crate::support::{
-    RESTARTABLE_ADDRESS, Stores, TestServer, all_applied, bootstrap_all, propose_concurrently, retry,
+    Stores, TestServer, all_applied, bootstrap_all, propose_concurrently, restartable_address, retry,
     wait_for_leader, wait_until,
 };
 
@@ -99,7 +99,7 @@ async fn start(
         ..Config::default()
     };
     let capturing = CapturingLayer(TcpLayer::bind(address).await.unwrap(), Arc::clone(captured));
-    let tls = ca.issue(&["127.0.0.1", "127.0.0.2"]).load();
+    let tls = ca.issue(&["127.0.0.1"]).load();
     let layer = TlsLayer::new(capturing, tls.server, tls.client);
     let transport = TcpTransport::over(layer, TcpOptions::default()).unwrap();
     TestServer::start(id, stores, |builder| builder.config(config).transport(transport)).await
@@ -115,7 +115,7 @@ async fn tls_cluster_replicates_and_catches_up_restarted_server() {
     let (ca, captured) = (TestCa::new(), Capture::default());
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        servers.push(start(id, RESTARTABLE_ADDRESS, Stores::default(), &ca, &captured).await);
+        servers.push(start(id, &restartable_address(), Stores::default(), &ca, &captured).await);
     }
     bootstrap_all(&servers).await;
     propose(&servers, 0, 200).await;

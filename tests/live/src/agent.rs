@@ -28,12 +28,21 @@ const TEST_TIMING: [&str; 6] = [
     "--raft-heartbeat-interval=200ms",
 ];
 
+static BINARY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes [`binary`] return one that Cargo has already built.
+///
+/// # Panics
+/// If another one is in use.
+pub fn set_binary(path: &str) {
+    assert_eq!(BINARY.get_or_init(|| path.into()), Path::new(path));
+}
+
 /// Returns the binary that `LIVE_BINARY` names, or builds one from the current source with this test's profile.
 ///
 /// # Panics
 /// If it does not build.
 pub fn binary() -> &'static Path {
-    static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
         if let Some(path) = std::env::var_os("LIVE_BINARY") {
             return path.into();
@@ -42,7 +51,7 @@ pub fn binary() -> &'static Path {
         // target/<profile>/deps/<test>
         let dir = test.ancestors().nth(2).expect("a test binary in target/<profile>/deps");
         let mut build = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        // Selecting examples too makes cargo reuse the artifacts of `cargo test --workspace`.
+        // Selecting examples too makes cargo reuse the artifacts of `cargo test`.
         build.args(["build", "--quiet", "--workspace", "--bin", "autopilot", "--example", "growth"]);
         build.args(["--example", "counter", "--example", "notes"]);
         build.current_dir(env!("CARGO_MANIFEST_DIR")).stdin(Stdio::null());

@@ -111,7 +111,7 @@ pub fn in_processes() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     PROCESSES.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
-/// The defects for `raft/tests/driver_simulation/forks`.
+/// The defects for `raft/tests/system/driver_simulation/forks`.
 pub fn in_forks() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     FORKS.iter().map(|(name, defect)| (name.as_str(), defect))
 }

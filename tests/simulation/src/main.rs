@@ -251,7 +251,7 @@ fn replay_command(seed: u64, events: u64, mutant: Option<Mutant>, mode: Mode) ->
     let events = if events == DEFAULT_EVENTS { String::new() } else { format!(" --events {events}") };
     let mode = mode.argument();
     let mutant = mutant.map_or_else(String::new, |mutant| format!(" --mutant {}", mutant.name()));
-    format!("cargo run --release -p simulation -- replay --seed {seed}{events}{mutant}{mode}")
+    format!("cargo sim replay --seed {seed}{events}{mutant}{mode}")
 }
 
 fn replay(arguments: &Arguments) -> Result<bool, String> {
@@ -315,7 +315,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
 
 /// Reruns the subcommand in the copy of the repository that contains the planted defects.
 fn rerun_in_planted_copy(subcommand: &str, arguments: &Arguments) -> Result<bool, String> {
-    let run = ["run", "--release", "-q", "-p", "simulation", "--", subcommand].map(str::to_owned);
+    let run = ["run", "--profile=sim", "-q", "-p", "simulation", "--", subcommand].map(str::to_owned);
     plant::cargo(&[run.to_vec(), arguments.0.clone()].concat())
 }
 
@@ -326,7 +326,7 @@ fn fork_mutants(arguments: &Arguments) -> Result<bool, String> {
     let mut finds_all = true;
     for (name, defect) in defects::in_forks() {
         let command = format!(
-            "test --quiet --release -p raft --test main --config env.FORK_START='{start}' \
+            "test --quiet --profile sim -p raft --test system --config env.FORK_START='{start}' \
              --config env.FORK_SEEDS='{seeds}' --config env.DEFECT='{}' --config env.FORK_VIOLATES='{}' \
              driver_simulation::forks",
             defects::number(name),

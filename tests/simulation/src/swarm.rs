@@ -27,18 +27,6 @@ pub fn run(options: Options) -> Report {
     })
 }
 
-/// How many of `full` seeds a test should run: all with `THOROUGH=1`, as in `.ci/run`, and otherwise one in a hundred.
-#[must_use]
-pub fn seed_count(full: u64) -> u64 {
-    if is_thorough() { full } else { full.div_ceil(100) }
-}
-
-/// Whether tests run all their seeds.
-#[must_use]
-pub fn is_thorough() -> bool {
-    std::env::var_os("THOROUGH").is_some()
-}
-
 /// The aggregated results of many runs.
 #[derive(Debug, Default)]
 pub struct Totals {

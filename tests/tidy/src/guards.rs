@@ -4,7 +4,7 @@
 use crate::rust_sources;
 
 /// Substrings of a condition that depends on the environment, the build or an installed tool.
-const ENVIRONMENT_MARKERS: [&str; 5] = ["env::var", "is_thorough()", "PLANTED", "cfg!(", "Command::new"];
+const ENVIRONMENT_MARKERS: [&str; 4] = ["env::var", "PLANTED", "cfg!(", "Command::new"];
 
 /// Returns the numbers of the lines that exit a test because of its environment, or print a skip message.
 fn guards(text: &str) -> Vec<usize> {
@@ -37,6 +37,17 @@ fn no_test_skips_itself() {
         found.extend(lines.map(|line| format!("{}:{line}", source.path)));
     }
     assert!(found.is_empty(), "use #[ignore = \"reason\"] instead of skipping:\n{}", found.join("\n"));
+}
+
+/// A slow test belongs to the system tier, whose tests are ignored only if they need more than Cargo.
+#[test]
+fn no_test_is_ignored_in_the_fast_tier_or_for_its_time() {
+    for source in rust_sources() {
+        let is_system = source.path.starts_with("tests/") || source.path.contains("/tests/system/");
+        for line in source.text.lines().filter(|line| line.trim_start().starts_with("#[ignore")) {
+            assert!(is_system && !line.contains("slow"), "{}: {line}; see tests/README.md", source.path);
+        }
+    }
 }
 
 #[test]

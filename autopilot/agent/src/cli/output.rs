@@ -102,7 +102,7 @@ impl Drop for Output {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::fs;
     use std::io::Write;
@@ -116,7 +116,8 @@ mod tests {
         fs::write(&path, "old").unwrap();
         let mut output = Output::create(&path, 0o600).unwrap();
         output.file.write_all(b"new").unwrap();
-        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+        let has_unnamed_files = std::path::Path::new("/proc/self/fd").exists();
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), if has_unnamed_files { 1 } else { 2 });
         assert_eq!(fs::read(&path).unwrap(), b"old");
         output.finish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use metrics::Key;
 use serde::Serialize;
 
@@ -97,8 +96,9 @@ impl Report {
                 ..sample(key, *count, *sum)
             }
         };
+        let date = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
         Self {
-            timestamp: Timestamp::now().strftime("%Y-%m-%d %H:%M:%S +0000 UTC").to_string(),
+            timestamp: date.replace('T', " ").replace('Z', " +0000 UTC"),
             gauges: gauges
                 .map(|(key, value)| Gauge { name: dotted(key.name()), value: *value, labels: labels(key) })
                 .collect(),

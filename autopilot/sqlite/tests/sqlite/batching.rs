@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::{Everything, Replica};
+use crate::support::{Everything, Replica};
 
 /// `#` stands for a small number.
 const STATEMENTS: &[&str] = &[

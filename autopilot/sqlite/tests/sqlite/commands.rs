@@ -2,7 +2,7 @@
 
 use autopilot_sqlite::RejectedKind::{Application, Constraint, Invalid};
 
-use crate::{Everything, Replica, assert_error};
+use crate::support::{Everything, Replica, assert_error};
 
 #[test]
 fn error_undoes_only_its_command() {

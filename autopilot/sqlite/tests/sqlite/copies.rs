@@ -3,7 +3,7 @@
 use autopilot_node::Durable;
 use autopilot_sqlite::{Rows, Sqlite};
 
-use crate::{Everything, Replica, application, assert_error};
+use crate::support::{Everything, Replica, application, assert_error};
 
 application!(Small, "CREATE TABLE t (a); INSERT INTO t VALUES (NULL), (-1), (0.5), ('a'), (x'ff')");
 

@@ -8,7 +8,7 @@ use autopilot_node::{DatabaseResult, Durable, FailureKind};
 use autopilot_sqlite::Sqlite;
 use autopilot_sqlite::rusqlite::Connection;
 
-use crate::{Everything, Replica, application, assert_error, context, query};
+use crate::support::{Everything, Replica, application, assert_error, context, query};
 
 application!(
     Indexed,

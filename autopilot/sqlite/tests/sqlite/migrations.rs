@@ -1,6 +1,6 @@
 //! Migrations on one database.
 
-use crate::{Replica, application, assert_error};
+use crate::support::{Replica, application, assert_error};
 
 application!(
     Family,

@@ -122,15 +122,16 @@ fn diverged_server_acknowledges_nothing_until_snapshot() {
 /// no majority has may diverge, but acknowledges nothing. All others agree on the committed entries, and a
 /// completed restore is never lost.
 #[test]
-#[ignore = "slow"]
 fn random_restores_and_partitions_lose_no_commits() {
     let (mut restored, mut diverged) = (0, 0);
-    for seed in 0..100 {
+    let seeds: u16 = std::env::var("RESTORE_SEEDS").map_or(20, |count| count.parse().expect("a number"));
+    for seed in 0..seeds.into() {
         let (seed_restored, seed_diverged) = run_random_restores(seed);
         restored += seed_restored;
         diverged += seed_diverged;
     }
-    assert!(restored > 60 && diverged > 5, "{restored} restored, {diverged} diverged");
+    let seeds = usize::from(seeds);
+    assert!(restored * 5 > seeds * 3 && diverged * 20 > seeds, "{restored} restored, {diverged} diverged");
 }
 
 /// Isolates a server, heals the network, restores an external snapshot, takes a snapshot, or proposes.

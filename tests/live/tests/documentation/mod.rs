@@ -96,25 +96,21 @@ fn check(path: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn cli_reference_examples_match() {
     check("docs/reference/cli.md");
 }
 
 #[test]
-#[ignore = "slow"]
 fn cli_transcript_matches() {
     check("tests/live/tests/documentation/cli.md");
 }
 
 #[test]
-#[ignore = "slow"]
 fn http_api_transcript_matches() {
     check("tests/live/tests/documentation/http-api.md");
 }
 
 #[test]
-#[ignore = "slow"]
 fn http_api_examples_match() {
     check("docs/reference/http-api.md");
 }
@@ -125,7 +121,6 @@ fn readme_examples_match() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn runbook_examples_match() {
     for page in ["maintenance", "sizing", "failures", "backups"] {
         check(&format!("docs/operations/{page}.md"));

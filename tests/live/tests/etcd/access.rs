@@ -20,7 +20,7 @@ fn enable_users(etcd: &Etcd) {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_uses_and_reloads_client_certificates() {
     let mut etcd = Etcd::new();
     for dir in [".", "other"] {
@@ -54,7 +54,7 @@ fn watcher_uses_and_reloads_client_certificates() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_logs_in_again_after_token_loss() {
     let mut etcd = Etcd::with_three_voters();
     etcd.join_learner();
@@ -93,7 +93,7 @@ fn watcher_logs_in_again_after_token_loss() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_refuses_a_different_cluster() {
     let mut etcd = Etcd::new().bootstrap(1);
     let mut other = Etcd::new().bootstrap(1);
@@ -115,7 +115,7 @@ fn watcher_refuses_a_different_cluster() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_logs_in_again_after_restore() {
     let mut etcd = Etcd::new().bootstrap(1);
     (0..100).for_each(|_| wait_for("a write", || try_write(&etcd.members[0].client)));
@@ -176,7 +176,7 @@ fn x509_v1_certificate_is_explained() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn server_only_certificate_is_explained() {
     let mut etcd = Etcd::new();
     let write = |name: &str, pem: String| std::fs::write(etcd.dir.path().join(name), pem).unwrap();

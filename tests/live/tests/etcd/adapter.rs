@@ -18,7 +18,7 @@ pub(super) fn adapter(etcd: &Etcd) -> EtcdCluster {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn change_is_refused_after_concurrent_membership_change() {
     let etcd = Etcd::with_three_voters();
     let (runtime, adapter) = (Runtime::new().unwrap(), adapter(&etcd));
@@ -32,7 +32,7 @@ fn change_is_refused_after_concurrent_membership_change() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_that_lost_its_lock_changes_nothing() {
     let mut etcd = Etcd::with_three_voters();
     etcd.add_learner();

@@ -108,50 +108,50 @@ fn check(scenario: FaultScenario) {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn etcd_passes_cluster_conformance() {
     Runtime::new().unwrap().block_on(cluster_conformance(&mut Suite::new()));
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_learner_is_not_promoted() {
     check(FaultScenario::HungNonvoter);
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_follower_reduces_failure_tolerance() {
     check(FaultScenario::HungFollower);
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_leader_is_replaced() {
     check(FaultScenario::HungLeader);
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn partitioned_learner_is_promoted_after_healing() {
     check(FaultScenario::CutOffNonvoter);
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn partitioned_follower_reduces_failure_tolerance() {
     check(FaultScenario::CutOffFollower);
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn partitioned_leader_is_replaced() {
     check(FaultScenario::CutOffLeader);
 }
 
 /// Restarts the leader while a membership change is in flight.
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn promotion_survives_leader_restart() {
     check(FaultScenario::RestartWithinChange);
 }

@@ -12,7 +12,7 @@ use super::proxy;
 use super::watcher::{Watcher, run_once};
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_learner_of_idle_single_voter_is_not_promoted() {
     let mut etcd = Etcd::new().bootstrap(1);
     etcd.call_until_ok(
@@ -36,7 +36,7 @@ fn hung_learner_of_idle_single_voter_is_not_promoted() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn only_probes_append_entries_and_create_no_revision() {
     let etcd = Etcd::new().bootstrap(1);
     let (runtime, adapter) = (Runtime::new().unwrap(), adapter(&etcd));
@@ -51,7 +51,7 @@ fn only_probes_append_entries_and_create_no_revision() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn alarm_that_blocks_writes_makes_cluster_unhealthy() {
     let etcd = Etcd::new().bootstrap(1);
     let id = etcd.status(0)["header"]["member_id"].clone();
@@ -72,7 +72,7 @@ fn alarm_that_blocks_writes_makes_cluster_unhealthy() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn two_leaders_are_reported_from_any_endpoints() {
     let mut etcd = Etcd::with_three_voters();
     etcd.kill(2);
@@ -90,7 +90,7 @@ fn two_leaders_are_reported_from_any_endpoints() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn member_is_not_declared_dead_without_leader_metrics() {
     let (mut etcd, backend) = (Etcd::new(), url());
     etcd.members[0].flags.push(format!("--listen-client-urls={backend}"));
@@ -113,7 +113,7 @@ fn member_is_not_declared_dead_without_leader_metrics() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn watcher_suggests_min_quorum_to_restore_tolerance() {
     let mut etcd = Etcd::new().bootstrap(4);
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --format json");
@@ -132,7 +132,7 @@ fn watcher_suggests_min_quorum_to_restore_tolerance() {
 
 /// <https://github.com/etcd-io/etcd/issues/15247>: a leader that is stuck in a sync keeps claiming to lead.
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_leader_is_no_second_leader_and_gets_replaced() {
     let mut etcd = Etcd::with_three_voters();
     etcd.join_learner();

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use watcher::{Watcher, run_once};
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn learner_is_promoted_only_with_act() {
     let mut etcd = Etcd::with_three_voters();
     let state: Value = serde_json::from_str(&run_once(&etcd, "--format json", 0, "Healthy")).unwrap();
@@ -52,7 +52,7 @@ fn learner_is_promoted_only_with_act() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn standby_replaces_dead_preferred_leader() {
     let mut etcd = Etcd::with_three_voters();
     etcd.join_learner();
@@ -71,7 +71,7 @@ fn standby_replaces_dead_preferred_leader() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn hung_voter_is_removed_only_with_lower_min_quorum() {
     let etcd = Etcd::with_three_voters();
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --format json");
@@ -89,7 +89,7 @@ fn hung_voter_is_removed_only_with_lower_min_quorum() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn lost_quorum_suspends_changes_and_is_reported() {
     let mut etcd = Etcd::with_three_voters();
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 5s --autopilot-min-quorum 1 --format json");
@@ -108,7 +108,7 @@ fn lost_quorum_suspends_changes_and_is_reported() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn unstarted_learner_is_removed_but_unreachable_voter_stays() {
     let mut etcd = Etcd::new();
     etcd.members[2].flags = vec![format!("--advertise-client-urls={}", url())];
@@ -127,7 +127,7 @@ fn unstarted_learner_is_removed_but_unreachable_voter_stays() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn only_one_watcher_acts_even_after_a_pause() {
     let mut etcd = Etcd::with_three_voters();
     let mut first = Watcher::start(&etcd, "--act --format json");

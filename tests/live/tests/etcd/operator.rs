@@ -33,7 +33,7 @@ fn followers(etcd: &Etcd) -> Vec<usize> {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn api_is_read_only_without_act() {
     let etcd = Etcd::with_three_voters();
     std::fs::write(etcd.dir.path().join("zones"), "n0=a\nn1=b\n").expect("failed to write the file");
@@ -74,7 +74,7 @@ fn api_is_read_only_without_act() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn overrides_and_approvals_survive_watcher_failover() {
     let mut etcd = Etcd::with_three_voters();
     let (mut first, active) = listen(&etcd, "--act");
@@ -104,7 +104,7 @@ fn overrides_and_approvals_survive_watcher_failover() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn rolling_restart_and_defrag_visit_members_in_turn() {
     let mut etcd = Etcd::with_three_voters();
     let (_watcher, address) = listen(&etcd, "--act");
@@ -155,7 +155,7 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
 }
 
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn api_uses_and_reloads_tls_and_tokens() {
     let etcd = Etcd::new().bootstrap(1);
     let dir = etcd.dir.path();
@@ -197,7 +197,7 @@ fn api_uses_and_reloads_tls_and_tokens() {
 
 /// A cluster that was copied from another one contains the lock key of that cluster's watcher, without a lease.
 #[test]
-#[ignore = "slow: runs etcd"]
+#[ignore = "needs etcd"]
 fn copied_lock_is_taken_and_overrides_add_no_revisions() {
     let etcd = Etcd::new().bootstrap(1);
     let [key, value] =

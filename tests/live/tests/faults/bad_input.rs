@@ -29,7 +29,6 @@ fn assert_start_fails(command: &mut Command, words: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn startup_failures_name_their_cause() {
     let mut cluster = Cluster::start(3);
     let dir = cluster.dir().to_owned();
@@ -135,7 +134,6 @@ fn send(address: &str, bytes: &[u8]) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn garbage_on_raft_port_is_harmless() {
     let cluster = Cluster::start(3);
     let mut garbage: Vec<Vec<u8>> = vec![

@@ -33,7 +33,6 @@ fn wait_for_member_counts(agent: &Agent, expected: (usize, usize)) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn key_rotation_loses_no_gossip() {
     let (old, new) = (new_key(), new_key());
     let mut cluster = Cluster::start_with(3, |_, agent| {

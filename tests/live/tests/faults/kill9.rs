@@ -62,7 +62,6 @@ fn kill_and_restart(
 }
 
 #[test]
-#[ignore = "slow"]
 fn acknowledged_writes_survive_twenty_kills() {
     let seed = seed();
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);

@@ -17,7 +17,6 @@ fn request_all_keys(cluster: &Cluster, server: usize) -> TcpStream {
 }
 
 #[test]
-#[ignore = "slow"]
 fn large_responses_stream_without_blocking_writes() {
     let cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());

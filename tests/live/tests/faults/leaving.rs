@@ -36,7 +36,6 @@ fn server_can_be_killed_once_leave_returns() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn replacing_all_servers_in_turn_loses_no_data() {
     let mut cluster = Cluster::start(3);
     let value = "written before the first leave";

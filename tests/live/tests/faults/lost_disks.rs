@@ -112,7 +112,6 @@ fn assert_healed(cluster: &mut Cluster, victim: usize, third: usize, acknowledge
 }
 
 #[test]
-#[ignore = "slow"]
 fn d12_wiped_voter_is_readmitted_by_quorum() {
     let mut cluster = Cluster::start(3);
     let (leader, victim, third) = roles(&cluster);
@@ -130,7 +129,6 @@ fn d12_wiped_voter_is_readmitted_by_quorum() {
 /// Only the leader and the wiped voter had the latest writes. Without the leader, the wiped voter and the third server
 /// are a majority, but must not elect a leader until a server with those writes returns.
 #[test]
-#[ignore = "slow"]
 fn d12_wiped_voter_cannot_elect_before_readmission() {
     let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
     let (leader, victim, third) = roles(&cluster);
@@ -152,7 +150,6 @@ fn d12_wiped_voter_cannot_elect_before_readmission() {
 /// The server bootstrapped alone, and restarts the same way, without `--join`. In a cluster of three it is still a
 /// member by then. In a cluster of four, autopilot has removed it.
 #[test]
-#[ignore = "slow"]
 fn wiped_bootstrap_server_rejoins_its_cluster() {
     for others in [&["n2", "n3"][..], &["n2", "n3", "n4"]] {
         let mut cluster = Cluster::start(1);
@@ -197,7 +194,6 @@ fn copy_all(from: &Path, to: &Path) {
 /// An older copy is detected if its first contact is a leader that saw it acknowledge the missing entries. From then on
 /// it is treated as wiped.
 #[test]
-#[ignore = "slow"]
 fn d12_older_disk_copy_is_detected_and_cannot_elect() {
     let mut cluster = Cluster::start_with(3, |_, agent| disable_dead_server_cleanup(agent));
     let (leader, victim, third) = roles(&cluster);
@@ -234,7 +230,6 @@ fn d12_older_disk_copy_is_detected_and_cannot_elect() {
 
 /// For example a machine cloned from an image that includes the data directory.
 #[test]
-#[ignore = "slow"]
 fn clone_of_running_server_exits() {
     let cluster = Cluster::start(3);
     let victim = cluster.follower();

@@ -8,7 +8,6 @@ mod gossip_keys;
 mod kill9;
 mod large_responses;
 mod leaving;
-mod lifecycle;
 mod lost_disks;
 mod overrides;
 mod quorum;

@@ -28,7 +28,6 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn cordon_survives_failover_and_restart() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -54,7 +53,6 @@ fn cordon_survives_failover_and_restart() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn removed_server_is_notified_and_needs_readmission() {
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);
@@ -97,7 +95,6 @@ fn removed_server_is_notified_and_needs_readmission() {
 
 /// The server is frozen until gossip declares it dead, and then resumes.
 #[test]
-#[ignore = "slow"]
 fn resuming_removed_server_does_not_count_as_restart() {
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);
@@ -127,7 +124,6 @@ fn resuming_removed_server_does_not_count_as_restart() {
 
 /// Gossip forgets the server when all others restart, but the record of its removal remains.
 #[test]
-#[ignore = "slow"]
 fn readmitting_stopped_server_advises_starting_it() {
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);
@@ -172,7 +168,6 @@ fn invalid_overrides_get_one_line_errors() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn state_shows_zone_failure_tolerance() {
     let mut cluster = Cluster::start(1);
     cluster.add("n2", &["--zone", "east"]);

@@ -13,7 +13,7 @@ fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
 }
 
 #[test]
-#[ignore = "slow, and needs a C compiler"]
+#[ignore = "needs a C compiler"]
 fn safe_to_stop_discounts_hung_and_slow_disks() {
     let dir = tempfile::tempdir().unwrap();
     let disks = ["n1", "n2", "n3"].map(|name| Syscalls::new(dir.path(), name).unwrap());
@@ -49,7 +49,6 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
 
 /// Replaces every server in turn, as a cloud autoscaling group does.
 #[test]
-#[ignore = "slow"]
 fn instance_refresh_completes_despite_removal_budget() {
     let zone = |index: usize| format!("--zone=zone-{}", index % 3);
     let mut cluster = Cluster::start_with(3, |number, agent| agent.flags.push(zone(number - 1)));
@@ -71,7 +70,6 @@ fn instance_refresh_completes_despite_removal_budget() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn standby_is_swapped_for_killed_leader() {
     let mut cluster = Cluster::start_with(3, |number, agent| {
         agent.default_timing = true;

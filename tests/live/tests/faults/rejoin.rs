@@ -5,7 +5,6 @@ use live_tests::{Cluster, wait_for};
 
 /// For example during a live migration or a switch reboot.
 #[test]
-#[ignore = "slow"]
 fn frozen_server_rejoins_after_automatic_removal() {
     let cluster = Cluster::start(4);
     let frozen = cluster.follower();
@@ -23,7 +22,6 @@ fn frozen_server_rejoins_after_automatic_removal() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn manually_removed_server_is_reported_until_readmitted() {
     let cluster = Cluster::start(3);
     let removed = cluster.follower();

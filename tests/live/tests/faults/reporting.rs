@@ -34,7 +34,6 @@ fn unknown_outcome_and_step_down_reason_are_reported() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn blocked_log_pipe_drops_and_counts_lines() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let agent = Agent::new(dir.path(), "n1");

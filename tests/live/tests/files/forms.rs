@@ -176,7 +176,7 @@ fn file_arguments(shell: &Shell, command: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow, and needs openssl"]
+#[ignore = "needs openssl"]
 fn every_file_argument_takes_every_form() {
     let (shell, cluster) = Shell::with_cluster(1, "");
     let mut untested = file_arguments(&shell, "");

@@ -100,7 +100,6 @@ fn likely_mistakes_are_reported_by_validate_and_at_the_start() {
 }
 
 #[test]
-#[ignore = "slow: waits for the server to poll its files"]
 fn rejected_renewal_is_a_finding_until_it_is_corrected() {
     let (shell, cluster) = Shell::with_cluster(1, "");
     for (change, is_reported) in

@@ -79,7 +79,7 @@ fn wait_until_complete(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow; needs curl and jq"]
+#[ignore = "needs curl and jq"]
 fn documented_script_replaces_machines_killed_in_turn() {
     let kills: usize =
         std::env::var("LIVE_KILLS").map_or(2, |text| text.parse().expect("LIVE_KILLS is a number"));

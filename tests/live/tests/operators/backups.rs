@@ -50,7 +50,6 @@ fn json(cluster: &Cluster, via: usize, path: &str) -> Value {
 }
 
 #[test]
-#[ignore = "slow"]
 fn backup_restores_into_another_cluster() {
     let old = Cluster::start(1);
     fill(&old, "old", 40, 16);
@@ -125,7 +124,6 @@ fn same_contents(one: &[u8], other: &[u8]) -> bool {
 }
 
 #[test]
-#[ignore = "slow"]
 fn damaged_backup_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(1);
     fill(&cluster, "old", 3, 4);
@@ -173,13 +171,11 @@ fn damaged_backup_is_refused_and_changes_nothing() {
 
 /// Whenever the leader dies, all servers end up with the same complete state, old or new.
 #[test]
-#[ignore = "slow"]
 fn restore_is_atomic_when_leader_is_killed() {
     kill_leader_during_restores(&[100, 500]);
 }
 
 #[test]
-#[ignore = "slow"]
 fn restore_is_atomic_across_more_kill_timings() {
     kill_leader_during_restores(&[20, 200, 300, 800, 1200, 2000]);
 }

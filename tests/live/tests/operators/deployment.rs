@@ -85,7 +85,6 @@ fn settings_load_from_environment_and_mounted_secret() {
 
 /// With `--shutdown-wait`, a server that gets SIGTERM waits for the leader to approve its stop as safe for the quorum.
 #[test]
-#[ignore = "slow"]
 fn stopping_three_of_six_servers_keeps_quorum() {
     let mut cluster = Cluster::start_with(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
     let leader = cluster.leader();
@@ -102,7 +101,6 @@ fn stopping_three_of_six_servers_keeps_quorum() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn scale_down_below_min_quorum_keeps_quorum() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let config = dir.path().join("agent.toml");

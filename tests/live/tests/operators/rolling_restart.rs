@@ -66,7 +66,6 @@ fn assert_no_overrides_remain(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn five_voters_and_a_replica_restart_under_writes() {
     let replicas = ["--promoter", "read-replicas"].map(str::to_owned);
     let configure = |agent: &mut Agent| agent.flags = replicas.to_vec();
@@ -98,7 +97,6 @@ fn five_voters_and_a_replica_restart_under_writes() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn rolling_restart_is_exclusive_resumable_and_cleans_up() {
     let mut cluster = Cluster::start(3);
     let address = cluster.agents[0].http.clone();
@@ -133,7 +131,6 @@ fn rolling_restart_is_exclusive_resumable_and_cleans_up() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn second_voter_is_not_stopped_despite_spare_quorum() {
     let mut cluster = Cluster::start_with(5, |_, agent| {
         agent.flags = vec!["--autopilot-cleanup-dead-servers=false".to_owned()];
@@ -152,7 +149,6 @@ fn second_voter_is_not_stopped_despite_spare_quorum() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn resume_hint_names_a_running_server() {
     let mut cluster = Cluster::start(3);
     let first = cluster.follower();
@@ -165,7 +161,6 @@ fn resume_hint_names_a_running_server() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn application_servers_restart() {
     let mut cluster = Cluster::start_with(3, |_, agent| agent.example = Some("counter"));
     let mut rolling = RollingRestart::start(&cluster.agents[0].http, RESTART_HOOK, &[]);

@@ -60,13 +60,11 @@ fn backups_survive_failovers(app: App) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn agent_backups_survive_failovers() {
     backups_survive_failovers(App::Agent);
 }
 
 #[test]
-#[ignore = "slow"]
 fn counter_example_backups_survive_failovers() {
     backups_survive_failovers(App::Counter);
 }
@@ -101,7 +99,6 @@ fn failing_backup_command_is_reported_until_it_succeeds() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn failovers_and_restarts_keep_the_schedule() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = start(App::Agent, dir.path(), &["--backup-interval=1h"]);

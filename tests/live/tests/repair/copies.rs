@@ -111,7 +111,6 @@ fn runbooks_work_for_the_agent() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn runbooks_work_for_a_database() {
     runbooks_leave_production_alone(App::Notes);
 }

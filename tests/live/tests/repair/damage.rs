@@ -63,13 +63,11 @@ fn stopped_agent_is_repaired() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn stopped_counter_example_is_repaired() {
     check_stopped_server_is_repaired(App::Counter);
 }
 
 #[test]
-#[ignore = "slow"]
 fn stopped_notes_example_is_repaired() {
     check_stopped_server_is_repaired(App::Notes);
 }
@@ -133,7 +131,6 @@ fn running_agent_repairs_itself() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn running_counter_example_repairs_itself() {
     check_running_server_repairs_itself(App::Counter);
 }
@@ -185,7 +182,6 @@ fn failed_starts(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow"]
 fn damaged_servers_never_bootstrap() {
     for (servers, reason) in [(1, "restore a backup"), (3, "a leader with a quorum")] {
         let mut cluster = App::Agent.start(servers);
@@ -214,7 +210,6 @@ fn write_until_checkpoints(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn lost_database_is_repaired_from_peers() {
     let mut cluster = App::Notes.start(3);
     let damaged = cluster.follower();
@@ -263,7 +258,6 @@ fn hot_copy_of_the_only_server_starts_as_advised() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn hot_copy_that_starts_as_advised_rejoins_or_can_be_recovered() {
     for do_peers_return in [true, false] {
         let mut cluster = App::Agent.start(3);

@@ -66,7 +66,6 @@ fn diverged_agent_is_rebuilt() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn diverged_counter_example_is_rebuilt() {
     check_diverged_server_is_rebuilt(App::Counter);
 }

@@ -65,7 +65,6 @@ fn one_of_three_agents_recovers() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn one_of_three_counter_servers_recovers() {
     one_of_three_recovers(App::Counter);
 }
@@ -87,7 +86,6 @@ fn cluster_with_two_survivors(app: App) -> (Cluster, usize) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn most_complete_log_is_kept() {
     for app in [App::Agent, App::Notes] {
         let (mut cluster, writes) = cluster_with_two_survivors(app);
@@ -103,7 +101,6 @@ fn most_complete_log_is_kept() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn recovery_resumes_after_crash_between_steps() {
     let (mut cluster, writes) = cluster_with_two_survivors(App::Agent);
     cluster.restart(0);
@@ -129,7 +126,6 @@ fn recovery_resumes_after_crash_between_steps() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn peers_json_drops_a_survivors_writes_only_if_forced() {
     let (mut cluster, writes) = cluster_with_two_survivors(App::Agent);
     let lagging = &cluster.agents[0];

@@ -67,13 +67,11 @@ fn mistaken_recovery_is_undone(app: App) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn mistaken_recovery_of_agents_is_undone() {
     mistaken_recovery_is_undone(App::Agent);
 }
 
 #[test]
-#[ignore = "slow"]
 fn mistaken_recovery_of_a_durable_state_is_undone() {
     mistaken_recovery_is_undone(App::Notes);
 }
@@ -112,7 +110,6 @@ fn rolled_back(app: App) -> (Cluster, [usize; 2], String) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn intact_server_is_kept_after_a_rollback() {
     let (cluster, [_, intact], advice) = rolled_back(App::Counter);
     follow(&cluster.agents[2], &advice, "operator raft keep", &["--yes"]);
@@ -123,7 +120,6 @@ fn intact_server_is_kept_after_a_rollback() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn intact_server_rejoins_after_a_rollback_and_its_data_stays_usable() {
     let (mut cluster, [majority, intact], advice) = rolled_back(App::Agent);
     follow(&cluster.agents[2], &advice, "operator raft rejoin", &[]);

@@ -66,7 +66,6 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn counter_fails_over_and_counts_each_increment_once() {
     // `sa`, `sb` and `sc` are the standbys of the zones a, b and c.
     let credentials = Credentials::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
@@ -136,7 +135,6 @@ fn counter_fails_over_and_counts_each_increment_once() {
 
 /// The promoter of `notes` allows one voter per rack.
 #[test]
-#[ignore = "slow"]
 fn notes_example_uses_redb_and_custom_promoter() {
     // The server `same` joins a rack that has a voter, and `new` joins one that has none.
     let credentials = Credentials::new(&["n1", "n2", "n3", "same", "new"]);
@@ -194,7 +192,6 @@ fn notes_example_uses_redb_and_custom_promoter() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn agent_and_application_refuse_each_others_data() {
     let credentials = Credentials::new(&["n1"]);
     let start = |example| {

@@ -35,7 +35,6 @@ impl Client {
 }
 
 #[test]
-#[ignore = "slow"]
 fn securing_cluster_under_load_loses_no_write() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let mut cluster = Cluster::start(3);

@@ -33,7 +33,6 @@ fn wait_for_warning(cluster: &Cluster, via: usize, text: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn reload_is_atomic_and_never_weakens_security() {
     let credentials = Credentials::new(&["n1", "n2"]);
     let tokens = read_to_string(credentials.path("agent.toml")).expect("settings");
@@ -104,7 +103,6 @@ fn revoked_token_ends_its_blocking_queries() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn removed_ca_closes_open_connections() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let cluster = credentials.start_cluster(3);
@@ -164,7 +162,6 @@ fn certificate_from_untrusted_ca_is_refused() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn restart_with_weaker_security_is_reported() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let mut cluster = credentials.start_cluster(3);

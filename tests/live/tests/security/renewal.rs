@@ -22,7 +22,6 @@ fn reload(agent: &Agent) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn ca_is_rotated_without_restart() {
     let credentials = Credentials::new(&["n4"]);
     credentials.cli(&["tls", "init", "n1", "n2", "n3", "--days", "20"]);

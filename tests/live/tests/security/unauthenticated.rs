@@ -15,7 +15,6 @@ const METHODS: [&str; 4] = ["GET", "PUT", "POST", "DELETE"];
 const APPLICATION_ROUTES: [&str; 2] = ["/v1/agent/check", "/v1/agent/propose"];
 
 #[test]
-#[ignore = "slow"]
 fn unauthenticated_client_can_neither_read_nor_write() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let cluster = credentials.start_cluster(3);

@@ -91,7 +91,6 @@ fn blocking_query_moves_from_frozen_leader_to_next() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn blocking_query_outlasts_a_pause_of_its_server() {
     let cluster = Cluster::start(3);
     let (leader, agent) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);

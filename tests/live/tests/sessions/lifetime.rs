@@ -9,7 +9,6 @@ use super::{acquire, create_session, kv_entry, request};
 const TTL: Duration = Duration::from_secs(10);
 
 #[test]
-#[ignore = "slow"]
 fn session_survives_failover_and_expires_after_two_ttls() {
     let mut cluster = Cluster::start(3);
     let first = cluster.leader();
@@ -66,7 +65,6 @@ fn leader_without_quorum_refuses_renewals() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn only_sessions_tied_to_a_dead_server_end() {
     let mut cluster = Cluster::start(3);
     let (leader, owner) = (cluster.leader(), cluster.follower());

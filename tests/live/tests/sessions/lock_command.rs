@@ -89,7 +89,6 @@ fn command_survives_failover_but_not_lock_loss() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn command_stops_when_renewals_fail() {
     let cluster = Cluster::start(1);
     let mut holder = LockProcess::start(&cluster.agents[0].http, cluster.dir());
@@ -98,7 +97,6 @@ fn command_stops_when_renewals_fail() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn waiter_survives_outage_and_session_loss() {
     let mut cluster = Cluster::start(1);
     let (address, dir) = (cluster.agents[0].http.clone(), cluster.dir().to_owned());
@@ -179,7 +177,6 @@ fn mistakes_are_reported_and_change_nothing() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn waiter_follows_new_servers_and_takes_released_key() {
     let mut cluster = Cluster::start(1);
     let service = create_session(&cluster.agents[0], r#"{"Name":"service","TTL":"1h"}"#);

@@ -35,7 +35,7 @@ fn partition(links: &str) -> Value {
 }
 
 #[test]
-#[ignore = "slow, and needs Go and what the search needs"]
+#[ignore = "needs Go and what the search needs"]
 fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
     let faults = [json!({"process": "kill"}), json!({"process": "pause"}), json!({"disk": "power-cut"})];
     let faults = faults.into_iter().chain(["both", "inbound", "outbound"].map(partition));
@@ -57,7 +57,7 @@ fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
 
 /// A lease derives from the election timeout, so that of n1 outlasts the election of its successor.
 #[test]
-#[ignore = "slow, and needs Go and what the search needs"]
+#[ignore = "needs Go and what the search needs"]
 fn overlong_lease_is_detected() {
     let cluster = json!({"voters": 3, "flags": {"n1": ["--raft-election-timeout=5s"]}});
     let attempt = [
@@ -72,7 +72,7 @@ fn overlong_lease_is_detected() {
 }
 
 #[test]
-#[ignore = "slow, and needs Go and what the search needs"]
+#[ignore = "needs Go and what the search needs"]
 fn sqlite_survives_power_cuts_after_compactions_during_a_view() {
     let cut = |choice| json!({"action": {"disk": "power-cut"}, "on": "all", "choice": choice});
     let settle = || json!({"action": "settle"});
@@ -102,7 +102,7 @@ fn run_routine(sync_ms: u32, round_trip_ms: u32) {
 }
 
 #[test]
-#[ignore = "slow, and needs Go and what the search needs"]
+#[ignore = "needs Go and what the search needs"]
 fn operations_succeed_on_slowest_disks_and_links() {
     run_routine(600, 250);
 }

@@ -169,7 +169,8 @@ struct Layer {
 }
 
 /// A newly bootstrapped cluster whose members are the first `members` servers.
-fn initial_state(servers: usize, members: usize) -> State {
+#[must_use]
+pub fn initial_state(servers: usize, members: usize) -> State {
     let first = Members::of(Nodes::of(0..members));
     let entry = Entry { term: raft::Term(0), content: Content::Members(first) };
     let member = Server { log: vec![entry], ..Server::default() };

@@ -1,5 +1,5 @@
 //! Drives the repair core, and injects damage to files and states. Recovery needs the real driver, so
-//! `raft/tests/driver_simulation/forks` simulates it.
+//! `raft/tests/system/driver_simulation/forks` simulates it.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
 //! rebuilt while the correct servers are a majority, and in the end the replicas agree.

@@ -44,7 +44,6 @@ fn inject_fault(world: &mut World, peers: &[&str], last_clock_jump: &mut [u64]) 
 
 /// Under any faults, two leaders overlap for no longer than the timeouts allow. Afterwards, one leader remains.
 #[test]
-#[ignore = "slow"]
 fn leader_overlap_stays_within_bound() {
     let (mut overlaps, mut longest) = (0, Duration::ZERO);
     for seed in 0..200 {

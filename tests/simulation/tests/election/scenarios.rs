@@ -185,7 +185,6 @@ fn all_servers_can_be_replaced_in_turn() {
 
 /// A clock jump on the leader deposes it. A jump on a follower has no effect.
 #[test]
-#[ignore = "slow"]
 fn clock_jump_creates_no_second_leader() {
     for_each_seed(|seed| {
         for (ahead, offset) in [(true, 3), (true, 3600), (false, 3), (false, 3600)] {

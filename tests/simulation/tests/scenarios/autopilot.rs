@@ -196,7 +196,6 @@ fn a06_replacements_faster_than_removals_converge() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a08_wrong_application_status_removes_no_live_server() {
     for known_mask in 0..16_u32 {
         for status in [None, Some(autopilot::NodeStatus::Failed)] {

@@ -1,6 +1,6 @@
 //! Checks that scenarios detect the bugs that they describe: each is rerun with its planted defects and must fail.
 //!
-//! To run one manually: `PLANT=commits-old-terms cargo sim planted test -p simulation --test scenarios r01`. Add
+//! To run one manually: `PLANT=commits-old-terms cargo sim planted test --profile sim -p simulation --test scenarios r01`. Add
 //! `SILENT=1` to disable the simulator's invariant checkers. Defects in Raft, autopilot and the voter selection
 //! policies exist only in the copy of the tree that `sim planted` builds; an ordinary build tests the others.
 
@@ -358,7 +358,6 @@ fn fails_with(defect: &str, scenario: &str, silent: bool) -> bool {
 /// The checkers detect some defects even in a baseline scenario, which has no faults, so such a defect would fail any
 /// scenario. It is therefore run with the checkers disabled, and must fail one of the scenario's own assertions.
 #[test]
-#[ignore = "slow without the sim profile"]
 fn every_defect_fails_its_scenarios() {
     let mut missed = Vec::new();
     let mut baselines = BTreeMap::new();
@@ -386,8 +385,7 @@ fn every_defect_fails_its_scenarios() {
 /// Runs the policies' scenarios with the defect of this number (zero for none), and returns their output.
 fn run_policy_scenarios(defect: usize) -> String {
     let mut command = Command::new(std::env::var("CARGO").expect("cargo runs the tests"));
-    command.args(["test", "--release", "-p", "promoter-plugins", "--test", "main"]);
-    command.args(["scenarios::", "--", "--include-ignored"]);
+    command.args(["test", "--profile=sim", "-p", "simulation", "--test", "rounds", "policies::"]);
     let output = command.env("DEFECT", defect.to_string()).env("RUST_BACKTRACE", "0").output();
     String::from_utf8_lossy(&output.expect("cargo runs").stdout).into_owned()
 }

@@ -134,7 +134,6 @@ fn m15_shrinking_to_lagging_voter_loses_nothing() {
 
 /// The leader crashes after each event of the change, and restarts either soon or only at the end.
 #[test]
-#[ignore = "slow"]
 fn m03_joint_change_survives_leader_crash_at_every_step() {
     let mut step = 0;
     let mut done = false;

@@ -48,7 +48,6 @@ fn assert_leadership_moves_once(world: &mut World, old: usize) -> usize {
 }
 
 #[test]
-#[ignore = "slow"]
 fn leadership_stays_on_slow_disk_that_delays_no_write() {
     let mut world = idle_cluster(0);
     let leader = world.leader();
@@ -58,7 +57,6 @@ fn leadership_stays_on_slow_disk_that_delays_no_write() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn leadership_leaves_slow_link() {
     let mut world = idle_cluster(0);
     let old = world.leader();
@@ -70,7 +68,6 @@ fn leadership_leaves_slow_link() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn leadership_moves_to_fully_connected_voter() {
     let mut world = idle_cluster(0);
     let old = world.leader();
@@ -80,7 +77,6 @@ fn leadership_moves_to_fully_connected_voter() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn slow_voter_is_swapped_once() {
     let mut world = idle_cluster(1);
     let leader = world.leader();
@@ -92,7 +88,6 @@ fn slow_voter_is_swapped_once() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn nothing_moves_when_all_are_slow() {
     let mut world = idle_cluster(1);
     let leader = world.leader();
@@ -104,7 +99,6 @@ fn nothing_moves_when_all_are_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn slowness_that_follows_leadership_moves_it_at_most_twice() {
     let mut world = idle_cluster(0);
     for _ in 0..60 {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use simulation::options::Options;
 use simulation::random::stream;
-use simulation::swarm::seed_count;
 use simulation::world::World;
 
 use rand::seq::SliceRandom;
@@ -107,7 +106,6 @@ fn check_all(servers: usize, masks: impl Iterator<Item = u32>) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn e14_three_servers_with_all_one_way_cuts() {
     check_all(3, 0..1 << 6);
 }
@@ -159,7 +157,7 @@ fn e14_five_servers_with_one_way_cuts() {
     assert_eq!((hubs.len(), others.len()), (6338, 3270));
     if std::env::var_os("E14_ALL").is_none() {
         let mut random = stream(14, "cuts");
-        for (sets, sample) in [(&mut hubs, seed_count(40)), (&mut others, seed_count(12))] {
+        for (sets, sample) in [(&mut hubs, 40), (&mut others, 12)] {
             sets.shuffle(&mut random);
             sets.truncate(usize::try_from(sample).expect("a small number"));
         }

@@ -68,7 +68,6 @@ fn lost_zone_is_compensated_until_it_returns() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn even_zone_count_keeps_odd_voter_count() {
     (0..4).for_each(|lost| lose_and_restore_zone(zoned_cluster(4, 2), 4, lost));
 }
@@ -121,7 +120,6 @@ fn no_demotion_after_election_until_versions_are_known() {
 
 /// Servers restart one at a time with a newer version, although the policy expects additional new servers.
 #[test]
-#[ignore = "slow"]
 fn in_place_upgrade_demotes_no_voter() {
     for count in [3, 4, 5] {
         for pause in [500, 1_500, 3_000, 6_000] {
@@ -147,7 +145,6 @@ fn in_place_upgrade_demotes_no_voter() {
 /// With the first two seeds, the number of old voters is even when the new servers begin to take over. With the third,
 /// zones and regions overlap so that only one set of new servers covers both.
 #[test]
-#[ignore = "slow"]
 fn takeover_replaces_all_voters_and_covers_all_domains() {
     for seed in [2_612_252_484, 2_612_252_533, 2_612_250_787] {
         let failure = run(Options::with_policies(seed, 6_000)).failure;

@@ -161,7 +161,6 @@ fn inject_fault_after(steps: u64, (initial_voters, grows): (usize, bool), fault:
 }
 
 #[test]
-#[ignore = "slow"]
 fn m05_small_cluster_changes_survive_crash_at_every_event() {
     for change in [(1, true), (2, true), (3, false), (2, false)] {
         for fault in FAULTS {

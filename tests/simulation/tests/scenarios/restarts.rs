@@ -59,7 +59,6 @@ fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
 }
 
 #[test]
-#[ignore = "slow"]
 fn d13_restart_at_any_event_applies_each_entry_once() {
     for (voters, crash_leader) in [(1, true), (3, true), (3, false)] {
         let mut steps = 0;

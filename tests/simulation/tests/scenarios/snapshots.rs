@@ -61,7 +61,6 @@ fn p01_snapshot_replaces_divergent_log() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn p02_d09_restart_completes_interrupted_log_reset() {
     let mut log_resets = 0;
     for seed in 1..=20 {

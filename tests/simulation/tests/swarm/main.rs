@@ -1,29 +1,24 @@
-//! Runs the swarm on a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect
+//! Runs the swarm on a fixed set of seeds, and checks that runs are deterministic and detect
 //! planted defects.
 
+mod explore;
 mod regions;
 
 use std::sync::LazyLock;
 
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, seed_count, swarm, swarm_with};
+use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, swarm, swarm_with};
 
 /// The length of a run, in simulation events.
 const EVENTS: u64 = 2500;
 
 /// The results of the fixed seeds, run on two threads.
-static FIXED: LazyLock<Totals> =
-    LazyLock::new(|| swarm(1_000_000..1_000_000 + seed_count(400), EVENTS, 2, |_| {}));
+static FIXED: LazyLock<Totals> = LazyLock::new(|| swarm(1_000_000..1_000_400, EVENTS, 2, |_| {}));
 
 /// The same with autopilot.
 static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
-    swarm_with(
-        1_000_000..1_000_000 + seed_count(200),
-        2,
-        |seed| Options::with_autopilot(seed, 2 * EVENTS),
-        |_| {},
-    )
+    swarm_with(1_000_000..1_000_200, 2, |seed| Options::with_autopilot(seed, 2 * EVENTS), |_| {})
 });
 
 #[test]
@@ -35,7 +30,7 @@ fn fixed_seeds_violate_no_invariant() {
         .filter_map(|report| report.failure.as_ref().map(|failure| (report.seed, failure)))
         .map(|(seed, failure)| {
             format!(
-                "{}: {}\n  cargo run --release -p simulation -- replay --seed {seed} --events {EVENTS}",
+                "{}: {}\n  cargo sim replay --seed {seed} --events {EVENTS}",
                 failure.checker, failure.message
             )
         })
@@ -51,7 +46,7 @@ fn fixed_seeds_violate_no_autopilot_invariant() {
         .iter()
         .filter_map(|report| report.failure.as_ref().map(|failure| (report.seed, failure)))
         .map(|(seed, failure)| {
-            let replay = "cargo run --release -p simulation -- replay --autopilot";
+            let replay = "cargo sim replay --autopilot";
             format!(
                 "{}: {}\n  {replay} --seed {seed} --events {}",
                 failure.checker,
@@ -76,12 +71,12 @@ fn assert_deterministic(seeds: std::ops::Range<u64>, options: impl Fn(u64) -> Op
 
 #[test]
 fn autopilot_runs_are_deterministic() {
-    assert_deterministic(7..7 + seed_count(6), |seed| Options::with_autopilot(seed, EVENTS / 2));
+    assert_deterministic(7..13, |seed| Options::with_autopilot(seed, EVENTS / 2));
 }
 
 #[test]
 fn runs_are_deterministic() {
-    assert_deterministic(7..7 + seed_count(10), |seed| Options {
+    assert_deterministic(7..17, |seed| Options {
         real_storage: seed % 4 > 0,
         ..Options::from_seed(seed, EVENTS)
     });
@@ -99,7 +94,7 @@ fn available_defects<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
 
 #[test]
 fn planted_defects_are_found() {
-    // Only those that are found quickly; `cargo run --release -p simulation -- mutants` searches for all.
+    // Only those that are found quickly; `cargo sim mutants` searches for all.
     for mutant in available_defects([
         "votes-twice",
         "commits-old-terms",

@@ -6,18 +6,12 @@ use std::collections::BTreeMap;
 use simulation::catalogue;
 use simulation::coverage::regions::{AUTOPILOT, OUT_OF_REACH, REGIONS};
 use simulation::options::Options;
-use simulation::swarm::{is_thorough, swarm_with};
+use simulation::swarm::swarm_with;
 
 use super::{EVENTS, FIXED, FIXED_WITH_AUTOPILOT};
 
-fn require_all_seeds() {
-    assert!(is_thorough(), "set THOROUGH=1: a sample of the seeds does not reach the rare events");
-}
-
 #[test]
-#[ignore = "slow, and needs THOROUGH=1"]
 fn fixed_seeds_reach_rare_raft_events() {
-    require_all_seeds();
     let totals = &*FIXED;
     for event in [
         "crashes",
@@ -54,9 +48,7 @@ fn fixed_seeds_reach_rare_raft_events() {
 }
 
 #[test]
-#[ignore = "slow, and needs THOROUGH=1"]
 fn fixed_seeds_reach_rare_autopilot_events() {
-    require_all_seeds();
     let totals = &*FIXED_WITH_AUTOPILOT;
     let regions = AUTOPILOT.iter().map(|(_, _, counter)| *counter);
     let others = [
@@ -83,9 +75,7 @@ fn fixed_seeds_reach_rare_autopilot_events() {
 }
 
 #[test]
-#[ignore = "slow, and needs THOROUGH=1"]
 fn every_reachable_region_is_entered() {
-    require_all_seeds();
     let mut missing: Vec<&str> = REGIONS.iter().map(|(region, _)| *region).collect();
     missing.retain(|region| !FIXED.regions.contains_key(region));
     // Some are entered by one seed in a few hundred.

@@ -106,7 +106,6 @@ fn mutate(random: &mut Random, history: &[Operation]) -> Option<Vec<Operation>> 
 }
 
 #[test]
-#[ignore = "slow"]
 fn mutated_histories_are_violations() {
     let mut tried = 0;
     for seed in 0..600 {

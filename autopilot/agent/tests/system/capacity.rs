@@ -1,0 +1,81 @@
+//! The machines that a cluster asks for, and those that it gives up.
+
+use std::time::Duration;
+
+use autopilot_agent::config::AgentConfig;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::fixtures::{
+    Cluster, HEALTH, STATE, STATUS_LEFT, call_ok, get, list, quick_elections, request, send, wait_for,
+    wait_for_healthy, wait_for_json, wait_for_status,
+};
+
+const CAPACITY: &str = "/v1/operator/autopilot/capacity";
+const METRICS: &str = "/v1/agent/metrics?format=prometheus";
+
+fn quick_removal(config: &mut AgentConfig) {
+    config.autopilot.removal.voter_after = Some(Duration::from_millis(500));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_server_is_missing_until_replaced_and_then_terminable() {
+    let mut cluster = Cluster::start_with(3, quick_removal).await;
+    let complete = json!({"Wanted": 3, "Missing": [], "Terminable": []});
+    wait_for_json(&cluster[1], CAPACITY, |body| *body == complete).await;
+    let index = get(&cluster[1], CAPACITY).await.index();
+    assert_eq!(get(&cluster[1], &format!("{CAPACITY}?index={index}&wait=1ms")).await.index(), index);
+    assert_eq!(get(&cluster[1], &format!("{CAPACITY}?index={}", u64::MAX)).await.index(), index);
+
+    let dead = cluster.crash(2).await.node_name;
+    let changed = get(&cluster[1], &format!("{CAPACITY}?index={index}")).await;
+    assert_eq!(changed.json()["Missing"][0]["Replaces"]["Name"], dead);
+    assert!(changed.index() > index && list(&changed.json()["Terminable"]).is_empty());
+    for (path, key) in
+        [(HEALTH, "Capacity"), (STATE, "Capacity"), ("/v1/operator/autopilot/plan", "capacity")]
+    {
+        wait_for_json(&cluster[1], path, |body| body[key] == changed.json()).await;
+    }
+    let series = format!("autopilot_server_healthy{{id=\"id-{dead}\",name=\"{dead}\"}}");
+    let samples = ["autopilot_servers_missing 1", &format!("{series} 0")];
+    wait_for(&cluster[0], METRICS, |it| samples.iter().all(|sample| it.text().contains(sample))).await;
+
+    cluster.add("new").await;
+    let body = wait_for_json(&cluster[1], CAPACITY, |body| body["Terminable"][0]["Name"] == dead).await;
+    assert_eq!((&body["Wanted"], &body["Missing"]), (&json!(3), &json!([])));
+    wait_for_healthy(&cluster[0], 3).await;
+    assert!(!call_ok(&cluster[0], "GET", METRICS).await.text().contains(&series));
+
+    // The machine returns with an empty disk, and so with another id.
+    cluster.launch(AgentConfig { node_name: dead.clone(), ..cluster.config("reinstalled") }).await;
+    let is_old = |server: &Value| server["ID"] == format!("id-{dead}");
+    wait_for_json(&cluster[1], CAPACITY, |body| !list(&body["Terminable"]).iter().any(is_old)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn capacity_follows_a_failover_and_needs_a_quorum() {
+    let mut cluster = Cluster::start_with(3, quick_elections).await;
+    let index = get(&cluster[1], CAPACITY).await.index();
+    let dead = format!("id-{}", cluster.crash(0).await.node_name);
+    assert!(get(&cluster[0], &format!("{CAPACITY}?index={index}")).await.index() > index);
+    wait_for_json(&cluster[0], CAPACITY, |body| body["Missing"][0]["Replaces"]["ID"] == dead).await;
+    // The new leader has never heard from the old one.
+    let is_silent = |server: &Value| server["ID"] == dead && server["LastContact"] != "0s";
+    wait_for_json(&cluster[0], HEALTH, |body| list(&body["Servers"]).iter().any(is_silent)).await;
+
+    let follower = 1 - cluster.leader().await;
+    cluster.crash(follower).await;
+    send(request(&cluster[0], "GET", CAPACITY), "").await.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn force_leave_of_a_removed_server_lowers_the_wanted_size() {
+    let mut cluster = Cluster::start_with(4, quick_removal).await;
+    wait_for_json(&cluster[1], CAPACITY, |body| body["Wanted"] == 4).await;
+    let dead = cluster.crash(3).await.node_name;
+    wait_for_healthy(&cluster[1], 3).await;
+    wait_for_status(&cluster[1], &dead, Some(STATUS_LEFT)).await;
+    assert_eq!(get(&cluster[1], CAPACITY).await.json()["Wanted"], 4);
+    call_ok(&cluster[1], "PUT", &format!("/v1/agent/force-leave/{dead}")).await;
+    wait_for_json(&cluster[1], CAPACITY, |body| body["Wanted"] == 3 && body["Missing"] == json!([])).await;
+}

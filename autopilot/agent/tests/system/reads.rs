@@ -1,0 +1,67 @@
+//! Read consistency and staleness.
+
+use axum::http::StatusCode;
+
+use super::fixtures::{
+    Cluster, MEMBERS, Response, STATUS_FAILED, get, name, quick_elections, request, send, wait_for,
+    wait_for_status, write,
+};
+
+/// Returns the staleness that a response reports, in milliseconds.
+fn last_contact_ms(response: &Response) -> u64 {
+    response.headers["x-consul-lastcontact"].to_str().expect("valid UTF-8").parse().expect("a number")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_read_uses_read_index_without_leases() {
+    let cluster = Cluster::start_with(1, |config| config.raft.lease_reads = false).await;
+    let response = get(&cluster[0], "/v1/kv/a").await;
+    assert_eq!(response.headers["x-consul-effective-consistency"], "leader");
+    assert_eq!(response.headers["x-autopilot-read-by"], "read-index");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quorum_loss_fails_requests_but_allows_stale_reads() {
+    let mut cluster = Cluster::start_with(3, quick_elections).await;
+    write(&cluster[0], "v").await;
+    wait_for(&cluster[0], "/v1/kv/k?raw&stale", |response| response.text() == "v").await;
+    let others = [name(&cluster[1]), name(&cluster[2])];
+    cluster.crash(1).await;
+    cluster.crash(1).await;
+    let agent = &cluster[0];
+    // Wait until both have failed: each request waits seconds for a leader, and the expected error names that cause.
+    for name in others {
+        wait_for_status(agent, &name, Some(STATUS_FAILED)).await;
+    }
+    let too_old = send(request(agent, "GET", "/v1/kv/k?raw&stale&max_stale=10ms"), "");
+    let refused = wait_for(agent, "/v1/kv/k", |response| response.text().contains("No cluster leader: "));
+    let watch = send(request(agent, "GET", "/v1/kv/k?stale&max_stale=10ms&index=1"), "");
+    let (too_old, watch, refused) = tokio::join!(too_old, watch, refused);
+    watch.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+    too_old.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+    assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
+    let old = wait_for(agent, "/v1/kv/k?raw&stale", |response| last_contact_ms(response) >= 1000).await;
+    assert_eq!(old.text(), "v");
+    assert_eq!(get(agent, "/v1/kv/k?raw&stale&max_stale=1h").await.text(), "v");
+    get(agent, "/v1/kv/k?stale&max_stale=soon").await.assert_status(StatusCode::BAD_REQUEST);
+    get(agent, MEMBERS).await.assert_status(StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_reports_zero_staleness() {
+    let cluster = Cluster::start(1).await;
+    assert_eq!(last_contact_ms(&get(&cluster[0], "/v1/kv/?keys&stale").await), 0);
+}
+
+/// The server cannot know how long it was down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_restarted_without_leader_reports_stale_state() {
+    let mut cluster = Cluster::start(3).await;
+    write(&cluster[0], "v").await;
+    let config = cluster.crash_all().await.remove(0);
+    cluster.launch(config).await;
+    let hundred_years = 100 * 365 * 86_400_000;
+    assert!(last_contact_ms(&get(&cluster[0], "/v1/kv/k?stale").await) > hundred_years);
+    let refused = send(request(&cluster[0], "GET", "/v1/kv/k?stale&max_stale=1h"), "").await;
+    refused.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+}

@@ -1,0 +1,109 @@
+//! Blocking queries.
+
+use autopilot_agent::Agent;
+use axum::http::StatusCode;
+
+use super::fixtures::{Cluster, call, call_ok, get, request, send, wait_for, write};
+
+async fn wait_for_watches(agent: &Agent, count: usize) {
+    let line = format!("\nautopilot_watches {count}\n");
+    wait_for(agent, "/v1/agent/metrics?format=prometheus", |metrics| metrics.text().contains(&line)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocking_query_returns_on_change_or_timeout() {
+    let cluster = Cluster::start(1).await;
+    let agent = &cluster[0];
+    write(agent, "1").await;
+    let index = get(agent, "/v1/kv/k").await.index();
+    let waited = get(agent, &format!("/v1/kv/k?index={index}&wait=50ms")).await;
+    assert_eq!(waited.index(), index, "nothing changed");
+    let path = format!("/v1/kv/k?raw&index={index}&wait=5m");
+    let (woken, ()) = tokio::join!(get(agent, &path), async {
+        wait_for_watches(agent, 1).await;
+        write(agent, "2").await;
+    });
+    assert_eq!(woken.text(), "2");
+    assert!(woken.index() > index);
+    let path = format!("/v1/kv/?recurse&index={}&wait=5m", woken.index());
+    let (deleted, _) = tokio::join!(get(agent, &path), call(agent, "DELETE", "/v1/kv/k", ""));
+    assert_eq!(deleted.status, StatusCode::NOT_FOUND);
+
+    call(agent, "PUT", "/v1/kv/a/k", "1").await;
+    let index = get(agent, "/v1/kv/a/?recurse").await.index();
+    let path = format!("/v1/kv/a/?recurse&index={index}&wait=300ms");
+    let (waited, _) = tokio::join!(get(agent, &path), call(agent, "PUT", "/v1/kv/b/k", "1"));
+    assert_eq!(waited.index(), index, "a write to another prefix does not wake the query");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocking_query_survives_leader_failover() {
+    let cluster = Cluster::start(3).await;
+    write(&cluster[0], "1").await;
+    let path = format!("/v1/kv/k?raw&index={}&wait=5m", get(&cluster[1], "/v1/kv/k").await.index());
+    let (woken, ()) = tokio::join!(send(request(&cluster[1], "GET", &path), ""), async {
+        wait_for_watches(&cluster[1], 1).await;
+        cluster[0].node().stop().await;
+        write(&cluster[2], "2").await;
+    });
+    assert_eq!(woken.text(), "2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_follower_reports_the_index_of_the_leader() {
+    let mut cluster = Cluster::start(3).await;
+    call_ok(&cluster[0], "PUT", "/v1/kv/a/k").await;
+    write(&cluster[0], "later").await;
+    wait_for(&cluster[2], "/v1/kv/k?raw&stale", |response| response.text() == "later").await;
+    cluster[2].raft().snapshot().await.expect("a snapshot");
+    let config = cluster.crash(2).await;
+    cluster.launch(config).await;
+    let follower = &cluster[2];
+    let index = get(follower, "/v1/kv/a/?keys").await.index();
+    assert!(get(follower, "/v1/kv/a/?keys&stale").await.index() > index, "a snapshot has no deletions");
+
+    let path = format!("/v1/kv/a/?keys&index={index}");
+    assert_eq!(get(follower, &format!("{path}&wait=50ms")).await.index(), index);
+    let (woken, ()) = tokio::join!(get(follower, &path), async {
+        wait_for_watches(follower, 1).await;
+        call_ok(follower, "DELETE", "/v1/kv/a/k").await;
+    });
+    woken.assert_status(StatusCode::NOT_FOUND);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_answers_waiting_and_later_watches() {
+    let cluster = Cluster::start(3).await;
+    write(&cluster[0], "old").await;
+    let backup = get(&cluster[0], "/v1/snapshot").await.body;
+    write(&cluster[0], "new").await;
+    let path = format!("/v1/kv/k?raw&index={}&wait=10m", get(&cluster[0], "/v1/kv/k").await.index());
+    let (woken, ()) = tokio::join!(get(&cluster[1], &path), async {
+        wait_for_watches(&cluster[1], 1).await;
+        call(&cluster[0], "PUT", "/v1/snapshot", backup).await.assert_status(StatusCode::OK);
+    });
+    assert_eq!(woken.text(), "old");
+    for server in 0..3 {
+        assert_eq!(get(&cluster[server], &path).await.text(), "old");
+        assert_eq!(get(&cluster[server], &format!("{path}&stale")).await.text(), "old");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_fails_without_a_quorum_unless_it_is_stale() {
+    let cluster = Cluster::start(3).await;
+    let watch = |mode| send(request(&cluster[2], "GET", &format!("/v1/kv/k?index=1000&wait=10m&{mode}")), "");
+    let lose_quorum = async {
+        wait_for_watches(&cluster[2], 2).await;
+        cluster[1].raft().shutdown().await;
+        cluster[0].raft().shutdown().await;
+    };
+    let fail = async {
+        tokio::join!(watch("consistent"), lose_quorum).0.assert_status(StatusCode::INTERNAL_SERVER_ERROR);
+        wait_for_watches(&cluster[2], 1).await;
+    };
+    tokio::select! {
+        response = watch("stale") => panic!("the stale watch ended: {}", response.text()),
+        () = fail => {}
+    }
+}
