@@ -1,6 +1,8 @@
 //! The library's integration tests, in one binary.
 #![allow(clippy::disallowed_methods, reason = "tests spawn tasks, sleep and read the runtime's clock")]
 
+// With MinGW, the counter's thread-local storage allocates, and so recurses.
+#[cfg(not(all(windows, target_env = "gnu")))]
 mod allocations;
 mod compose;
 mod docs;

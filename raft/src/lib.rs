@@ -83,7 +83,8 @@ pub mod sessions;
 pub mod storage;
 pub mod testing;
 
-#[cfg(all(test, feature = "tokio"))]
+// With MinGW, the counter's thread-local storage allocates, and so recurses.
+#[cfg(all(test, feature = "tokio", not(all(windows, target_env = "gnu"))))]
 mod allocation_tests;
 #[cfg(not(feature = "tokio"))]
 mod compat;

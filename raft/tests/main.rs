@@ -4,7 +4,7 @@
 //! sockets, files, and the shortcuts that the driver takes with threads.
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
-#[allow(dead_code, reason = "the system tier uses the rest")]
+#[allow(dead_code, unused_imports, reason = "the system tier uses the rest")]
 mod support;
 
 mod batches;

@@ -24,15 +24,9 @@ impl Strict {
         self.0.lock().unwrap().push(Arc::downgrade(&path));
         Box::new(Open { file, _path: path })
     }
-
-    fn assert_closed(&self, directory: &Path) {
-        for path in self.0.lock().unwrap().iter().filter_map(Weak::upgrade) {
-            assert!(!path.parent().unwrap().starts_with(directory), "{path:?} is open");
-        }
-    }
 }
 
-impl Read for Open<Box<dyn Read + Send>> {
+impl Read for Open<io::Cursor<Vec<u8>>> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.file.read(buffer)
     }
@@ -60,7 +54,7 @@ macro_rules! forward {
 
 impl FileSystem for Strict {
     forward!(create_dir_all -> (), create_dir -> (), list -> Vec<String>, file_len -> u64, remove_file -> ());
-    forward!(sync_dir -> (), try_lock -> Option<Box<dyn LockGuard>>);
+    forward!(remove_dir_all -> (), sync_dir -> (), try_lock -> Option<Box<dyn LockGuard>>);
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         Ok(self.track(path, StdFileSystem.create(path)?))
@@ -71,17 +65,15 @@ impl FileSystem for Strict {
     }
 
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
-        Ok(self.track(path, StdFileSystem.reader(path)?))
+        Ok(self.track(path, io::Cursor::new(std::fs::read(path)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.assert_closed(from);
+        let is_inside = |path: Arc<PathBuf>| path.parent().unwrap().starts_with(from);
+        if self.0.lock().unwrap().iter().filter_map(Weak::upgrade).any(is_inside) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         StdFileSystem.rename(from, to)
-    }
-
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.assert_closed(path);
-        StdFileSystem.remove_dir_all(path)
     }
 }
 
@@ -104,11 +96,11 @@ fn files_are_closed_before_their_directory_moves() {
         sink.write_all(b"state").unwrap();
         sink.finish().unwrap();
     }
-    drop(snapshots.create(&meta(5)).unwrap());
+    let reader = cfg!(windows).then(|| snapshots.open(meta(4).last).unwrap());
     snapshots.remove(meta(4).last).unwrap();
     assert_eq!(snapshots.latest().unwrap(), Some(meta(3)));
 
-    drop(snapshots);
+    drop((reader, snapshots));
     directory.replace_damaged(&meta(6), &mut &b"state"[..], "damaged").unwrap();
     assert_eq!(directory.snapshots(1).unwrap().latest().unwrap(), Some(meta(6)));
 }

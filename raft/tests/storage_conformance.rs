@@ -263,6 +263,7 @@ fn snapshots_conform<S: SnapshotStore>(open: impl Fn() -> S) {
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes).expect("an open reader should outlive the removal");
     assert_eq!(bytes, b"first");
+    drop(reader);
 
     // Two are kept: the newest by term, then index.
     drop(store);

@@ -247,7 +247,7 @@ fn scrub_stops_reading_a_snapshot_that_the_server_deletes() {
     let mut sink = snapshots.create(&meta(9)).unwrap();
     sink.write_all(&vec![1; 1 << 20]).unwrap();
     sink.finish().unwrap();
-    let is_newest = |path: &Path| path.to_string_lossy().contains("/1-9-");
+    let is_newest = |path: &Path| path.iter().any(|name| name.to_string_lossy().starts_with("1-9-"));
     let file = scrubber.files().unwrap().into_iter().find(|file| is_newest(&file.path)).unwrap();
     let remove = |_| {
         chunks += 1;

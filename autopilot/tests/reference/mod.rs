@@ -119,8 +119,11 @@ fn members(recorded: &Value) -> Vec<Server> {
 }
 
 fn time(value: &Value) -> Time {
-    let since = humantime::parse_rfc3339(text(value)).unwrap().duration_since(UNIX_EPOCH).unwrap();
-    Time::ZERO + since
+    // On Windows, a `SystemTime` would lose the last two digits.
+    let (seconds, fraction) = text(value).split_at("2000-01-01T00:00:00".len());
+    let since = humantime::parse_rfc3339_weak(seconds).unwrap().duration_since(UNIX_EPOCH).unwrap();
+    let nanos = format!("{:0<9}", fraction.trim_matches(['.', 'Z'])).parse().unwrap();
+    Time::ZERO + since + Duration::from_nanos(nanos)
 }
 
 fn duration(value: &Value) -> Duration {

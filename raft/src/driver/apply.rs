@@ -413,7 +413,8 @@ impl ApplyWorker {
     }
 
     fn apply_commands(&mut self, commands: &[Entry]) -> Result<Vec<Bytes>, StorageError> {
-        let since = Instant::now();
+        // This time decides when a snapshot is due, so it must stand still with a paused runtime.
+        let since = tokio::time::Instant::now();
         let machine = &mut *self.state_machine;
         let last = commands[commands.len() - 1].id;
         let failed = |error| StorageError::io(APPLY, last, error);

@@ -283,7 +283,14 @@ impl FileSnapshots {
         // the next start.
         let temporary = self.directory.join(format!("{name}.tmp"));
         let mut newest = self.newest.lock();
-        self.fs.rename(&self.directory.join(name), &temporary)?;
+        let path = self.directory.join(name);
+        let is_renamed = match self.fs.rename(&path, &temporary) {
+            // Windows can delete a snapshot that is being read, but not rename it.
+            Err(error) if cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied => {
+                self.fs.remove_dir_all(&path).map(|()| false)?
+            }
+            renamed => renamed.map(|()| true)?,
+        };
         let was_newest = newest.take_if(|newest| newest == name).is_some();
         drop(newest);
         if was_newest {
@@ -291,7 +298,7 @@ impl FileSnapshots {
         }
         self.recently_stored().retain(|stored| stored != name);
         self.fs.sync_dir(&self.directory)?;
-        self.fs.remove_dir_all(&temporary)
+        if is_renamed { self.fs.remove_dir_all(&temporary) } else { Ok(()) }
     }
 
     fn recently_stored(&self) -> MutexGuard<'_, Vec<String>> {

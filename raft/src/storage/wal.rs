@@ -322,7 +322,8 @@ impl FileLog {
     fn remove_segments(&self, sequences: impl Iterator<Item = u64>) {
         let mut handles = Vec::new();
         for path in sequences.map(|sequence| self.segment_path(sequence)) {
-            if handles.len() < CLOSING_MAX {
+            // Windows may keep the name of an open file.
+            if cfg!(unix) && handles.len() < CLOSING_MAX {
                 handles.extend(self.fs.reader(&path));
             }
             remove_segment(self.fs.as_ref(), &path);

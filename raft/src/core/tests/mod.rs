@@ -122,8 +122,7 @@ impl Cluster {
         while let Some((id, input)) = self.queue.pop_front() {
             let mut effects = std::mem::take(&mut self.effects);
             let core = self.cores.get_mut(&id).expect("a server");
-            self.allocations +=
-                allocation_counter::measure(|| core.step(self.now, input, &mut effects)).count_total;
+            self.allocations += count_allocations(|| core.step(self.now, input, &mut effects));
             for effect in effects.drain(..) {
                 self.perform(&id, effect);
             }
@@ -257,4 +256,16 @@ fn take_snapshot(cluster: &mut Cluster) -> LogIndex {
     cluster.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
     cluster.run();
     meta.last.index
+}
+
+#[cfg(not(all(windows, target_env = "gnu")))]
+fn count_allocations(work: impl FnOnce()) -> u64 {
+    allocation_counter::measure(work).count_total
+}
+
+/// The counter does not work with MinGW, where its tests are left out.
+#[cfg(all(windows, target_env = "gnu"))]
+fn count_allocations(work: impl FnOnce()) -> u64 {
+    work();
+    0
 }

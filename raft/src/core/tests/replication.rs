@@ -214,6 +214,7 @@ fn wiped_legacy_follower_is_probed_from_log_start() {
     }
 }
 
+#[cfg(not(all(windows, target_env = "gnu")))]
 #[test]
 fn allocations_are_independent_of_batch_size() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
