@@ -1,5 +1,6 @@
 //! Implements [`Durable`] for the file `sqlite.db` in the data directory.
 
+use std::fs::File;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::row::Rows;
 use crate::schema::{self, CHECKPOINT};
 use crate::snapshot;
 use crate::view::{Pool, View};
-use crate::wal::Wal;
+use crate::wal::{self, Wal};
 use crate::writer::Writer;
 
 /// `sqlite_sequence` cannot be dropped, so every database has it from the start.
@@ -33,6 +34,8 @@ pub struct Sqlite<C> {
     writer: Mutex<Option<Writer>>,
     /// Dropped after the other connections.
     wal: Wal,
+    /// Closed after all connections.
+    _wal_index: Option<File>,
     commands: PhantomData<fn(C)>,
 }
 
@@ -48,6 +51,8 @@ impl<C> Sqlite<C> {
     pub fn open(data_dir: &Path) -> DatabaseResult<Self> {
         // A relative path could be taken for a URI.
         let path = std::path::absolute(data_dir.join("sqlite.db"))?;
+        // The last process may have been killed after a failed sync.
+        let _wal_index = wal::reset_index(&path)?;
         let db = Connection::open(&path)?;
         let names: Vec<(String,)> = schema::select(&db, "SELECT name FROM sqlite_schema", [])?;
         if names.is_empty() {
@@ -64,7 +69,7 @@ impl<C> Sqlite<C> {
         let wal = Wal::start(db, &path)?;
         wal.check()?;
         let writer = Mutex::new(Some(Writer::open(&path, &wal)?));
-        Ok(Self { path, readers: Arc::default(), writer, wal, commands: PhantomData })
+        Ok(Self { path, readers: Arc::default(), writer, wal, _wal_index, commands: PhantomData })
     }
 
     fn take_writer(&self) -> Result<Writer> {

@@ -155,6 +155,16 @@ impl Drop for Wal {
     }
 }
 
+/// Makes SQLite rebuild the WAL's index, and so forget which pages it has copied. It does that by itself only if no other
+/// process has the database open. Closing the returned file releases the locks of the whole process.
+pub(crate) fn reset_index(path: &Path) -> io::Result<Option<File>> {
+    match File::options().write(true).open(path.with_extension("db-shm")) {
+        Ok(mut index) => index.write_all(&[0; INDEX_HEADER_BYTES]).map(|()| Some(index)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 struct Copier {
     db: Connection,
     /// The database. It is closed after `db`, because closing it releases the locks of the whole process.
@@ -192,9 +202,8 @@ impl Copier {
     fn close_and_keep_wal(self) -> DatabaseResult<()> {
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         drop(self.db);
-        // Another process may keep the index, which counts the lost pages as copied. SQLite rebuilds one without a header.
-        let mut index = File::options().write(true).open(self.shared.path.with_extension("db-shm"))?;
-        Ok(index.write_all(&[0; INDEX_HEADER_BYTES])?)
+        // Another process may close the database last, and then deletes the WAL.
+        Ok(reset_index(&self.shared.path).map(drop)?)
     }
 
     /// Copies the pages that no view holds back, and returns whether there were any.

@@ -15,6 +15,8 @@ application!(Blobs, "CREATE TABLE blobs (value)");
 
 /// Names the data directory for the process that runs under `strace`.
 const DIRECTORY: &str = "FAILING_DIRECTORY";
+/// If set, that process exits without closing the database.
+const CRASH: &str = "CRASH";
 
 async fn write_until_the_sync_fails(directory: &Path, has_view: bool) {
     let db = Sqlite::<Blobs>::open(directory).unwrap();
@@ -31,13 +33,16 @@ async fn write_until_the_sync_fails(directory: &Path, has_view: bool) {
     wait_until("the database fails", async || db.view().is_err()).await;
     assert_error(db.sync(), "cannot copy the WAL");
     assert_eq!(Sqlite::<Blobs>::failure_kind(&*db.begin().unwrap_err()), FailureKind::Other);
+    if env::var_os(CRASH).is_some() {
+        std::process::exit(0);
+    }
 }
 
 async fn check(call: &str, has_view: bool) {
     if let Some(directory) = env::var_os(DIRECTORY) {
         return write_until_the_sync_fails(directory.as_ref(), has_view).await;
     }
-    for has_other_reader in [false, true] {
+    for (has_other_reader, crashes) in [(false, false), (true, false), (true, true)] {
         let directory = Replica::<Blobs>::new().close();
         let [path, synced] = ["sqlite.db", "synced"].map(|name| directory.path().join(name));
         fs::copy(&path, &synced).unwrap();
@@ -48,6 +53,7 @@ async fn check(call: &str, has_view: bool) {
         strace.args(["-f", &format!("--trace={call}"), &format!("--inject={call}:error=EIO:when=1"), "-P"]);
         strace.arg(&path).arg(env::current_exe().unwrap());
         strace.args([thread::current().name().unwrap(), "--exact", "--ignored", "--nocapture"]);
+        strace.envs(crashes.then_some((CRASH, "1")));
         assert!(strace.env(DIRECTORY, directory.path()).stdout(Stdio::null()).status().unwrap().success());
 
         // In this process, closing the file would release the reader's locks.
