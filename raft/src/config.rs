@@ -13,10 +13,26 @@ const APPEND_ENTRIES_LIMIT: usize = 65_536;
 const DURATION_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A longer queue only hides an overload. Memory is allocated as it fills.
 const PROPOSAL_QUEUE_LIMIT: usize = 1 << 20;
-/// The default of [`Config::snapshot_threshold`]. This exact value also selects adaptive scheduling.
+/// The default of [`Config::snapshot_threshold`].
 pub(crate) const SNAPSHOT_THRESHOLD: u64 = 16_384;
-/// The default of [`Config::snapshot_threshold_bytes`]. This exact value also lets the log grow with the state.
+/// The default of [`Config::snapshot_threshold_bytes`].
 pub(crate) const SNAPSHOT_THRESHOLD_BYTES: usize = 64 << 20;
+
+/// How the snapshot thresholds of a [`Config`] apply. Unless one is chosen, each threshold is adaptive at its default
+/// value, and exact at any other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SnapshotSchedule {
+    /// Both thresholds grow with the state, and servers stagger their snapshots. A durable state machine stores
+    /// checkpoints, and takes snapshots only on demand.
+    Adaptive,
+    /// Reaching either threshold causes a full snapshot.
+    Exact,
+    /// Like `Exact`, but the threshold in bytes grows with the state.
+    ExactEntries,
+    /// Like `Exact`, but the threshold in entries grows with the state, and is staggered.
+    ExactBytes,
+}
 
 /// The settings of one server. They should be the same on every member. No duration may exceed 365 days.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,9 +82,8 @@ pub struct Config {
     pub command_bytes_max: usize,
     /// Take a snapshot once this many entries were applied since the last. At least 1.
     ///
-    /// The default, 16,384, is adaptive: a large state is not written again until the new entries are as
-    /// large as the last snapshot. Servers also stagger their snapshots, so each may take one somewhat earlier or
-    /// later. Any other value is used exactly.
+    /// Default 16,384. If it is [adaptive](SnapshotSchedule), a large state is not written again until the new entries
+    /// are as large as the last snapshot, and each server may take one somewhat earlier or later.
     pub snapshot_threshold: u64,
     /// How long after a snapshot `snapshot_threshold` is checked again, times a random factor of 1 to 2, so
     /// that servers do not take snapshots at the same time. Default 500 ms; zero checks continuously.
@@ -77,9 +92,8 @@ pub struct Config {
     /// half as many bytes of trailing log are kept, or up to half of `log_bytes_max` for followers that still
     /// need them.
     ///
-    /// With the default, 64 MiB, a log that the server can [read](crate::storage::LogReader) grows on disk to
-    /// the size of a larger state. With both default thresholds, a [durable state machine](crate::StateMachine) takes
-    /// snapshots only on demand. Any other value is used exactly.
+    /// Default 64 MiB. If it is [adaptive](SnapshotSchedule), a log that the server can
+    /// [read](crate::storage::LogReader) grows on disk to the size of a larger state.
     pub snapshot_threshold_bytes: usize,
     /// Entries kept after compaction for followers that lag slightly. Default 10,240.
     pub trailing_logs: u64,

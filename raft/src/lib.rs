@@ -101,7 +101,7 @@ pub mod telemetry;
 #[cfg(feature = "tokio")]
 pub mod transport;
 
-pub use config::{Config, ConfigError, ReloadableConfig};
+pub use config::{Config, ConfigError, ReloadableConfig, SnapshotSchedule};
 pub use core::Role;
 #[cfg(feature = "tokio")]
 pub use driver::{

@@ -9,6 +9,7 @@ mod peers;
 // Forms that are kept only for earlier releases of this crate.
 pub(crate) mod deprecated;
 mod short_log;
+pub(crate) mod snapshot_schedule;
 
 #[cfg(feature = "tokio")]
 pub use peers::{add_peer, remove_peer, set_peers};

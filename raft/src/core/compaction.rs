@@ -20,7 +20,8 @@ use super::message::SnapshotMeta;
 use super::progress::Mode;
 use super::role::RoleState;
 use super::state::RaftCore;
-use crate::config::SNAPSHOT_THRESHOLD_BYTES;
+use crate::compat::snapshot_schedule;
+use crate::config::SnapshotSchedule;
 
 const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The minimum time between compaction steps, needed because a busy server steps the core many times per client batch.
@@ -74,11 +75,26 @@ impl RaftCore {
         self.compact_disk();
     }
 
+    /// Chooses how the snapshot thresholds apply. With `None`, their values imply it.
+    pub const fn set_snapshot_schedule(&mut self, schedule: Option<SnapshotSchedule>) {
+        self.compaction.chosen_schedule = schedule;
+    }
+
+    pub(crate) fn snapshot_schedule(&self) -> SnapshotSchedule {
+        let implied =
+            snapshot_schedule::implied(self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
+        self.compaction.chosen_schedule.unwrap_or(implied)
+    }
+
     /// The size of the state, if the log may grow that large before the next snapshot.
     pub(crate) fn large_state_bytes(&self) -> Option<usize> {
-        let is_adaptive =
-            self.cache.limit.is_some() && self.config.snapshot_threshold_bytes == SNAPSHOT_THRESHOLD_BYTES;
-        Some(self.snapshot_bytes()).filter(|bytes| is_adaptive && *bytes > SNAPSHOT_THRESHOLD_BYTES)
+        let is_adaptive = self.cache.limit.is_some()
+            && matches!(
+                self.snapshot_schedule(),
+                SnapshotSchedule::Adaptive | SnapshotSchedule::ExactEntries
+            );
+        Some(self.snapshot_bytes())
+            .filter(|bytes| is_adaptive && *bytes > self.config.snapshot_threshold_bytes)
     }
 
     fn snapshot_bytes(&self) -> usize {
@@ -141,7 +157,7 @@ impl RaftCore {
         self.applied = self.applied.max(index);
         self.count_applied_bytes();
         // A long log serves lagging followers without its trailing entries.
-        if self.compaction.bytes >= SNAPSHOT_THRESHOLD_BYTES
+        if self.compaction.bytes >= self.config.snapshot_threshold_bytes
             && self.large_state_bytes().is_some()
             && self.needed_by_followers() >= self.origin().index
         {

@@ -14,7 +14,7 @@ use super::message::{Features, SnapshotMeta};
 use super::role::RoleState;
 use super::summary::LogSummary;
 use super::writes::Writes;
-use crate::config::Config;
+use crate::config::{Config, SnapshotSchedule};
 use crate::fence::{Fence, Record};
 
 /// One server's consensus state.
@@ -140,6 +140,7 @@ pub(super) struct Compaction {
     /// The target of incremental compaction, and when its next step is due.
     pub(super) target: LogIndex,
     pub(super) due: Time,
+    pub(super) chosen_schedule: Option<SnapshotSchedule>,
 }
 
 impl Compaction {
@@ -147,12 +148,22 @@ impl Compaction {
         let (evicted, disk_base) =
             if prefix.evicted_bytes > 0 { (base, LogIndex::ZERO) } else { (LogIndex::ZERO, base) };
         let (checkpoint, bytes) = (prefix.checkpoint, prefix.evicted_bytes);
-        Self { checkpoint, evicted, evicted_bytes: bytes, disk_base, bytes, target: LogIndex::ZERO, due: now }
+        Self {
+            checkpoint,
+            evicted,
+            evicted_bytes: bytes,
+            disk_base,
+            bytes,
+            target: LogIndex::ZERO,
+            due: now,
+            chosen_schedule: None,
+        }
     }
 
     /// Resets the state for an empty log that starts after `base`.
     pub(super) fn reset(&mut self, base: LogIndex) {
-        *self = Self::new(Prefix::default(), base, self.due);
+        *self =
+            Self { chosen_schedule: self.chosen_schedule, ..Self::new(Prefix::default(), base, self.due) };
     }
 }
 

@@ -15,7 +15,7 @@ use super::handle::{Inner, Raft};
 use super::log_reads::cache_limit;
 use super::resume::{Resumed, log_gap_error, resume};
 use super::state::{Actor, Parts};
-use crate::config::Config;
+use crate::config::{Config, SnapshotSchedule};
 use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
@@ -40,6 +40,7 @@ pub struct RaftBuilder {
     superseded: Option<(ClusterId, ClusterId)>,
     meeting_timeout: Duration,
     log_cache_bytes: usize,
+    snapshot_schedule: Option<SnapshotSchedule>,
 }
 
 /// Why [`RaftBuilder::try_start`] failed.
@@ -83,6 +84,13 @@ impl RaftBuilder {
     #[must_use]
     pub const fn log_cache_bytes(mut self, bytes: usize) -> Self {
         self.log_cache_bytes = bytes;
+        self
+    }
+
+    /// Chooses how the snapshot thresholds apply. By default, their values imply it.
+    #[must_use]
+    pub const fn snapshot_schedule(mut self, schedule: SnapshotSchedule) -> Self {
+        self.snapshot_schedule = Some(schedule);
         self
     }
 
@@ -168,8 +176,7 @@ impl RaftBuilder {
         let transport = self.transport.expect("a transport is required");
         let mut state_machine = self.state_machine;
 
-        let store = Arc::clone(&snapshots);
-        let config = self.config.clone();
+        let (store, config) = (Arc::clone(&snapshots), self.config.clone());
         let cache_bytes = cache_limit(&config, self.log_cache_bytes);
         let read = move || {
             let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config, cache_bytes);
@@ -191,10 +198,10 @@ impl RaftBuilder {
             Ok(loaded) => loaded,
             Err(error) => return Err(StartFailure { error, state_machine: Some(state_machine) }),
         };
-        if let Some((_, successor)) = self.superseded.filter(|(cluster, _)| core.cluster() == Some(*cluster))
-        {
+        if let Some((_, successor)) = self.superseded.filter(|(old, _)| core.cluster() == Some(*old)) {
             core.supersede(successor);
         }
+        core.set_snapshot_schedule(self.snapshot_schedule);
         core.set_meeting_timeout(self.meeting_timeout);
         if storage.reader.is_some() {
             core.set_cache_limit(cache_bytes);
@@ -219,7 +226,7 @@ impl RaftBuilder {
             let _signal = signal;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         }));
-        let inner = Inner {
+        let inner = Arc::new(Inner {
             me,
             command_bytes_max: self.config.command_bytes_max,
             snapshots: weak_snapshots,
@@ -227,12 +234,13 @@ impl RaftBuilder {
             batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
             batch_max: self.config.proposal_queue,
             chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
+            chosen_schedule: self.snapshot_schedule,
             clock,
             views,
             stop,
             stopped,
-        };
-        Ok(Raft { inner: Arc::new(inner) })
+        });
+        Ok(Raft { inner })
     }
 }
 
@@ -260,6 +268,7 @@ impl Raft {
             superseded: None,
             meeting_timeout: Duration::ZERO,
             log_cache_bytes: LOG_CACHE_BYTES,
+            snapshot_schedule: None,
         }
     }
 }

@@ -14,7 +14,8 @@ use super::observe::watchers::Interest;
 use super::queues::{Command, NoReply};
 use super::reads::LeaseRead;
 use super::stats::Stats;
-use crate::config::ReloadableConfig;
+use crate::compat::snapshot_schedule;
+use crate::config::{ReloadableConfig, SnapshotSchedule};
 use crate::core::{Peer, SnapshotMeta};
 use crate::error::{BootstrapError, ReadError, ReloadError, SnapshotError, TransferError};
 use crate::storage::{SnapshotStore, StorageError};
@@ -75,6 +76,7 @@ pub(super) struct Inner {
     pub(super) batch_max: usize,
     /// The maximum number of bytes that `propose_all` appends at once.
     pub(super) chunk_bytes: usize,
+    pub(super) chosen_schedule: Option<SnapshotSchedule>,
     pub(super) clock: Clock,
     pub(super) views: Views,
     pub(super) stop: CancellationToken,
@@ -152,6 +154,14 @@ impl Raft {
     #[must_use]
     pub fn reloadable_config(&self) -> ReloadableConfig {
         self.inner.views.reloadable.borrow().clone()
+    }
+
+    /// Returns how the snapshot thresholds apply now.
+    #[must_use]
+    pub fn snapshot_schedule(&self) -> SnapshotSchedule {
+        let config = self.reloadable_config();
+        let implied = snapshot_schedule::implied(config.snapshot_threshold, config.snapshot_threshold_bytes);
+        self.inner.chosen_schedule.unwrap_or(implied)
     }
 
     /// Changes settings without a restart, until the process exits. The election timeout cannot be changed

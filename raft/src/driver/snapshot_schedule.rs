@@ -1,6 +1,6 @@
 //! Decides when and how the log is compacted.
 //!
-//! A custom threshold is used exactly. With the defaults, a large state is written again only once the log has grown by
+//! Under the adaptive [`SnapshotSchedule`], a large state is written again only once the log has grown by
 //! its size, and servers take turns, because writing a snapshot slows a server down.
 //!
 //! A state machine on disk takes snapshots only on demand, as long as another voter has a copy of the state. It stores
@@ -9,7 +9,7 @@
 use raft_types::LogIndex;
 
 use super::state::Actor;
-use crate::config::{SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES};
+use crate::config::SnapshotSchedule;
 
 /// The time budget for replaying the log at a restart, per byte of state: about as long as restoring a snapshot takes.
 /// With small commands it is used up before the log is as large as the state.
@@ -38,10 +38,10 @@ impl LogGrowth {
         self.to.0.saturating_sub(self.from.0)
     }
 
-    /// Returns how many entries of this average size add up to the size of the state, capped at `bytes_max`.
-    fn entry_threshold(self, state_bytes: u64, bytes_max: u64) -> u64 {
+    /// Returns how many entries of this average size add up to the size of the state, within the two limits.
+    fn entry_threshold(self, state_bytes: u64, entries_min: u64, bytes_max: u64) -> u64 {
         let entry_size = (self.bytes / self.entries().max(1)).max(1);
-        (state_bytes / entry_size).max(SNAPSHOT_THRESHOLD).min(bytes_max / entry_size).max(1)
+        (state_bytes / entry_size).max(entries_min).min(bytes_max / entry_size).max(1)
     }
 
     /// Whether the threshold is reached, or is near and it is this server's turn. `slot` returns the server's
@@ -74,9 +74,8 @@ impl LogGrowth {
 impl Actor {
     /// Whether checkpoints take the place of automatic snapshots.
     pub(super) fn uses_checkpoints(&self) -> bool {
-        let thresholds = (self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
         self.has_checkpoints
-            && thresholds == (SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES)
+            && self.core.snapshot_schedule() == SnapshotSchedule::Adaptive
             && self.core.configuration().voters().any(|voter| voter.id != self.core.me().id)
     }
 
@@ -128,11 +127,13 @@ impl Actor {
             (rank as u64, servers.len().max(1) as u64)
         };
         let scales_with_state = !uses_checkpoints && core.large_state_bytes().is_some();
-        let has_enough_entries = match self.config.snapshot_threshold {
-            SNAPSHOT_THRESHOLD => {
-                !scales_with_state && growth.is_due(growth.entry_threshold(state_bytes, bytes_max), slot)
+        let threshold = self.config.snapshot_threshold;
+        let has_enough_entries = match core.snapshot_schedule() {
+            SnapshotSchedule::Adaptive | SnapshotSchedule::ExactBytes => {
+                !scales_with_state
+                    && growth.is_due(growth.entry_threshold(state_bytes, threshold, bytes_max), slot)
             }
-            threshold => growth.entries() >= threshold,
+            SnapshotSchedule::Exact | SnapshotSchedule::ExactEntries => growth.entries() >= threshold,
         };
         let is_slow_to_replay =
             || self.apply.replay_time().as_nanos() >= u128::from(state_bytes) * REPLAY_NANOS_PER_BYTE;
