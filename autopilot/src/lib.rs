@@ -189,15 +189,15 @@ pub mod testing;
 pub use compat::deprecated::root::*;
 #[cfg(feature = "tokio")]
 pub use driver::{
-    Autopilot, Builder, Leadership, LeadershipSource, RequestError, Status, Supervisor, WatchedLeadership,
-    supervise,
+    Autopilot, Builder, Leadership, LeadershipSource, Status, Supervisor, WatchedLeadership, supervise,
 };
 // Shared with `promoter-plugins`; not part of the API.
 #[doc(hidden)]
 pub use model::duration_text;
 pub use model::{
     Capabilities, ClusterError, ClusterView, Config, Event, EventKind, Finding, HealthReason, KnownServer,
-    NodeStatus, Overrides, PruneReport, Reason, ServerHealth, ServerState, Severity, State, Step,
+    NodeStatus, Overrides, PruneReport, Reason, RequestError, ServerHealth, ServerState, Severity, State,
+    Step,
 };
 pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 #[doc(inline)]
@@ -225,10 +225,8 @@ pub mod config {
 }
 
 /// The errors of [`Autopilot`]'s requests.
-/// *Requires feature `tokio`.*
-#[cfg(feature = "tokio")]
 pub mod error {
-    pub use crate::driver::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
+    pub use crate::model::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
 }
 
 /// The parts of a [`State`], and the measurements behind it.

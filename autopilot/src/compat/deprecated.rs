@@ -11,10 +11,12 @@ use raft_types::{ServerId, Time};
 
 use crate::core::Run;
 #[cfg(feature = "tokio")]
-use crate::driver::{Autopilot, OverrideError, RequestError};
+use crate::driver::Autopilot;
 use crate::model::{
     Actor, Config, InvalidOverride, KnownServer, OverrideRequest, Overrides, Reason, Step, Tombstone,
 };
+#[cfg(feature = "tokio")]
+use crate::model::{OverrideError, RequestError};
 use crate::testing::Situation;
 
 pub(crate) mod root {

@@ -17,6 +17,9 @@ pub(crate) mod control;
 pub(crate) mod explain;
 pub(crate) mod input;
 pub(crate) mod reconcile;
+// Shared with the simulator; not part of the API.
+#[doc(hidden)]
+pub mod requests;
 pub(crate) mod safety;
 pub(crate) mod update;
 

@@ -28,7 +28,4 @@ mod task;
 pub use builder::Builder;
 pub use calls::intervals::Intervals;
 pub use handle::autopilot::{Autopilot, Status};
-pub use handle::error::{
-    AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError,
-};
 pub use supervise::{Leadership, LeadershipSource, Supervisor, WatchedLeadership, supervise};

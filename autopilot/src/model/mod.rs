@@ -26,6 +26,7 @@ mod overrides;
 mod promoter_memory;
 mod reason;
 mod report;
+mod request_error;
 mod roster;
 mod server;
 mod state;
@@ -57,6 +58,9 @@ pub use reason::{BlockedBy, Reason, SuspensionCause};
 pub use report::{
     AddServerOutcome, AppliedStep, ApplyReport, Event, EventKind, InputsHash, KeptServer, PruneReport,
     RemovedServer,
+};
+pub use request_error::{
+    AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError,
 };
 pub(crate) use roster::{Phase, Roster, RosterEntry, Slot};
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};

@@ -10,9 +10,8 @@ use tokio::time::sleep;
 use super::clock::runtime_clock;
 use super::engine::wait_for;
 use super::fake::FakeApplication;
-use crate::driver::{
-    Autopilot, Intervals, Leadership, LeadershipSource, RequestError, Supervisor, supervise,
-};
+use crate::driver::{Autopilot, Intervals, Leadership, LeadershipSource, Supervisor, supervise};
+use crate::model::RequestError;
 use crate::model::{Config, KnownServer, State, StopResponse};
 use crate::ports::Cluster;
 

@@ -10,12 +10,12 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::command::{Caller, Command, Join, JoinKind, PreviewSettings, Request};
-use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
     Actor, AddServerOutcome, ApplyReport, AuditEntry, Capacity, Event, Finding, LeaveResponse, Overrides,
     Plan, PruneReport, ServerHealth, State, Tombstone,
 };
+use crate::model::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 
 /// Whether autopilot runs.
 /// *Requires feature `tokio`.*

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use raft_types::{ServerAddress, ServerId};
 use tokio::sync::oneshot;
 
-use super::error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Preview, RecordedRound};
 use crate::model::{
     Actor, AddServerOutcome, ApplyReport, Config, Event, KnownServer, LeaveResponse, Ledger, OverrideRequest,
     Overrides, PruneReport, State, StopResponse, Tombstone,
 };
+use crate::model::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};
 use crate::promoter::Promoter;
 
 pub(crate) type Reply<T, E> = oneshot::Sender<Result<T, E>>;

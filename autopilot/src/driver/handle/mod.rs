@@ -1,6 +1,5 @@
-//! What a program holds: the `Autopilot` handle, the commands that it sends to the task, and their errors.
+//! What a program holds: the `Autopilot` handle, and the commands that it sends to the task.
 
 pub(super) mod autopilot;
 pub(super) mod command;
-pub(super) mod error;
 mod operator;

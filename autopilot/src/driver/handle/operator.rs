@@ -8,8 +8,8 @@ use tokio::sync::broadcast;
 
 use super::autopilot::Autopilot;
 use super::command::Command;
-use super::error::{OverrideError, RequestError};
 use crate::model::{Actor, AuditEntry, Event, Ledger, OverrideRequest, Overrides, StopResponse};
+use crate::model::{OverrideError, RequestError};
 
 /// # Stop a server safely
 impl Autopilot {

@@ -6,8 +6,8 @@ use raft_types::ServerId;
 
 use super::handler::Handler;
 use crate::driver::handle::command::Command;
-use crate::driver::handle::error::RequestError;
 use crate::driver::state::ledger;
+use crate::model::RequestError;
 use crate::model::{Reason, Tombstone};
 
 impl Handler<'_> {

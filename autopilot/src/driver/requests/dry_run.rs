@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::handler::Handler;
 use crate::core::{DryRunPlan, Mode, Preview};
 use crate::driver::handle::command::PreviewSettings;
-use crate::driver::handle::error::{ApplyError, RequestError};
 use crate::model::{AppliedStep, ApplyReport, ClusterError, ClusterView, Config, Reason, State};
+use crate::model::{ApplyError, RequestError};
 use crate::promoter::Promoter;
 
 /// How long and how often a preview of health thresholds samples the cluster.

@@ -6,9 +6,9 @@ use raft_types::{LogIndex, ServerId};
 
 use crate::core::{Evidence, Mode, Purpose, Record, RecordedRound};
 use crate::driver::handle::command::Caller;
-use crate::driver::handle::error::RequestError;
 use crate::driver::state::change::{Change, ChangeRequest, Precondition};
 use crate::driver::task::Task;
+use crate::model::RequestError;
 use crate::model::{ClusterError, InputsHash, Reason, State};
 
 /// The task, while it handles one request.

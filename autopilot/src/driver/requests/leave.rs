@@ -4,7 +4,7 @@ use raft_types::ServerId;
 
 use super::handler::Handler;
 use crate::core::{Departure, Leave, Purpose, plan_leave};
-use crate::driver::handle::error::RequestError;
+use crate::model::RequestError;
 use crate::model::{LeaveResponse, Reason, Step, StopResponse};
 
 impl Handler<'_> {

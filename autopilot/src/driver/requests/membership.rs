@@ -10,12 +10,12 @@ use crate::core::{
     AddPlan, AddRefusal, Departure, Mode, Purpose, check_evictions, make_room, plan_add, successors,
 };
 use crate::driver::handle::command::{Join, JoinKind, Reply};
-use crate::driver::handle::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use crate::driver::state::change::{Change, ChangeRequest, Precondition};
 use crate::model::{
     Action, AddServerOutcome, ClusterError, EventKind, KeptServer, Machine, NodeStatus, Plan, PlannedStep,
     PruneReport, Reason, RemovedServer, Step, Verdict,
 };
+use crate::model::{AddServerError, PruneError, RemoveServerError, RequestError};
 use crate::promoter::{Promoter, StablePromoter};
 
 impl Handler<'_> {

@@ -6,8 +6,8 @@ use raft_types::ServerId;
 
 use super::handler::Handler;
 use crate::core::{Probe, Purpose, safe_to_stop};
-use crate::driver::handle::error::{OverrideError, RequestError};
 use crate::model::{ClusterError, EventKind, OverrideRequest, Overrides, Reason, StopResponse};
+use crate::model::{OverrideError, RequestError};
 
 impl Handler<'_> {
     pub(super) async fn apply_override(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use crate::core::{Evidence, Inputs};
-use crate::driver::handle::error::RequestError;
+use crate::model::RequestError;
 use crate::model::duration_text::short;
 use crate::model::{Actor, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason};
 use crate::notes;

@@ -11,10 +11,10 @@ use super::context::Context;
 use crate::core::{RecordedRound, expected};
 use crate::driver::calls::external::ExternalCalls;
 use crate::driver::handle::command::Reply;
-use crate::driver::handle::error::{RemoveServerError, RequestError};
 use crate::model::{
     Actor, ClusterError, ClusterView, Event, EventKind, Performed, PlannedStep, Reason, Step,
 };
+use crate::model::{RemoveServerError, RequestError};
 
 /// How many changes with an unknown outcome are tracked.
 const UNRESOLVED_MAX: usize = 64;

@@ -3,10 +3,9 @@
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
 
-use crate::model::{ClusterError, InvalidOverride, Reason, Tombstone};
+use super::{ClusterError, InvalidOverride, Reason, Tombstone};
 
 /// An error that any request can return.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the other fields are self-explanatory")]
@@ -39,7 +38,6 @@ pub enum RequestError {
 }
 
 /// Why a server was not added.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AddServerError {
@@ -112,7 +110,6 @@ impl From<ClusterError> for AddServerError {
 }
 
 /// Why an operator override was rejected. Nothing was changed.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverrideError {
@@ -125,7 +122,6 @@ pub enum OverrideError {
 }
 
 /// Why a server was not removed.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RemoveServerError {
@@ -156,7 +152,6 @@ impl From<ClusterError> for RemoveServerError {
 }
 
 /// Why a dry-run plan, which the messages call a proposal, was not applied. Nothing was changed.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
@@ -188,7 +183,6 @@ impl From<ClusterError> for ApplyError {
 }
 
 /// Why dead server cleanup could not be evaluated. Removals made before the error appear in the events.
-/// *Requires feature `tokio`.*
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PruneError {

@@ -1,0 +1,48 @@
+//! The requests that may change the cluster or promise something about it, and their responses.
+
+use raft_types::{LogIndex, ServerAddress, ServerId};
+
+use crate::core::control::dry_run::DryRunPlan;
+use crate::model::{
+    AddServerError, AddServerOutcome, ApplyError, ApplyReport, InvalidOverride, LeaveResponse, Machine,
+    OverrideRequest, Overrides, PruneReport, RemoveServerError, StopResponse,
+};
+
+/// A request. Each but the last is documented at the method of `Autopilot` that has its name.
+#[derive(Clone, Debug)]
+pub enum Request {
+    AddServer {
+        id: ServerId,
+        address: ServerAddress,
+    },
+    Admit {
+        id: ServerId,
+        address: ServerAddress,
+        incarnation: Option<u64>,
+    },
+    RemoveServer(ServerId),
+    CheckRemoval(ServerId),
+    RemoveDeadServers,
+    Leave(ServerId),
+    CancelLeave(ServerId),
+    SafeToStop(ServerId),
+    PrepareStop(ServerId),
+    TransferLeadership(Option<ServerId>),
+    ApplyOverride(OverrideRequest),
+    Apply(Box<DryRunPlan>),
+    /// Autopilot's own request to add a server that was removed for silence, and has responded to a call.
+    Readmit(Machine),
+}
+
+/// The result of a request that could be decided.
+#[derive(Clone, Debug)]
+pub enum Response {
+    Addition(Result<AddServerOutcome, AddServerError>),
+    Removal(Result<LogIndex, RemoveServerError>),
+    Cleanup(PruneReport),
+    Leave(LeaveResponse),
+    Stop(StopResponse),
+    Transfer(ServerId),
+    Overrides(Result<Overrides, InvalidOverride>),
+    Plan(Result<ApplyReport, ApplyError>),
+}

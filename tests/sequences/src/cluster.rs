@@ -1,0 +1,121 @@
+//! What a sequence can do to a cluster, and see of it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use autopilot::core::requests::{Request, Response};
+use autopilot::membership::Configuration;
+use autopilot::plan::DryRunPlan;
+use autopilot::{Finding, Overrides, RequestError, Server, ServerAddress, ServerId};
+use promoter_plugins::{Policies, Zones};
+
+/// The servers' ids. Each is also the server's first address.
+pub(crate) const NAMES: [&str; 12] =
+    ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12"];
+/// After how much silence the application reports a server as failed.
+pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(5);
+
+/// The cluster with which a sequence begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// Three voters.
+    Three,
+    /// Three voters and a standby.
+    Standby,
+    /// Five voters.
+    Five,
+    /// Three zones, each with a voter and a standby.
+    Zones,
+    /// Like `Standby`, with an application that stores no ledger.
+    NoLedger,
+    /// Like `Standby`, with an application that forgets removed servers, and so does not let them return.
+    Forgetful,
+}
+
+impl Shape {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Three, Self::Standby, Self::Five, Self::Zones, Self::NoLedger, Self::Forgetful];
+
+    pub(crate) fn voters(self) -> usize {
+        if self == Self::Five { 5 } else { 3 }
+    }
+
+    pub(crate) fn members(self) -> Vec<Server> {
+        let servers = match self {
+            Self::Three | Self::Five => self.voters(),
+            Self::Standby | Self::NoLedger | Self::Forgetful => 4,
+            Self::Zones => 6,
+        };
+        let (voters, standbys) = NAMES[..servers].split_at(self.voters());
+        voters
+            .iter()
+            .map(|id| Server::voter(*id, *id))
+            .chain(standbys.iter().map(|id| Server::nonvoter(*id, *id)))
+            .collect()
+    }
+
+    pub(crate) fn policies(self, target: usize) -> Policies {
+        let mut policies = Policies::default();
+        policies.target = Some(target);
+        policies.zones = (self == Self::Zones).then(|| Zones::by("zone"));
+        policies
+    }
+}
+
+pub(crate) fn number(id: &ServerId) -> usize {
+    NAMES.iter().position(|name| *name == id.as_str()).expect("every id is listed")
+}
+
+pub(crate) fn tags(id: &ServerId) -> [(String, String); 1] {
+    [("zone".to_owned(), ["a", "b", "c"][number(id) % 3].to_owned())]
+}
+
+/// What the leader's autopilot tells its users.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    pub(crate) tolerance: usize,
+    pub(crate) findings: Vec<Finding>,
+    /// The overrides and the servers that are kept out, once the ledger is read.
+    pub(crate) ledger: Option<(Overrides, BTreeSet<ServerId>)>,
+}
+
+/// The outcome of a request.
+#[derive(Clone, Debug)]
+pub struct Reply {
+    pub(crate) result: Result<Response, RequestError>,
+    /// Whether autopilot changed something by itself meanwhile.
+    pub(crate) was_concurrent: bool,
+}
+
+/// Servers that run autopilot on their leader, in simulated time.
+pub trait Cluster: Sized {
+    /// The length of [`Gap::Expired`](crate::Gap::Expired).
+    const EXPIRY: Duration;
+
+    /// Starts the servers. The first one becomes the leader.
+    fn new(shape: Shape) -> Self;
+    /// Returns an independent copy, if that is possible.
+    fn copy(&self) -> Option<Self>;
+    /// Returns the time since the start.
+    fn now(&self) -> Duration;
+    /// Lets time pass.
+    fn wait(&mut self, time: Duration);
+    /// Starts a server, with its data if it has run before.
+    fn start(&mut self, id: &ServerId, address: &ServerAddress);
+    /// Stops a server without notice.
+    fn stop(&mut self, id: &ServerId);
+    /// Moves leadership without asking autopilot. The ledger cannot be read for this long.
+    fn elect(&mut self, id: &ServerId, ledger_delay: Duration);
+    /// Changes the promoter.
+    fn set_policies(&mut self, policies: Policies);
+    /// Sends a request to the leader.
+    fn request(&mut self, request: Request) -> Reply;
+    /// Sends the leader every request that only reads, and returns its plan.
+    fn query(&mut self) -> Option<DryRunPlan>;
+    /// Returns the leader and its configuration, according to Raft, once autopilot runs there.
+    fn leader(&self) -> Option<(ServerId, Configuration)>;
+    /// Returns the default if there is no leader.
+    fn report(&self) -> Report;
+    /// Returns whether a write commits.
+    fn write(&mut self) -> bool;
+}

@@ -1,0 +1,16 @@
+//! Plays every short sequence of ordinary events, and judges the cluster by what users were promised. See
+//! `tests/README.md`.
+
+mod cluster;
+mod event;
+mod judge;
+mod player;
+mod search;
+#[cfg(feature = "servers")]
+mod servers;
+
+pub use cluster::{Cluster, Reply, Report, Shape};
+pub use event::{Event, Gap};
+pub use search::{Search, Summary, play};
+#[cfg(feature = "servers")]
+pub use servers::Servers;

@@ -1,0 +1,394 @@
+//! Carries out events on a cluster, and tells the judge.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use autopilot::core::requests::{Request, Response};
+use autopilot::overrides::{LeaveResponse, OverrideRequest};
+use autopilot::{ServerAddress, ServerId};
+
+use crate::cluster::{Cluster, NAMES, Report, Shape, number};
+use crate::event::{Event, Gap, Name};
+use crate::judge::{Judge, Outcome, Verdict, bars};
+
+const fn seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Until every server is stable, and the ledger says so.
+const WARM_UP: Duration = seconds(17);
+/// Until a dead standby is removed.
+const SETTLED: Duration = seconds(30);
+/// Until a dead voter is removed.
+const ENDING: Duration = seconds(46);
+const SHORT_REBOOT: Duration = seconds(10);
+const LONG_REBOOT: Duration = seconds(80);
+/// The time from an approval to the stop, and from that to the restart.
+const APPROVED_REBOOT: Duration = seconds(20);
+/// The length of a pause or a maintenance window.
+const PAUSE: Duration = seconds(70);
+const LEDGER_DELAY: Duration = seconds(10);
+const ELECTION_MAX: Duration = seconds(15);
+
+pub(crate) struct Player<C> {
+    cluster: C,
+    script: Script,
+}
+
+/// What has happened so far, and what is still due.
+#[derive(Clone)]
+struct Script {
+    shape: Shape,
+    judge: Judge,
+    addresses: BTreeMap<ServerId, ServerAddress>,
+    /// The servers that an event has singled out.
+    involved: BTreeSet<Name>,
+    starts: BTreeMap<ServerId, Duration>,
+    approved_stops: BTreeMap<ServerId, Duration>,
+    /// When the last reboot, pause or window ends.
+    busy_until: Duration,
+    /// Whether the current event has changed anything.
+    has_effect: bool,
+    /// Whether responses and changes are printed.
+    is_verbose: bool,
+}
+
+impl<C: Cluster> Player<C> {
+    pub(crate) fn new(shape: Shape, is_verbose: bool) -> Verdict<Self> {
+        let script = Script {
+            shape,
+            judge: Judge::new(shape),
+            addresses: shape.members().into_iter().map(|it| (it.id, it.address)).collect(),
+            involved: BTreeSet::new(),
+            starts: BTreeMap::new(),
+            approved_stops: BTreeMap::new(),
+            busy_until: Duration::ZERO,
+            has_effect: false,
+            is_verbose,
+        };
+        let mut player = Self { cluster: C::new(shape), script };
+        player.wait(WARM_UP)?;
+        Ok(player)
+    }
+
+    pub(crate) fn copy(&self) -> Option<Self> {
+        Some(Self { cluster: self.cluster.copy()?, script: self.script.clone() })
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.cluster.now()
+    }
+
+    /// Returns the events that may come next. They aim at the leader, at each server that an earlier event involved,
+    /// which includes the dead ones, and at one other voter and standby.
+    pub(crate) fn events(&self) -> Vec<Event> {
+        let Script { judge, involved, shape, .. } = &self.script;
+        let other = |is_voter| {
+            let members = judge.configuration.servers().iter().map(|it| &it.id);
+            let mut others = members.filter(|id| **id != judge.leader && !involved.contains(id.as_str()));
+            others.rfind(|id| judge.configuration.is_voter(id) == is_voter)
+        };
+        let targets = [Some(&judge.leader), other(true), other(false)].into_iter().flatten();
+        // These applications differ only in what becomes of a server that fails.
+        let has_requests = !matches!(shape, Shape::NoLedger | Shape::Forgetful);
+        let mut events = Vec::new();
+        for server in targets.map(|id| NAMES[number(id)]).chain(involved.iter().copied()) {
+            let requests = if has_requests { Event::requests(server) } else { Vec::new() };
+            for event in Event::incidents(server).into_iter().chain(requests) {
+                if self.is_possible(event) && !events.contains(&event) {
+                    events.push(event);
+                }
+            }
+        }
+        events
+    }
+
+    fn is_possible(&self, event: Event) -> bool {
+        let Script { judge, addresses, .. } = &self.script;
+        let runs = |name: Name| judge.running.contains_key(&ServerId::from(name));
+        let owns_address = |name: Name| {
+            let address = addresses.get(&ServerId::from(name));
+            addresses.values().filter(|other| Some(*other) == address).count() == 1 || runs(name)
+        };
+        match event {
+            Event::Crash(name) | Event::ShortReboot(name) | Event::LongReboot(name) | Event::Admit(name) => {
+                runs(name)
+            }
+            Event::AddServer(name) | Event::AddInPlaceOf(name) | Event::AdmitInPlaceOf(name) => {
+                owns_address(name)
+            }
+            Event::Move(name) => !runs(name),
+            Event::LowerTarget => judge.target > 1,
+            _ => true,
+        }
+    }
+
+    pub(crate) fn pass(&mut self, gap: Gap) -> Verdict {
+        match gap {
+            Gap::AtOnce => Ok(()),
+            Gap::Settled => self.wait(SETTLED),
+            Gap::Expired => self.wait(C::EXPIRY),
+        }
+    }
+
+    /// Returns whether the event has changed anything.
+    pub(crate) fn play(&mut self, event: Event) -> Verdict<bool> {
+        self.trace(|| format!("{event:?}"));
+        let involved = self.script.involved.clone();
+        self.script.has_effect = false;
+        match event {
+            Event::Crash(name) => self.stop(name, None),
+            Event::ShortReboot(name) => self.stop(name, Some(SHORT_REBOOT)),
+            Event::LongReboot(name) => self.stop(name, Some(LONG_REBOOT)),
+            Event::LeaderChange => self.change_leader(Duration::ZERO)?,
+            Event::SlowLedger => self.change_leader(LEDGER_DELAY)?,
+            Event::RaiseTarget => self.set_target(self.script.judge.target + 2),
+            Event::LowerTarget => self.set_target(self.script.judge.target - 2),
+            _ => {
+                if let Some(request) = self.prepare(event) {
+                    self.request(&request)?;
+                }
+            }
+        }
+        if !self.script.has_effect {
+            self.script.involved = involved;
+        }
+        self.observe().map(|()| self.script.has_effect)
+    }
+
+    /// Starts and stops the servers of an event, and returns its request.
+    fn prepare(&mut self, event: Event) -> Option<Request> {
+        use OverrideRequest::{Cordon, Drain, Pause, Resume, Schedule, Uncordon, Undrain, Unschedule};
+        let add = |(id, address)| Request::AddServer { id, address };
+        let admit = |(id, address)| Request::Admit { id, address, incarnation: None };
+        let (why, lasts) = (String::new(), PAUSE);
+        Some(match event {
+            Event::Join => admit(self.start_new(None)),
+            Event::AddInPlaceOf(name) => add(self.start_new(Some(name))),
+            Event::AdmitInPlaceOf(name) => admit(self.start_new(Some(name))),
+            Event::Move(name) => {
+                self.script.addresses.insert(name.into(), format!("{name}-moved").into());
+                self.start(&name.into());
+                add(self.machine(name))
+            }
+            Event::AddServer(name) => add(self.machine(name)),
+            Event::Admit(name) => admit(self.machine(name)),
+            Event::RemoveServer(name) => Request::RemoveServer(self.involve(name)),
+            Event::CheckRemoval(name) => Request::CheckRemoval(self.involve(name)),
+            Event::RemoveDeadServers => Request::RemoveDeadServers,
+            Event::Leave(name) => Request::Leave(self.involve(name)),
+            Event::CancelLeave(name) => Request::CancelLeave(self.involve(name)),
+            Event::SafeToStop(name) => Request::SafeToStop(self.involve(name)),
+            Event::PrepareStop(name) => Request::PrepareStop(self.involve(name)),
+            Event::TransferTo(name) => Request::TransferLeadership(Some(name.into())),
+            Event::TransferToBest => Request::TransferLeadership(None),
+            Event::Cordon(name) => Request::ApplyOverride(Cordon { server: self.involve(name), why }),
+            Event::Uncordon(name) => Request::ApplyOverride(Uncordon { server: self.involve(name) }),
+            Event::Drain(name) => Request::ApplyOverride(Drain { server: self.involve(name), why }),
+            Event::Undrain(name) => Request::ApplyOverride(Undrain { server: self.involve(name) }),
+            Event::Schedule(name) => {
+                let server = Some(self.involve(name));
+                Request::ApplyOverride(Schedule { server, starts_in: Duration::ZERO, lasts, why })
+            }
+            Event::Unschedule(name) => {
+                Request::ApplyOverride(Unschedule { server: Some(self.involve(name)) })
+            }
+            Event::Pause => Request::ApplyOverride(Pause { lasts, why }),
+            Event::Resume => Request::ApplyOverride(Resume),
+            Event::Apply => Request::Apply(Box::new(self.cluster.query()?)),
+            _ => unreachable!("{event:?} is no request"),
+        })
+    }
+
+    /// Sends a request, checks its effects, and does what the response asks for.
+    fn request(&mut self, request: &Request) -> Verdict {
+        self.await_leader()?;
+        let (before, report_before) = (self.script.judge.clone(), self.cluster.report());
+        let reply = self.cluster.request(request.clone());
+        self.trace(|| format!("{:?}", reply.result));
+        self.script.judge.responded(request, &reply);
+        self.await_leader()?;
+        let (judge, report, outcome) = (&self.script.judge, self.cluster.report(), Outcome::of(&reply));
+        judge.check_ledger(&report)?;
+        let has_moved = judge.leader != before.leader && !before.expects_election;
+        let has_changed = has_moved
+            || judge.configuration.servers() != before.configuration.servers()
+            || has_grown(&report_before, &report);
+        if outcome == Outcome::Refused && has_changed && !reply.was_concurrent {
+            return Err(format!("a refused request changed something: {:?}", reply.result));
+        }
+        let has_departed =
+            before.configuration.voters().any(|it| judge.configuration.server(&it.id).is_none());
+        // A cleanup is no departure, and may leave two voters.
+        if has_departed && !matches!(request, Request::RemoveDeadServers) {
+            judge.check_departure(&report, before.now)?;
+        }
+        self.script.has_effect |= has_changed
+            || has_grown(&report, &report_before)
+            || (outcome != Outcome::Refused && report_before.ledger.is_none());
+        match (request, reply.result) {
+            (Request::Leave(id), Ok(Response::Leave(LeaveResponse::Leads))) => {
+                self.request(&Request::TransferLeadership(None))?;
+                let next =
+                    if self.script.judge.leader == *id { Request::CancelLeave } else { Request::Leave };
+                return self.request(&next(id.clone()));
+            }
+            (_, Ok(Response::Stop(response))) if response.safe => {
+                self.script.approved_stops.insert(response.server, self.now() + APPROVED_REBOOT);
+                self.stay_busy(APPROVED_REBOOT);
+            }
+            (Request::ApplyOverride(OverrideRequest::Pause { .. } | OverrideRequest::Schedule { .. }), _) => {
+                self.stay_busy(PAUSE)
+            }
+            // The cluster cannot reach it at its new address.
+            (Request::AddServer { id, address }, _)
+                if judge.configuration.server(id).is_some_and(|it| it.address != *address) =>
+            {
+                self.script.judge.is_overwhelmed = true;
+                self.stop(NAMES[number(id)], None);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Lets the cluster come to rest, and checks it before and after one more failover.
+    pub(crate) fn finish(&mut self) -> Verdict {
+        self.stay_busy(Duration::ZERO);
+        while self.now() < self.script.busy_until + ENDING {
+            self.wait(seconds(2))?;
+        }
+        if self.script.judge.is_overwhelmed {
+            return Ok(());
+        }
+        self.script.judge.check_end(&self.cluster.report())?;
+        self.change_leader(Duration::ZERO)?;
+        self.script.judge.check_ledger(&self.cluster.report())?;
+        for id in self.script.judge.removed.clone() {
+            self.play(Event::Admit(NAMES[number(&id)]))?;
+        }
+        if self.cluster.write() { Ok(()) } else { Err("no write commits: a quorum runs".to_owned()) }
+    }
+
+    fn wait(&mut self, time: Duration) -> Verdict {
+        let end = self.now() + time;
+        while self.now() < end {
+            self.cluster.wait(time.min(seconds(2)));
+            self.observe()?;
+            let now = self.now();
+            let due = |times: &BTreeMap<ServerId, Duration>| {
+                times.iter().find(|(_, at)| **at <= now).map(|(id, _)| id.clone())
+            };
+            while let Some(id) = due(&self.script.starts) {
+                self.start(&id);
+            }
+            while let Some(id) = due(&self.script.approved_stops) {
+                self.script.approved_stops.remove(&id);
+                if self.script.judge.is_held(&id) {
+                    self.stop(NAMES[number(&id)], Some(APPROVED_REBOOT));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn await_leader(&mut self) -> Verdict {
+        let deadline = self.now() + ELECTION_MAX;
+        while self.cluster.leader().is_none() && self.now() < deadline {
+            self.wait(Duration::from_millis(200))?;
+        }
+        self.observe()
+    }
+
+    fn observe(&mut self) -> Verdict {
+        let (judge, leader) = (&self.script.judge, self.cluster.leader());
+        if let Some((id, members)) =
+            leader.as_ref().filter(|it| (&it.0, &it.1) != (&judge.leader, &judge.configuration))
+        {
+            let roles = members.servers().iter().map(|it| format!("{} {:?}", it.id, it.suffrage));
+            self.trace(|| format!("{id} leads {}", roles.collect::<Vec<_>>().join(", ")));
+        }
+        self.script.judge.observe(self.cluster.now(), leader)
+    }
+
+    fn change_leader(&mut self, ledger_delay: Duration) -> Verdict {
+        self.await_leader()?;
+        let judge = &mut self.script.judge;
+        let voters = judge.configuration.voters().map(|it| &it.id);
+        let candidates = voters.filter(|id| **id != judge.leader && judge.running.contains_key(*id));
+        if let Some(id) = candidates.min().cloned() {
+            judge.expects_election = true;
+            self.script.has_effect = true;
+            self.cluster.elect(&id, ledger_delay);
+        }
+        self.await_leader()
+    }
+
+    fn set_target(&mut self, target: usize) {
+        self.script.judge.target = target;
+        self.script.has_effect = true;
+        self.cluster.set_policies(self.script.shape.policies(target));
+    }
+
+    fn stop(&mut self, name: Name, downtime: Option<Duration>) {
+        let id = self.involve(name);
+        self.script.starts.remove(&id);
+        self.script.starts.extend(downtime.map(|time| (id.clone(), self.cluster.now() + time)));
+        self.stay_busy(downtime.unwrap_or_default());
+        if self.script.judge.running.contains_key(&id) {
+            self.trace(|| format!("{id} stops"));
+            self.script.judge.stopped(&id, self.cluster.report().tolerance);
+            self.cluster.stop(&id);
+        }
+    }
+
+    fn start(&mut self, id: &ServerId) {
+        self.trace(|| format!("{id} starts"));
+        self.script.starts.remove(id);
+        self.script.judge.running.insert(id.clone(), self.cluster.now());
+        self.script.has_effect = true;
+        self.cluster.start(id, &self.script.addresses[id]);
+    }
+
+    fn start_new(&mut self, replaced: Option<Name>) -> (ServerId, ServerAddress) {
+        let name = NAMES[self.script.addresses.len()];
+        let address = replaced.map_or(name.into(), |replaced| {
+            self.stop(replaced, None);
+            self.machine(replaced).1
+        });
+        self.script.addresses.insert(name.into(), address);
+        self.start(&name.into());
+        self.machine(name)
+    }
+
+    fn machine(&mut self, name: Name) -> (ServerId, ServerAddress) {
+        let id = self.involve(name);
+        let address = self.script.addresses[&id].clone();
+        (id, address)
+    }
+
+    fn involve(&mut self, name: Name) -> ServerId {
+        self.script.involved.insert(name);
+        name.into()
+    }
+
+    fn stay_busy(&mut self, time: Duration) {
+        self.script.busy_until = self.script.busy_until.max(self.now() + time);
+        self.script.has_effect = true;
+    }
+
+    fn trace(&self, text: impl FnOnce() -> String) {
+        if self.script.is_verbose {
+            println!("{:7.1} s  {}", self.now().as_secs_f64(), text());
+        }
+    }
+}
+
+/// Whether the second report has an override or a tombstone that the first is known to lack.
+fn has_grown(first: &Report, second: &Report) -> bool {
+    first.ledger.as_ref().zip(second.ledger.as_ref()).is_some_and(|((old, was_out), (new, is_out))| {
+        !bars(new).is_subset(&bars(old))
+            || !is_out.is_subset(was_out)
+            || (new.paused.is_some() && old.paused.is_none())
+    })
+}

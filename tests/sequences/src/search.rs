@@ -1,0 +1,197 @@
+//! Enumerates the sequences.
+//!
+//! An event that changes nothing is judged, but not continued: what could follow it also follows the shorter sequence.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::cluster::{Cluster, Shape};
+use crate::event::{Event, Gap};
+use crate::judge::Verdict;
+use crate::player::Player;
+
+/// How many failures of each kind are shown.
+const SHOWN_MAX: usize = 8;
+/// A cluster that cannot be copied is used again after events without effect, until they have taken this long.
+const REUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Plays one sequence, and prints what happens.
+///
+/// # Panics
+/// If a promise is broken.
+pub fn play<C: Cluster>(shape: Shape, events: &[(Gap, Event)]) {
+    if let Err(broken) = replay::<C>(shape, events, true).and_then(|mut player| player.finish()) {
+        panic!("{broken}");
+    }
+}
+
+fn replay<C: Cluster>(shape: Shape, events: &[(Gap, Event)], is_verbose: bool) -> Verdict<Player<C>> {
+    let mut player = Player::new(shape, is_verbose)?;
+    for (gap, event) in events {
+        player.pass(*gap)?;
+        player.play(*event)?;
+    }
+    Ok(player)
+}
+
+/// Which sequences to play.
+#[derive(Clone, Debug)]
+pub struct Search {
+    /// The most events in a sequence.
+    pub length: usize,
+    /// Of the longest sequences, only about one in this many is played. The sample is always the same.
+    pub one_in: u64,
+    /// Unless it is empty, only the events whose names contain one of these texts are played.
+    pub only: Vec<String>,
+}
+
+/// The result of a search.
+#[derive(Debug, Default)]
+pub struct Summary {
+    /// By length: how many sequences were played, and in how many the last event had an effect.
+    played: BTreeMap<usize, (usize, usize)>,
+    /// By broken promise: the number of failures, and the shortest ones as tests.
+    failures: BTreeMap<String, (usize, Vec<String>)>,
+}
+
+impl Search {
+    /// Plays the sequences on all processors.
+    ///
+    /// # Panics
+    /// If a cluster breaks a promise before its first event.
+    #[must_use]
+    pub fn run<C: Cluster>(&self) -> Summary {
+        let first_events = |shape| {
+            let player = Player::<C>::new(shape, false).expect("the cluster starts");
+            player.events().into_iter().map(move |event| (shape, event))
+        };
+        let queue = Mutex::new(Shape::ALL.into_iter().flat_map(first_events).collect::<Vec<_>>());
+        let next = || queue.lock().expect("no thread panics").pop();
+        let summary = Mutex::default();
+        std::thread::scope(|scope| {
+            for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+                scope.spawn(|| {
+                    while let Some((shape, event)) = next() {
+                        let mut branch = Branch { search: self, summary: &summary, shape, path: Vec::new() };
+                        branch.try_each::<C>(None, Gap::AtOnce, vec![event]);
+                    }
+                });
+            }
+        });
+        summary.into_inner().expect("no thread panics")
+    }
+}
+
+/// The sequences that begin with `path`.
+struct Branch<'a> {
+    search: &'a Search,
+    summary: &'a Mutex<Summary>,
+    shape: Shape,
+    path: Vec<(Gap, Event)>,
+}
+
+impl Branch<'_> {
+    /// Continues the path with each of the events. `spare` is a cluster on which the gap has passed.
+    fn try_each<C: Cluster>(&mut self, mut spare: Option<Player<C>>, gap: Gap, mut events: Vec<Event>) {
+        let only = &self.search.only;
+        events.retain(|event| only.is_empty() || only.iter().any(|it| format!("{event:?}").contains(it)));
+        let due_at = spare.as_ref().map_or(Duration::ZERO, Player::now);
+        for event in events {
+            let player = spare.as_ref().and_then(Player::copy).or_else(|| spare.take());
+            let Some(mut player) = player.or_else(|| self.after_gap(None, gap)) else { return };
+            self.path.push((gap, event));
+            let has_effect = self.judge::<C, _>(|| player.play(event));
+            self.count(has_effect != Some(false));
+            match has_effect {
+                Some(true) => self.continue_and_finish(player),
+                Some(false) if spare.is_none() && player.now() <= due_at + REUSE_MAX => spare = Some(player),
+                _ => {}
+            }
+            self.path.pop();
+        }
+    }
+
+    fn continue_and_finish<C: Cluster>(&mut self, mut player: Player<C>) {
+        for gap in [Gap::AtOnce, Gap::Settled, Gap::Expired] {
+            if let Some(next) = self.is_selected(gap).then(|| self.after_gap(player.copy(), gap)).flatten() {
+                let events = next.events();
+                self.try_each(Some(next), gap, events);
+            }
+        }
+        self.judge::<C, _>(|| player.finish());
+    }
+
+    fn is_selected(&self, gap: Gap) -> bool {
+        match self.search.length - self.path.len() {
+            0 => false,
+            1 => {
+                let mut hasher = DefaultHasher::new();
+                format!("{:?}", (self.shape, &self.path, gap)).hash(&mut hasher);
+                hasher.finish().is_multiple_of(self.search.one_in)
+            }
+            _ => true,
+        }
+    }
+
+    /// Lets the gap pass after the path, which is played again unless there is a copy.
+    fn after_gap<C: Cluster>(&self, copy: Option<Player<C>>, gap: Gap) -> Option<Player<C>> {
+        self.judge::<C, _>(|| {
+            let mut player = copy.map_or_else(|| replay(self.shape, &self.path, false), Ok)?;
+            player.pass(gap).map(|()| player)
+        })
+    }
+
+    fn count(&self, has_effect: bool) {
+        let mut summary = self.summary.lock().expect("no thread panics");
+        let (all, effective) = summary.played.entry(self.path.len()).or_default();
+        *all += 1;
+        *effective += usize::from(has_effect);
+    }
+
+    /// Records a broken promise or a panic.
+    fn judge<C, T>(&self, action: impl FnOnce() -> Verdict<T>) -> Option<T> {
+        let broken = match catch_unwind(AssertUnwindSafe(action)) {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(broken)) => broken,
+            Err(_) => "a panic: see above".to_owned(),
+        };
+        let cluster = std::any::type_name::<C>().rsplit("::").next().unwrap_or_default();
+        let Self { shape, path, .. } = self;
+        let test =
+            format!("// {broken}\n#[test]\nfn found() {{\n    play::<{cluster}>({shape:?}, &{path:?});\n}}");
+        let mut summary = self.summary.lock().expect("no thread panics");
+        let promise = broken.split(':').next().unwrap_or_default();
+        let (count, tests) = summary.failures.entry(promise.to_owned()).or_default();
+        *count += 1;
+        tests.push(test);
+        tests.sort_by_key(String::len);
+        tests.truncate(SHOWN_MAX);
+        None
+    }
+}
+
+impl Summary {
+    /// Whether sequences of this length were played, and none broke a promise.
+    #[must_use]
+    pub fn has_passed(&self, length: usize) -> bool {
+        self.played.contains_key(&length) && self.failures.is_empty()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for test in self.failures.values().flat_map(|(_, tests)| tests) {
+            writeln!(f, "{test}\n")?;
+        }
+        for (length, (all, effective)) in &self.played {
+            writeln!(f, "{all} sequences of length {length}; in {effective}, the last event had an effect")?;
+        }
+        self.failures
+            .iter()
+            .try_for_each(|(promise, (count, _))| writeln!(f, "FAILED {count} times: {promise}"))
+    }
+}

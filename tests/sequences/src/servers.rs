@@ -1,0 +1,307 @@
+//! Real Raft servers and autopilots, in memory and on a paused clock.
+
+#![allow(clippy::disallowed_methods, reason = "the paused clock is simulated time")]
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use autopilot::core::requests::{Request, Response};
+use autopilot::error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
+use autopilot::ledger::{Ledger, LedgerStateMachine, StoredLedger};
+use autopilot::overrides::Actor;
+use autopilot::plan::DryRunPlan;
+use autopilot::{
+    ApplicationError, ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, Overrides, Promoter,
+    RaftApplication, RequestError, ServerAddress, ServerId, Supervisor, supervise,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use promoter_plugins::Policies;
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::transport::MemoryNetwork;
+use raft::{Configuration, Executor, Raft, Role, SnapshotWriter, StateMachine};
+use tokio::runtime::Runtime;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, number, tags};
+
+/// Eight times the default, because heartbeats would take most of the processor time.
+const HEARTBEAT: Duration = Duration::from_millis(400);
+const RESPONSE_MAX: Duration = Duration::from_secs(40);
+
+/// A cluster of real servers.
+#[derive(Debug)]
+pub struct Servers {
+    shape: Shape,
+    started_at: Instant,
+    network: MemoryNetwork,
+    disks: BTreeMap<ServerId, (MemoryLog, MemorySnapshots)>,
+    running: BTreeMap<ServerId, (Raft, Supervisor)>,
+    shared: Arc<Mutex<Shared>>,
+    runtime: Runtime,
+}
+
+/// What the applications of all servers have in common.
+#[derive(Debug)]
+struct Shared {
+    policies: Arc<Policies>,
+    ledger_readable_at: Instant,
+}
+
+impl Servers {
+    fn leading(&self) -> Option<(&Raft, Autopilot)> {
+        let leaders =
+            self.running.values().filter_map(|(raft, supervisor)| Some((raft, supervisor.current()?)));
+        leaders
+            .filter(|(raft, _)| raft.current_metrics().role == Role::Leader)
+            .max_by_key(|(_, autopilot)| autopilot.term())
+    }
+
+    fn instant(&self) -> Instant {
+        let _context = self.runtime.enter();
+        Instant::now()
+    }
+
+    fn complete<T>(&self, call: impl Future<Output = T>) -> T {
+        self.runtime.block_on(async { timeout(RESPONSE_MAX, call).await.expect("every call returns") })
+    }
+}
+
+impl Cluster for Servers {
+    /// Holds, pauses, reboots and grace periods. Waiting for the rate limits too would take five times as long.
+    const EXPIRY: Duration = Duration::from_secs(110);
+
+    fn new(shape: Shape) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .max_blocking_threads(1)
+            .build();
+        let runtime = runtime.expect("the runtime starts");
+        let started_at = runtime.block_on(async { Instant::now() });
+        let shared =
+            Shared { policies: Arc::new(shape.policies(shape.voters())), ledger_readable_at: started_at };
+        let mut this = Self {
+            shape,
+            started_at,
+            network: MemoryNetwork::new(),
+            disks: BTreeMap::new(),
+            running: BTreeMap::new(),
+            shared: Arc::new(Mutex::new(shared)),
+            runtime,
+        };
+        let members = shape.members();
+        members.iter().for_each(|server| this.start(&server.id, &server.address));
+        let (first, _) = &this.running[&members[0].id];
+        this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
+        this
+    }
+
+    fn copy(&self) -> Option<Self> {
+        None
+    }
+
+    fn now(&self) -> Duration {
+        self.instant() - self.started_at
+    }
+
+    fn wait(&mut self, time: Duration) {
+        self.runtime.block_on(async { sleep(time).await });
+    }
+
+    fn start(&mut self, id: &ServerId, address: &ServerAddress) {
+        let (log, snapshots) = self.disks.entry(id.clone()).or_default().clone();
+        let server = self.complete(async {
+            let (machine, ledger) = LedgerStateMachine::new(Echo);
+            let config = raft::Config {
+                heartbeat_interval: HEARTBEAT,
+                election_timeout: HEARTBEAT * 3,
+                ..Default::default()
+            };
+            let builder = Raft::builder(id.clone(), machine).config(config).seed(number(id) as u64);
+            let builder =
+                builder.executor(Executor::tasks(|_| Duration::ZERO)).log_store(log).snapshots(snapshots);
+            let raft = builder
+                .transport(self.network.transport(address.clone()))
+                .start()
+                .await
+                .expect("the server starts");
+            let inner = RaftApplication::new(&raft, DEAD_AFTER).tags(tags);
+            let inner = if self.shape == Shape::NoLedger { inner } else { inner.ledger(ledger) };
+            let application = Application { inner, shape: self.shape, shared: Arc::clone(&self.shared) };
+            let autopilot =
+                Autopilot::builder(raft.clone(), application).clock(autopilot::testing::runtime_clock());
+            let supervisor = supervise(raft.leadership(), autopilot);
+            (raft, supervisor)
+        });
+        self.running.insert(id.clone(), server);
+    }
+
+    fn stop(&mut self, id: &ServerId) {
+        let (raft, _) = self.running.remove(id).expect("the server runs");
+        self.complete(raft.shutdown());
+    }
+
+    fn elect(&mut self, id: &ServerId, ledger_delay: Duration) {
+        self.shared.lock().ledger_readable_at = self.instant() + ledger_delay;
+        if let Some((raft, _)) = self.leading() {
+            // It fails without a quorum.
+            let _ = self.complete(raft.transfer_leadership(Some(id.clone())));
+        }
+    }
+
+    fn set_policies(&mut self, policies: Policies) {
+        self.shared.lock().policies = Arc::new(policies);
+    }
+
+    fn request(&mut self, request: Request) -> Reply {
+        let Some((_, autopilot)) = self.leading() else {
+            return Reply { result: Err(RequestError::NotRunning), was_concurrent: false };
+        };
+        let mut events = autopilot.events();
+        let result = self.complete(send(&autopilot, request));
+        let mut events = std::iter::from_fn(|| events.try_recv().ok());
+        Reply {
+            result,
+            was_concurrent: events.any(|it| it.actor == Actor::AUTOPILOT && it.decided_on.is_some()),
+        }
+    }
+
+    fn query(&mut self) -> Option<DryRunPlan> {
+        let (raft, it) = self.leading()?;
+        self.complete(async {
+            // Only their lack of effect is judged.
+            let _ =
+                (it.compute_state().await, it.known_server(raft.id().clone()).await, it.voters_count().await);
+            let _ =
+                (it.audit().await, it.ledger().await, it.rounds().await, it.preview(config(), None).await);
+            let _ = it.add_audit_note("note", "");
+            it.plan().await.ok()
+        })
+    }
+
+    fn leader(&self) -> Option<(ServerId, Configuration)> {
+        let (raft, _) = self.leading()?;
+        Some((raft.id().clone(), Configuration::new(raft.current_metrics().configuration.servers().to_vec())))
+    }
+
+    fn report(&self) -> Report {
+        let Some((_, autopilot)) = self.leading() else { return Report::default() };
+        let ledger = async {
+            let tombstones = autopilot.tombstones().await.ok()?.into_iter().filter(|it| !it.is_reversible());
+            Some((
+                Overrides::clone(&*autopilot.overrides().await.ok()?),
+                tombstones.map(|it| it.id).collect(),
+            ))
+        };
+        let is_readable = self.shared.lock().ledger_readable_at <= self.instant();
+        Report {
+            tolerance: autopilot.state().failure_tolerance,
+            findings: autopilot.findings().to_vec(),
+            ledger: is_readable.then(|| self.complete(ledger)).flatten(),
+        }
+    }
+
+    fn write(&mut self) -> bool {
+        self.leading().is_some_and(|(raft, _)| self.complete(raft.propose("write")).is_ok())
+    }
+}
+
+/// Calls the handle's method for the request.
+async fn send(autopilot: &Autopilot, request: Request) -> Result<Response, RequestError> {
+    let response = match request {
+        Request::AddServer { id, address } => Response::Addition(autopilot.add_server(id, address).await),
+        Request::Admit { id, address, incarnation } => {
+            Response::Addition(autopilot.admit(id, address, incarnation).await)
+        }
+        Request::RemoveServer(id) => Response::Removal(autopilot.remove_server(id).await),
+        Request::CheckRemoval(id) => {
+            Response::Removal(autopilot.check_removal(id).await.map(|()| LogIndex::ZERO))
+        }
+        Request::RemoveDeadServers => match autopilot.remove_dead_servers().await {
+            Err(PruneError::Request(error)) => return Err(error),
+            report => Response::Cleanup(report.expect("there is no other error")),
+        },
+        Request::Leave(id) => Response::Leave(autopilot.leave(id).await?),
+        Request::CancelLeave(id) => {
+            autopilot.cancel_leave(id).await?;
+            Response::Overrides(Ok(Overrides::clone(&autopilot.last_overrides())))
+        }
+        Request::SafeToStop(id) => Response::Stop(autopilot.safe_to_stop(id).await?),
+        Request::PrepareStop(id) => Response::Stop(autopilot.prepare_stop(id).await?),
+        Request::TransferLeadership(to) => Response::Transfer(autopilot.transfer_leadership(to).await?),
+        Request::ApplyOverride(request) => match autopilot.apply_override(request).await {
+            Err(OverrideError::Request(error)) => return Err(error),
+            overrides => {
+                Response::Overrides(Ok(Overrides::clone(&overrides.expect("the override is valid"))))
+            }
+        },
+        Request::Apply(plan) => Response::Plan(autopilot.apply(*plan).await),
+        Request::Readmit(_) => unreachable!("only autopilot makes this request"),
+    };
+    match response {
+        Response::Addition(Err(AddServerError::Request(error)))
+        | Response::Removal(Err(RemoveServerError::Request(error)))
+        | Response::Plan(Err(ApplyError::Request(error))) => Err(error),
+        response => Ok(response),
+    }
+}
+
+fn config() -> Config {
+    Config { last_contact_threshold: HEARTBEAT * 2, ..Config::default() }
+}
+
+/// `RaftApplication`, with a ledger that may be slow to read.
+struct Application {
+    inner: RaftApplication,
+    shape: Shape,
+    shared: Arc<Mutex<Shared>>,
+}
+
+#[async_trait]
+impl ApplicationIntegration for Application {
+    async fn config(&self) -> Option<Config> {
+        Some(config())
+    }
+
+    async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
+        Some(self.shared.lock().policies.clone())
+    }
+
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
+        self.inner.known_servers().await
+    }
+
+    async fn may_readmit(&self, id: &ServerId) -> bool {
+        self.shape != Shape::Forgetful && self.inner.may_readmit(id).await
+    }
+
+    async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
+        let readable_at = self.shared.lock().ledger_readable_at;
+        tokio::time::sleep_until(readable_at).await;
+        self.inner.load_ledger().await
+    }
+
+    async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
+        self.inner.store_ledger(ledger).await
+    }
+}
+
+struct Echo;
+
+impl StateMachine for Echo {
+    fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
+        commands.iter().map(|it| it.data.clone()).collect()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
