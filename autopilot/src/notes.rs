@@ -8,10 +8,13 @@ pub(crate) const JOINT_CONFIGURATION: &str = "joint-configuration";
 /// The failure tolerance is lower than the running servers could provide.
 /// Remedy: follow the advice in the message, which names the server and the cause.
 pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
+/// Only two servers vote, or only one although another could, so the cluster tolerates no failure.
+/// Remedy: add servers until three can vote.
+pub(crate) const FEW_VOTERS: &str = "few-voters";
 /// Ineligible servers keep their votes, because too few others can take them.
 /// Remedy: add eligible servers, relax the rule, or `drain` these voters.
 pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";
-/// A server was removed for silence, and the engine cannot readmit it.
+/// A server was removed for silence, and the engine cannot readmit it, or it responds and the application does not.
 /// Remedy: if it returns, add it again; otherwise replace it.
 pub(crate) const NOT_READMITTED: &str = "not-readmitted";
 /// This server is a follower, and does not measure health.
@@ -49,7 +52,7 @@ pub(crate) const APPLICATION_ERROR: &str = "application-error";
 /// Remedy: correct the named setting.
 #[cfg(feature = "tokio")]
 pub(crate) const INVALID_CONFIG: &str = "invalid-config";
-/// Overrides and the promoter's memory will not survive a change of leader.
+/// Overrides, removed servers and the promoter's memory are forgotten when the leader changes.
 /// Remedy: implement `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`.
 #[cfg(feature = "tokio")]
 pub(crate) const LEDGER_NOT_STORED: &str = "ledger-not-stored";

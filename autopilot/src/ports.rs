@@ -221,6 +221,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     }
 
     /// Reports that autopilot removed this failed server from the configuration, so the application can forget it.
+    /// If it returns while the application does not know it, it stays out, with the finding `not-readmitted`.
     ///
     /// Called once, without retries. A missed call is harmless, because autopilot ignores non-members.
     async fn remove_failed_server(&self, server: &KnownServer) {
@@ -282,8 +283,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot stores
-    /// no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` and `tombstones`
-    /// fail with a retryable error.
+    /// no ledger and makes no automatic changes. Requests that need it wait for a while, and then fail with a retryable
+    /// error.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         Ok(None)
     }
@@ -295,8 +296,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// operator override, a positive safe-to-stop check or a requested removal.
     ///
     /// Calls are made one at a time. A cancelled call that completes
-    /// late must not overwrite a later one. The default stores nothing, so overrides and the promoter's memory
-    /// are lost on failover. As soon as there are any, autopilot raises the warning `ledger-not-stored`.
+    /// late must not overwrite a later one. The default stores nothing, so overrides, removed servers and the
+    /// promoter's memory are forgotten on failover, and autopilot raises the finding `ledger-not-stored`.
     ///
     /// # Errors
     /// If the ledger was not stored, or the outcome is unknown. The caller of an override gets the error, and

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
+use super::departures::{Leave, plan_leave};
 use super::refusal;
 use crate::core::control::dry_run::{DryRunPlan, Preview};
 use crate::core::control::ledger::Takeover;
@@ -17,7 +18,6 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::reconcile::add::check_evictions;
-use crate::core::reconcile::leave::{Leave, plan_leave};
 use crate::core::reconcile::successor::successors;
 use crate::model::{
     ClusterView, Config, History, Latency, Ledger, LedgerError, Links, MemberReport, Overrides, Reason, State,
@@ -68,7 +68,8 @@ impl Ledger {
         config: &Config,
         now: Time,
     ) -> Self {
-        Self::new(state, history, overrides, config, now).with_promoter_memory(&refusal::read(history))
+        Self::new(state, history.clone(), overrides, config, now)
+            .with_promoter_memory(&refusal::read(history))
     }
 
     /// Like [`Ledger::import_between`], for a known age.

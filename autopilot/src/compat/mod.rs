@@ -2,9 +2,10 @@
 //!
 //! * `codes`, `keys`, `refusal` and `ledger` translate plain values. The model and the core call them where they read or
 //!   write such a value.
-//! * `evidence`, `functions` and `deprecated` wrap the current API. The core never calls them.
+//! * `departures`, `evidence`, `functions` and `deprecated` wrap the current API. The core never calls them.
 
 pub(crate) mod codes;
+pub(crate) mod departures;
 pub(crate) mod deprecated;
 mod evidence;
 pub(crate) mod functions;

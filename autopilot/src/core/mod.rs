@@ -1,7 +1,7 @@
 //! The pure decision logic of the control loop. Each round maps [`Inputs`] and [`Evidence`] to a [`Round`]. This module
 //! reads no clock and does no I/O. *For authors of drivers, and for replay.*
 //!
-//! The source has six stages, each of which uses only the earlier ones:
+//! The source has seven stages, each of which uses only the earlier ones:
 //!
 //! 1. `input`: what a round is given.
 //! 2. `safety`: what may never happen.
@@ -9,6 +9,7 @@
 //! 4. `reconcile`: promotions, demotions, removals and leadership transfers.
 //! 5. `explain`: explanations, events and findings.
 //! 6. `control`: runs rounds, and keeps what lasts between them.
+//! 7. `requests`: decides the requests of operators and applications.
 //!
 //! Start with [`Round::decide`], and with [`Sequence`], which holds the update loop and the reconcile loop. [`Run`]
 //! carries state between rounds. The driver only carries out the operations that a sequence returns.
@@ -36,14 +37,14 @@ pub use input::evidence::Evidence;
 pub use input::inputs::{CoolDown, Inputs, KnownServers, Mode, UnresponsivePromoter};
 pub use input::reuse::RoundBuffers;
 pub use reconcile::add::{AddPlan, AddRefusal, check_evictions, plan_add};
-pub use reconcile::departure::{Departure, make_room};
-pub use reconcile::leave::{Leave, plan_leave};
+pub use reconcile::departure::Departure;
 pub use reconcile::successor::successors;
 pub use safety::gate::Purpose;
 pub use safety::probe::Probe;
 pub use safety::probing::Probing;
 pub use safety::safe_to_stop::safe_to_stop;
 
+pub use crate::compat::departures::{Leave, make_room, plan_leave};
 pub use crate::compat::deprecated::core::*;
 pub use crate::compat::functions::{leave, may_evict, replay, successor};
 pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};

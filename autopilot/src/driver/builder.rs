@@ -184,6 +184,8 @@ impl Builder {
             cancel: CancellationToken::new(),
             reconciliation: AtomicBool::new(self.reconciliation),
             requests,
+            runtime: tokio::runtime::Handle::current(),
+            ledger_wait: self.intervals.within_bounds().change * 3,
             state,
             plan,
             status,
@@ -202,7 +204,7 @@ impl Builder {
             slots: self.slots.clone(),
             faults: Faults::default(),
         };
-        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, skip_safety_check: false };
+        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, is_forced: false };
         *last_run = Some(autopilot.clone());
         launch(Task::new(Context::new(external, shared, published), request_rx)).await;
         autopilot

@@ -8,7 +8,7 @@
 //! * `calls`: calls into user code;
 //! * `state`: the parts of the task;
 //! * `task`: the operations of the update loop and the reconcile loop;
-//! * `requests`: the handlers of requests;
+//! * `requests`: the operations of requests;
 //! * `serve`: the timers and the request queue;
 //! * `builder` and `supervise`: start and stop.
 #![allow(

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::handle::command::{Caller, Request};
-use super::requests::handler::Handler;
 use super::task::Task;
 use crate::core::Trigger;
+use crate::core::requests::{Caller, Request};
+use crate::model::Actor;
 
 /// How long `start` waits for the first state.
 const FIRST_STATE_WAIT: Duration = Duration::from_secs(1);
@@ -39,8 +39,10 @@ async fn run_until_stopped(mut task: Task, ready: oneshot::Sender<()>) {
     let _ = cancel.run_until_cancelled(serve(&mut task)).await;
     task.prober.cancel_periodic();
     task.readmission.cancel();
-    task.submitter.resolve_on_stop(&mut task.cx).await;
-    task.submitter.reply_to_removal();
+    if let Some(outcome) = task.submitter.resolve_on_stop(&mut task.cx).await {
+        task.next_operation(outcome);
+    }
+    task.reply();
     task.cx.publisher.close(&task.cx.external).await;
     tracing::info!(term = %task.cx.shared.term(), "autopilot stopped");
 }
@@ -51,12 +53,12 @@ async fn serve(task: &mut Task) {
     updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let cx = &task.cx;
-        let early = cx.run.early_update(&cx.state(), &cx.plan(), &cx.overrides.active, cx.now());
+        let early = cx.run.early_update(&cx.state(), &cx.plan(), &cx.overrides, cx.now());
         let (delay, trigger) = early.unwrap_or((interval, Trigger::Interval));
         tokio::select! {
-            Some(Request { caller, command }) = task.requests.recv() => {
+            Some(command) = task.requests.recv() => {
                 task.follow_term().await;
-                Handler { task, caller }.dispatch(command).await;
+                task.dispatch(command).await;
             }
             _ = updates.tick() => {
                 task.follow_term().await;
@@ -64,9 +66,9 @@ async fn serve(task: &mut Task) {
                 task.readmission.call_removed_servers(&mut task.cx);
             }
             Some(result) = task.readmission.next_result() => {
-                if let Ok(Some(server)) = result {
+                if let Some(server) = task.readmission.record(result, task.cx.now()) {
                     // After a failure, the server is called again.
-                    let _ = Handler { task, caller: Caller::AUTOPILOT }.readmit(server).await;
+                    task.decide(Request::Readmit(server), Caller::new(Actor::AUTOPILOT), None).await;
                 }
             }
             () = tokio::time::sleep(delay), if early.is_some() => task.run_update(trigger).await,

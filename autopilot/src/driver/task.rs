@@ -4,28 +4,30 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use raft_types::LogIndex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::calls::promoter::CurrentPromoter;
-use super::handle::command::{Caller, Request};
+use super::handle::command::{Command, Reply};
 use super::state::context::Context;
 use super::state::ledger::LedgerStore;
 use super::state::probing::Prober;
 use super::state::readmission::Readmission;
 use super::state::submit::{Submitter, finish_joint_change};
+use crate::core::requests::{RequestSequence, Response};
 use crate::core::{
     Evidence, Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run,
     Sequence, Trigger, UnresponsivePromoter,
 };
-use crate::model::{ClusterError, EventKind, Plan, PlannedStep, Reason};
+use crate::model::{Actor, Change, ClusterError, EventKind, PlannedStep, Reason};
 use crate::promoter::StablePromoter;
 
 /// Everything that one run of autopilot owns.
 pub(crate) struct Task {
     /// Dropped before `cx`, so that the queue is closed by the time that handles see the task as stopped.
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) requests: mpsc::Receiver<Command>,
+    /// The request under way, which gets its reply even if the run stops.
+    pub(super) request: Option<(RequestSequence, Option<Reply<Response>>)>,
     pub(super) cx: Context,
     pub(super) promoter: CurrentPromoter,
     pub(super) ledger: LedgerStore,
@@ -37,9 +39,10 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(cx: Context, requests: mpsc::Receiver<Request>) -> Self {
+    pub(super) fn new(cx: Context, requests: mpsc::Receiver<Command>) -> Self {
         Self {
             requests,
+            request: None,
             cx,
             promoter: CurrentPromoter::new(),
             ledger: LedgerStore::new(),
@@ -52,43 +55,13 @@ impl Task {
 
     /// Runs one pass of the update loop, and within it one of the reconcile loop if that is due.
     pub(super) async fn run_update(&mut self, trigger: Trigger) {
-        let sequence = self.with_latest(|run, latest| Sequence::update(run, trigger, latest));
-        // A refusal or failure has been logged and published.
-        let _ = self.run_sequence(sequence, &Caller::AUTOPILOT, false).await;
-    }
-
-    /// Executes, on request, the step that the latest round chose in this mode, and waits for the outcome.
-    ///
-    /// # Errors
-    /// Why the step was deferred or failed. It may still take effect if its outcome in Raft is unknown.
-    pub(super) async fn execute_step(
-        &mut self,
-        planned: PlannedStep,
-        mode: Mode,
-        caller: &Caller,
-    ) -> Result<Option<LogIndex>, Reason> {
-        self.run_sequence(Sequence::step(planned, mode), caller, mode == Mode::Reconcile).await
-    }
-
-    /// Returns the index of the configuration that the sequence created, if any. If an operator approved the step, it
-    /// proceeds even while automatic changes are paused or disabled.
-    async fn run_sequence(
-        &mut self,
-        mut sequence: Sequence,
-        caller: &Caller,
-        operator_approved: bool,
-    ) -> Result<Option<LogIndex>, Reason> {
+        let mut sequence = self.with_latest(|run, latest| Sequence::update(run, trigger, latest));
         let mut outcome = Outcome::Done;
-        let mut index = None;
         while let Some(operation) = self.with_latest(|run, latest| sequence.next(run, latest, &outcome)) {
             outcome = Outcome::Done;
             match operation {
-                Operation::Round(_) if operator_approved => {
-                    outcome = outcome_of(self.run_approved_round().await);
-                }
-                Operation::Round(mode) => outcome = outcome_of(self.run_round(mode).await),
+                Operation::Round(mode) => outcome = outcome_of(self.run_round(mode, |_| ()).await),
                 Operation::Notify => self.cx.notify_application().await,
-                Operation::Probe(_) if caller.skip_safety_check => {}
                 Operation::Probe(purpose) => {
                     outcome = self.prober.run(&mut self.cx, purpose).await.map_or(outcome, Outcome::Probed);
                 }
@@ -100,13 +73,14 @@ impl Task {
                         tracing::info!(%step, %reason, "step deferred");
                     }
                 }
-                Operation::Perform(planned) => {
-                    let result = self.submitter.submit_step(&mut self.cx, planned, &caller.by).await;
-                    outcome = outcome_of(result.map(|new_index| index = new_index));
+                Operation::Perform(PlannedStep { step, reason }) => {
+                    let result =
+                        self.submitter.submit(&mut self.cx, Change::Step(step), reason, &Actor::AUTOPILOT);
+                    outcome = outcome_of(result.await);
                 }
                 Operation::StoreLedger => {
                     if let Some(PlannedStep { step, reason }) = sequence.next_transfer() {
-                        self.cx.publisher.audit_transfer(step.id(), reason, &caller.by);
+                        self.cx.publisher.audit_transfer(step.id(), reason, &Actor::AUTOPILOT);
                     }
                     self.ledger.try_store(&mut self.cx).await;
                 }
@@ -114,33 +88,28 @@ impl Task {
                 Operation::BeginPeriodicProbe => self.prober.begin_periodic(&mut self.cx).await,
             }
         }
-        sequence.refusal().cloned().map_or(Ok(index), Err)
     }
 
     fn with_latest<T>(&mut self, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
         let cx = &mut self.cx;
         let state = cx.state();
         let plan = cx.plan();
-        let latest = Published::new(cx.now(), &state, &plan, &cx.overrides.active, &cx.conditions);
+        let latest = Published::new(cx.now(), &state, &plan, &cx.overrides, &cx.conditions);
         decide(&mut cx.run, latest)
     }
 
     /// Gathers inputs, runs a round and publishes it. The caller notifies the application after executing the step, so
     /// that a slow application cannot make the plan stale.
-    pub(super) async fn run_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let (inputs, evidence) = self.fresh_inputs(mode).await?;
+    pub(super) async fn run_round(
+        &mut self,
+        mode: Mode,
+        prepare: fn(&mut Inputs),
+    ) -> Result<(), ClusterError> {
+        let (mut inputs, evidence) = self.fresh_inputs(mode).await?;
+        prepare(&mut inputs);
         let (inputs, round) = self.compute_round(inputs, &evidence).await;
-        Ok(self.publish(inputs, evidence, round))
-    }
-
-    /// Runs a round for an operator-approved step, even if automatic changes are paused or disabled.
-    pub(super) async fn run_approved_round(&mut self) -> Result<Round, ClusterError> {
-        let (mut inputs, evidence) = self.fresh_inputs(Mode::Reconcile).await?;
-        inputs.reconciliation_enabled = true;
-        inputs.overrides_mut().paused = None;
-        let (inputs, round) = self.compute_round(inputs, &evidence).await;
-        self.publish(inputs, evidence, round.clone());
-        Ok(round)
+        self.publish(inputs, evidence, round);
+        Ok(())
     }
 
     pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<(Inputs, Arc<Evidence>), ClusterError> {
@@ -160,7 +129,7 @@ impl Task {
         // Settles the changes whose outcome was unknown. Must precede the round, which counts completed changes.
         self.submitter.resolve(&mut self.cx, &gathered.view).await;
         let gathered = Gathered {
-            hand: self.cx.overrides.active.clone(),
+            hand: self.cx.overrides.clone(),
             reconciliation_enabled: self.cx.shared.is_reconciliation_enabled(),
             ..gathered
         };
@@ -197,7 +166,7 @@ impl Task {
         }
     }
 
-    fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) -> Arc<Plan> {
+    fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) {
         let capacity = self.cx.run.track(&inputs, &evidence, &round, &self.promoter.requirements);
         self.cx.publisher.published.set_capacity(capacity);
         self.cx.run.decided(&mut round);
@@ -213,14 +182,12 @@ impl Task {
         self.cx.conditions.apply(&mut round.state);
         let mut findings = self.cx.conditions.findings(&round.state, &round.plan);
         findings.extend(member_findings);
-        findings.extend(self.readmission.findings(&self.cx.run));
+        findings.extend(self.readmission.findings(&self.cx.run, round.state.at));
         self.cx.publisher.cluster_findings = findings;
         self.cx.publish_findings();
         self.cx.end_stop_holds(&round.state);
-        let plan = Arc::new(round.plan);
-        let previous_state = self.cx.publisher.publish_round(round.state, plan.clone());
+        let previous_state = self.cx.publisher.publish_round(round.state, Arc::new(round.plan));
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
-        plan
     }
 
     /// Runs the first round. Repeats it for a short time until this server has caught up and the others have responded.

@@ -122,6 +122,13 @@ pub struct Performed<'a> {
     pub incarnation: Option<u64>,
 }
 
+impl Performed<'_> {
+    pub(crate) fn tombstone(&self, id: &ServerId) -> Tombstone {
+        let Self { at, term, by, why, index, incarnation } = *self;
+        Tombstone { id: id.clone(), incarnation, by: by.clone(), why: codes::storable(why), at, term, index }
+    }
+}
+
 impl History {
     /// How many removed servers are remembered.
     pub const TOMBSTONES_MAX: usize = 256;
@@ -158,7 +165,7 @@ impl History {
     /// Records an automatic or requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
         self.record_removal(was_voter, details.at);
-        self.add_tombstone(id, details);
+        self.add_tombstone(details.tombstone(id));
     }
 
     /// Records that a server rejoined, and returns whether it had been removed. A server removed as unresponsive
@@ -196,17 +203,8 @@ impl History {
         }
     }
 
-    fn add_tombstone(&mut self, id: &ServerId, details: &Performed<'_>) {
-        let tombstone = Tombstone {
-            id: id.clone(),
-            incarnation: details.incarnation,
-            by: details.by.clone(),
-            why: codes::storable(details.why),
-            at: details.at,
-            term: details.term,
-            index: details.index,
-        };
-        self.tombstones.insert(id.clone(), tombstone);
+    pub(crate) fn add_tombstone(&mut self, tombstone: Tombstone) {
+        self.tombstones.insert(tombstone.id.clone(), tombstone);
         while self.tombstones.len() > Self::TOMBSTONES_MAX {
             let oldest = self
                 .tombstones

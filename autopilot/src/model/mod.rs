@@ -11,6 +11,7 @@ pub mod duration_text;
 
 mod audit;
 mod capacity;
+mod change;
 mod cluster;
 mod cluster_error;
 mod config;
@@ -35,6 +36,7 @@ mod tombstone;
 
 pub use audit::AuditEntry;
 pub use capacity::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
+pub use change::Change;
 pub use cluster::{Capabilities, ClusterView};
 pub use cluster_error::ClusterError;
 pub use config::{ChangePolicy, Config, ConfigError, HealthPolicy, RemovalPolicy};

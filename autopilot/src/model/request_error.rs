@@ -4,6 +4,7 @@ use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
 
 use super::{ClusterError, InvalidOverride, Reason, Tombstone};
+use crate::compat::codes;
 
 /// An error that any request can return.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -22,7 +23,8 @@ pub enum RequestError {
     /// The Raft engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The ledger is not loaded yet. Nothing was changed; retry after a delay. Autopilot keeps trying to load it.
+    /// The ledger is not loaded yet. Nothing was changed; retry after a delay. A request that only reads fails at once,
+    /// and any other after three times `Intervals::change`.
     #[error("the autopilot ledger is not loaded yet, retry later: {why}")]
     LedgerUnread { why: String },
     /// The request took effect on this leader, but the application failed to store the ledger, so the effect
@@ -35,6 +37,32 @@ pub enum RequestError {
         /// What went wrong.
         fault: String,
     },
+}
+
+impl RequestError {
+    /// Returns the [reason code](Reason::code) of a refusal, or `None` if the request failed instead.
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::NotRunning | Self::Cluster(ClusterError::NotLeader { .. }) => "not-leader",
+            Self::LedgerUnread { .. } => "orders-unread",
+            Self::Promoter { .. } => "promoter-fault",
+            Self::Cluster(ClusterError::NotReady) => "leader-not-ready",
+            Self::Cluster(ClusterError::ChangeInProgress { .. }) => "change-in-progress",
+            Self::Cluster(ClusterError::ConfigurationMoved { .. }) => "overtaken",
+            Self::Cluster(ClusterError::Invalid(_)) => "invalid-request",
+            Self::Cluster(ClusterError::Unsupported { .. }) => "unsupported",
+            Self::Cluster(ClusterError::Refused { reason }) => {
+                codes::code_in(reason).unwrap_or("engine-refused")
+            }
+            Self::Overloaded
+            | Self::Stopped
+            | Self::NotStored { .. }
+            | Self::Cluster(ClusterError::Unavailable { .. } | ClusterError::OutcomeUnknown { .. }) => {
+                return None;
+            }
+        })
+    }
 }
 
 /// Why a server was not added.
@@ -64,8 +92,8 @@ pub enum AddServerError {
         /// The current leader.
         leader: ServerId,
     },
-    /// Another member has the address and cannot be removed. Nothing was changed; a retry may succeed once that
-    /// member has changed address, is gone, or is no longer needed.
+    /// Another member has the address and cannot be removed. Nothing was changed, unless the reason is
+    /// [`Reason::PartlyDone`]. A retry may succeed once that member has changed address, is gone, or is no longer needed.
     #[error("server {id} has the address of server {server}, which cannot be removed: {reason}")]
     AddressTaken {
         /// The server to add.
@@ -103,6 +131,21 @@ pub enum AddServerError {
     },
 }
 
+impl AddServerError {
+    /// Like [`RequestError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Request(error) => error.code(),
+            Self::TooManyRemovals { .. } => Some("quorum-after"),
+            Self::AddressOfLeader { .. } => Some(Reason::IsLeader.code()),
+            Self::AddressTaken { reason, .. } | Self::StillAtAddress { reason, .. } => Some(reason.code()),
+            Self::Removed { .. } => Some(Reason::KeptOut.code()),
+            Self::PartlyDone { .. } => Some("partly-done"),
+        }
+    }
+}
+
 impl From<ClusterError> for AddServerError {
     fn from(error: ClusterError) -> Self {
         Self::Request(error.into())
@@ -121,6 +164,17 @@ pub enum OverrideError {
     Refused(#[from] InvalidOverride),
 }
 
+impl OverrideError {
+    /// Like [`RequestError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Request(error) => error.code(),
+            Self::Refused(_) => Some(Reason::InvalidRequest.code()),
+        }
+    }
+}
+
 /// Why a server was not removed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
@@ -134,8 +188,9 @@ pub enum RemoveServerError {
         /// The server to remove.
         id: ServerId,
     },
-    /// The remaining voters would not be a working quorum. Nothing was changed; a retry may succeed when more voters
-    /// are healthy, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
+    /// The remaining voters would not be a working quorum. Nothing was changed, unless the reason is
+    /// [`Reason::PartlyDone`]. A retry may succeed when more voters are healthy, and
+    /// [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
     #[error("server {id} was not removed: {reason}")]
     Refused {
         /// The server to remove.
@@ -145,13 +200,26 @@ pub enum RemoveServerError {
     },
 }
 
+impl RemoveServerError {
+    /// Like [`RequestError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Request(error) => error.code(),
+            Self::NotMember { .. } => Some(Reason::NotMember.code()),
+            Self::Refused { reason, .. } => Some(reason.code()),
+        }
+    }
+}
+
 impl From<ClusterError> for RemoveServerError {
     fn from(error: ClusterError) -> Self {
         Self::Request(error.into())
     }
 }
 
-/// Why a dry-run plan, which the messages call a proposal, was not applied. Nothing was changed.
+/// Why a dry-run plan, which the messages call a proposal, was not applied. Nothing was changed, unless the
+/// [`RequestError`] says otherwise.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
@@ -176,6 +244,17 @@ pub enum ApplyError {
     },
 }
 
+impl ApplyError {
+    /// Like [`RequestError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Request(error) => error.code(),
+            Self::Stale { .. } | Self::OtherTerm { .. } => Some("overtaken"),
+        }
+    }
+}
+
 impl From<ClusterError> for ApplyError {
     fn from(error: ClusterError) -> Self {
         Self::Request(error.into())
@@ -189,6 +268,16 @@ pub enum PruneError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
+}
+
+impl PruneError {
+    /// Like [`RequestError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Request(error) => error.code(),
+        }
+    }
 }
 
 impl From<ClusterError> for PruneError {

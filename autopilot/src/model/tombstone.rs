@@ -18,7 +18,7 @@ pub struct Tombstone {
     pub why: Reason,
     pub at: Time,
     pub term: Term,
-    /// The log index of the configuration that removed it.
+    /// The log index of the configuration that removed it. A leader that removes itself cannot record that.
     #[serde(default)]
     pub index: Option<LogIndex>,
 }

@@ -11,8 +11,7 @@ use super::clock::runtime_clock;
 use super::engine::wait_for;
 use super::fake::FakeApplication;
 use crate::driver::{Autopilot, Intervals, Leadership, LeadershipSource, Supervisor, supervise};
-use crate::model::RequestError;
-use crate::model::{Config, KnownServer, State, StopResponse};
+use crate::model::{Config, KnownServer, RequestError, State, StopResponse};
 use crate::ports::Cluster;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -33,9 +33,6 @@ pub enum Shape {
 }
 
 impl Shape {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Three, Self::Standby, Self::Five, Self::Zones, Self::NoLedger, Self::Forgetful];
-
     pub(crate) fn voters(self) -> usize {
         if self == Self::Five { 5 } else { 3 }
     }
@@ -91,6 +88,8 @@ pub struct Reply {
 pub trait Cluster: Sized {
     /// The length of [`Gap::Expired`](crate::Gap::Expired).
     const EXPIRY: Duration;
+    /// The shapes that it supports.
+    const SHAPES: &[Shape];
 
     /// Starts the servers. The first one becomes the leader.
     fn new(shape: Shape) -> Self;

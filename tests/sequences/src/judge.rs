@@ -158,7 +158,9 @@ impl Judge {
                 (&[Bar::Hold], id)
             }
             (Request::RemoveServer(id) | Request::Leave(id), _) => {
-                self.removed.extend((outcome == Outcome::Done).then(|| id.clone()));
+                // A server that was never let in gets no tombstone.
+                let was_member = self.configuration.server(id).is_some() || !self.told.contains(id);
+                self.removed.extend((outcome == Outcome::Done && was_member).then(|| id.clone()));
                 self.told.insert(id.clone());
                 return;
             }

@@ -4,6 +4,7 @@
 mod cluster;
 mod event;
 mod judge;
+mod model;
 mod player;
 mod search;
 #[cfg(feature = "servers")]
@@ -11,6 +12,7 @@ mod servers;
 
 pub use cluster::{Cluster, Reply, Report, Shape};
 pub use event::{Event, Gap};
+pub use model::Model;
 pub use search::{Search, Summary, play};
 #[cfg(feature = "servers")]
 pub use servers::Servers;

@@ -29,6 +29,7 @@ fn run(arguments: &[String]) -> Option<(Search, Summary)> {
         }
     }
     let summary = match cluster.as_str() {
+        "model" => search.run::<sequences::Model>(),
         #[cfg(feature = "servers")]
         "servers" => search.run::<sequences::Servers>(),
         _ => return None,

@@ -238,7 +238,7 @@ impl<C: Cluster> Player<C> {
                 self.stay_busy(APPROVED_REBOOT);
             }
             (Request::ApplyOverride(OverrideRequest::Pause { .. } | OverrideRequest::Schedule { .. }), _) => {
-                self.stay_busy(PAUSE)
+                self.stay_busy(PAUSE);
             }
             // The cluster cannot reach it at its new address.
             (Request::AddServer { id, address }, _)

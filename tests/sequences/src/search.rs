@@ -69,7 +69,7 @@ impl Search {
             let player = Player::<C>::new(shape, false).expect("the cluster starts");
             player.events().into_iter().map(move |event| (shape, event))
         };
-        let queue = Mutex::new(Shape::ALL.into_iter().flat_map(first_events).collect::<Vec<_>>());
+        let queue = Mutex::new(C::SHAPES.iter().copied().flat_map(first_events).collect::<Vec<_>>());
         let next = || queue.lock().expect("no thread panics").pop();
         let summary = Mutex::default();
         std::thread::scope(|scope| {

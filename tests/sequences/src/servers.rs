@@ -73,6 +73,8 @@ impl Servers {
 impl Cluster for Servers {
     /// Holds, pauses, reboots and grace periods. Waiting for the rate limits too would take five times as long.
     const EXPIRY: Duration = Duration::from_secs(110);
+    const SHAPES: &[Shape] =
+        &[Shape::Three, Shape::Standby, Shape::Five, Shape::Zones, Shape::NoLedger, Shape::Forgetful];
 
     fn new(shape: Shape) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot::core::Inputs;
+use autopilot::core::requests::{self, Change, Request, RequestSequence};
 use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::plan::{Action, Plan};
-use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
+use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, Reason, ServerId, State, Step};
 use raft::Time;
 use raft::core::RequestId;
 use rand::RngExt;
@@ -252,7 +253,7 @@ pub enum Stage {
     Changing {
         /// Identifies the change in Raft's response.
         request: RequestId,
-        /// The step being performed; `None` if the application is adding a server.
+        /// The step being performed; `None` for a requested change.
         step: Option<Step>,
     },
 }
@@ -274,8 +275,12 @@ pub struct AutopilotTask {
     pub stage: Stage,
     /// The probe in flight.
     pub probing: Option<Probing>,
-    /// The inputs of the round on which an operator's request will be decided once its probe has finished.
-    pub request_inputs: Option<Inputs>,
+    /// The inputs of the latest round.
+    pub inputs: Option<Inputs>,
+    /// The request in progress.
+    pub request: Option<RequestSequence>,
+    /// The change that it has submitted.
+    pub requested_change: Option<(Change, Reason)>,
     /// The remaining operations of the update in progress.
     pub operations: Option<Sequence>,
     /// The storage alarms and slow disks that autopilot knows of.
@@ -290,8 +295,8 @@ pub struct AutopilotTask {
     pub timer: u64,
     /// The actions that autopilot refused in the last round, with the reason codes, so that each is counted only once.
     pub refusals: BTreeSet<(ServerId, Action, &'static str)>,
-    /// The server that the task last asked Raft to add.
-    pub admitting: Option<ServerId>,
+    /// The joins that are still to be tried before the next update.
+    pub joins: Vec<Request>,
     /// The active operator overrides.
     pub overrides: Overrides,
     /// Whether the task has asked the application for the previous leader's ledger.
@@ -487,6 +492,15 @@ pub enum ControlEvent {
         /// Its outcome.
         outcome: Box<Outcome>,
     },
+    /// A requested change has finished.
+    ContinueRequest {
+        /// The server that runs the task.
+        node: usize,
+        /// Its autopilot task.
+        task_id: u64,
+        /// Its outcome.
+        outcome: Box<requests::Outcome>,
+    },
     /// A probe polls the followers' progress.
     PollProbe {
         /// The server that runs the task.
@@ -571,6 +585,7 @@ impl ControlEvent {
             | Self::Decide { node, .. }
             | Self::PollProbe { node, .. }
             | Self::Continue { node, .. }
+            | Self::ContinueRequest { node, .. }
             | Self::ChangeTimeout { node, .. }
             | Self::StoreLedger { node, .. }
             | Self::Gossip { node, .. } => Some(*node),

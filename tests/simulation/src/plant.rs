@@ -41,9 +41,15 @@ pub mod planted {
     ("autopilot/node/src/lib.rs", "extern crate raft as raft_types;\n"),
     ("autopilot/agent/src/lib.rs", "extern crate raft as raft_types;\n"),
 ];
-/// A file of the copy that is replaced entirely.
-const REPLACED: (&str, &str) =
-    ("tests/simulation/src/switch.rs", "pub const PLANTED: bool = true;\npub use raft::planted::switch;\n");
+/// The files of the copy that are replaced entirely.
+const REPLACED: [(&str, &str); 2] = [
+    ("tests/simulation/src/switch.rs", "pub const PLANTED: bool = true;\npub use raft::planted::switch;\n"),
+    // The checkers must find each defect without the help of autopilot's assertions.
+    (
+        "autopilot/src/core/safety/guarantee.rs",
+        "pub(crate) fn assert_kept<A, B, C, D>(_: A, _: B, _: C, _: D) {}\n",
+    ),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -109,8 +115,8 @@ fn mirror(from: &Path, to: &Path, name: &str) -> Result<(), String> {
 }
 
 fn with_defects(name: &str, text: &str) -> Result<String, String> {
-    if name == REPLACED.0 {
-        return Ok(REPLACED.1.to_owned());
+    if let Some((_, text)) = REPLACED.iter().find(|(file, _)| *file == name) {
+        return Ok((*text).to_owned());
     }
     let mut planted = defects::plant(name, text)?;
     planted.extend(APPENDED.iter().filter(|(file, _)| *file == name).map(|(_, line)| *line));

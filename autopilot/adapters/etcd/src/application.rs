@@ -41,11 +41,6 @@ impl ApplicationIntegration for Application {
         Ok(self.cluster.known_servers().await?)
     }
 
-    /// etcd never accepts a removed member again, which autopilot then reports.
-    async fn may_readmit(&self, _: &autopilot::ServerId) -> bool {
-        true
-    }
-
     async fn notify_events(&self, events: &[Event]) {
         for event in events {
             // Events are dropped if the caller does not drain the queue.

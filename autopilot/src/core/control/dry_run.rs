@@ -108,7 +108,8 @@ impl DryRunPlan {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
 
-    pub(crate) fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
+    #[doc(hidden)]
+    pub fn decide(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> Self {
         Self::simulate(inputs, evidence, promoter, false).proposal
     }
 

@@ -55,12 +55,11 @@ impl Ledger {
     /// Creates a ledger from the leader's current state.
     pub(crate) fn new(
         state: &State,
-        history: &History,
+        mut history: History,
         overrides: &Overrides,
         config: &Config,
         now: Time,
     ) -> Self {
-        let mut history = history.clone();
         for server in history.servers.values_mut() {
             flaps::update(server, &config.health, now, false);
             flaps::apply_decay(server, &config.health, now);
@@ -149,7 +148,12 @@ impl Ledger {
                 it.term,
                 it.configuration_index,
                 it.stored.history.stable_size,
-                it.stored.history.tombstones.len(),
+                it.stored
+                    .history
+                    .tombstones
+                    .values()
+                    .map(|it| (it.id.clone(), it.is_reversible()))
+                    .collect::<Vec<_>>(),
                 it.stored.roster.0.values().map(|entry| entry.slot).collect::<Vec<_>>(),
             )
         };
@@ -225,6 +229,8 @@ impl Ledger {
         // An earlier leader already reported the drains of servers that are no longer members.
         let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
         history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
+        // A tombstone is stored before a requested removal, which may then have failed.
+        history.tombstones.retain(|id, tombstone| tombstone.is_reversible() || is_removed(&id));
         let from = if refused.is_some() { present } else { ORIGIN };
         let promoter_memory = shifted_memory(&compat::ledger::promoter_memory(self), from, now);
         Ok((Takeover { memory: history, hand: overrides, refused }, promoter_memory))

@@ -12,6 +12,7 @@ use raft_types::{LogIndex, Time};
 use super::run::{Run, Trigger};
 use crate::core::explain::conditions::Conditions;
 use crate::core::input::inputs::Mode;
+use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::gate::Purpose;
 use crate::core::safety::probe::Probe;
 use crate::model::{Overrides, Plan, PlannedStep, Reason, State, Step};
@@ -81,7 +82,7 @@ impl<'a> Published<'a> {
     }
 }
 
-/// One pass of the update loop, with one of the reconcile loop if that is due; or the execution of one requested step.
+/// One pass of the update loop, with one of the reconcile loop if that is due; or the execution of one step.
 /// Call [`Sequence::next`] until it returns `None`.
 #[derive(Clone, Debug)]
 pub struct Sequence {
@@ -321,9 +322,7 @@ type Transition = (Reconcile, Option<Operation>);
 /// Continues with a step that has passed every check.
 fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transition {
     let is_transfer = matches!(planned.step, Step::Transfer { .. });
-    if is_transfer && matches!(planned.reason, Reason::Outlier { .. } | Reason::Policy { .. }) {
-        run.record_transfer(latest.now);
-    }
+    run.count_optional_transfer(&planned, latest.now);
     // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
     // audit log, and of this server's health, or a promoter may move leadership straight back.
     (Reconcile::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
@@ -334,7 +333,7 @@ fn check_plan(run: &Run, Published { now, plan, conditions, .. }: Published<'_>)
     if run.is_outdated(plan, now) {
         return Err(Reason::Outdated { age: now.since(plan.at) });
     }
-    conditions.alarm().map_or(Ok(()), Err)
+    Origin::Automatic.check(Check::Alarm, || conditions.alarm().map_or(Ok(()), Err))
 }
 
 fn failure(outcome: &Outcome) -> Option<Reason> {

@@ -1,6 +1,7 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
 
+mod changes;
 mod roster;
 
 use std::collections::BTreeMap;
@@ -21,8 +22,8 @@ use crate::core::safety::probe::Probe;
 use crate::core::update::{progress, returning};
 use crate::model::{
     Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
-    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Phase, Plan, Reason,
-    Roster, ServerState, ServerStats, State, Step, Witnesses,
+    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Phase, Plan,
+    PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step, Tombstone, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -85,6 +86,10 @@ pub struct Run {
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
     ledger_stored_at: Time,
+    /// Whether an override, a hold or a requested removal has changed since then.
+    pub(crate) has_unstored_promise: bool,
+    /// The tombstone of a removal that is about to be submitted.
+    pub(crate) next_tombstone: Option<Tombstone>,
     measurements: Measurements,
     /// When leadership last moved away from a healthy leader, oldest first.
     transfers: Vec<Time>,
@@ -144,6 +149,8 @@ impl Run {
             swaps_allowed: false,
             may_write: false,
             ledger_stored_at: Time::ZERO,
+            has_unstored_promise: false,
+            next_tombstone: None,
             measurements: Measurements::default(),
             transfers: Vec::new(),
             is_transferring: false,
@@ -290,6 +297,7 @@ impl Run {
     /// Records that the application stored a ledger that was exported at this time.
     pub const fn stored(&mut self, at: Time) {
         self.ledger_stored_at = at;
+        self.has_unstored_promise = false;
     }
 
     /// Returns whether a standby has become stable, or a server silent, since the ledger was stored.
@@ -322,7 +330,10 @@ impl Run {
     /// Ends the stop holds of servers that have restarted and are healthy, and returns those servers. Call it after
     /// each round and after placing a hold.
     pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
-        self.stop_holds.end(overrides, state, &self.known)
+        let ended = self.stop_holds.end(overrides, state, &self.known);
+        // The next leader would not know of the restart.
+        self.has_unstored_promise |= !ended.is_empty();
+        ended
     }
 
     /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
@@ -367,8 +378,12 @@ impl Run {
         &self.measurements.reports
     }
 
-    /// Counts a leadership transfer that is about to be made towards the rate limit.
-    pub(crate) fn record_transfer(&mut self, now: Time) {
+    /// Counts a step that is about to be taken towards the limit on transfers, if it is an optional one.
+    pub(crate) fn count_optional_transfer(&mut self, PlannedStep { step, reason }: &PlannedStep, now: Time) {
+        if !matches!((step, reason), (Step::Transfer { .. }, Reason::Outlier { .. } | Reason::Policy { .. }))
+        {
+            return;
+        }
         self.transfers.retain(|at| now.since(*at) < limits::TRANSFERS_WINDOW);
         self.transfers.drain(..self.transfers.len().saturating_sub(limits::TRANSFERS_MAX));
         self.transfers.push(now);
@@ -384,7 +399,9 @@ impl Run {
     /// Creates the ledger for the next leader.
     #[must_use]
     pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
-        let mut ledger = Ledger::new(state, self.history(), overrides, config, now)
+        let mut history = self.history().clone();
+        self.next_tombstone.iter().for_each(|tombstone| history.add_tombstone(tombstone.clone()));
+        let mut ledger = Ledger::new(state, history, overrides, config, now)
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
             .with_roster(&self.roster);

@@ -28,6 +28,13 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
         .count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1).max(VOTERS_KEPT));
     let possible = usable.saturating_sub(1) / 2;
+    let could_vote = voters + standbys().count();
+    if could_vote == 2 && state.leader.is_some() && state.is_health_known() {
+        let who = if voters == 1 { "one server votes" } else { "two servers vote" };
+        let text =
+            format!("only {who}, so the cluster tolerates no failure; add a server, so that three can vote");
+        return vec![Finding::new(notes::FEW_VOTERS, text)];
+    }
     // What a broken link costs has a finding of its own.
     if possible <= healthy.saturating_sub(state.quorum) || state.leader.is_none() {
         return Vec::new();

@@ -1,15 +1,15 @@
-//! Makes room for a voter's departure: promotes a ready standby, or demotes a voter that has stopped.
+//! Makes room for a voter's departure: promotes a standby, or demotes a voter that has stopped.
 //!
-//! Budgets, cool-downs and `min_quorum` guard against wrong failure detection. A departure is certain, so they do not
-//! apply. The caller passes each step through the gate.
+//! Suppose that two of five voters have stopped, and a third wants to. The two that would remain are no quorum of five, so
+//! its vote is needed. They would be a quorum of three, so the two stopped voters are demoted, one at a time. With a
+//! standby, that is promoted first, and one demotion is enough: three of five then work.
 
 use raft_types::ServerId;
 
-use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits::VOTERS_KEPT;
-use crate::model::{PlannedStep, Reason, ServerState, State, Step, candidate_order};
+use crate::model::{PlannedStep, Reason, ServerState, State, Step};
 
 /// How a server departs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,60 +22,103 @@ pub enum Departure {
 }
 
 /// Returns the next step that the server's departure needs. There is none if it can depart, or if no steps would help.
-#[must_use]
-pub fn make_room(
+/// `standbys` are the servers that may take its vote, best first.
+pub(crate) fn next_step(
     inputs: &Inputs,
-    evidence: &Evidence,
     state: &State,
+    safety: &Safety<'_>,
     server: &ServerId,
     departure: Departure,
+    standbys: &[ServerId],
 ) -> Option<PlannedStep> {
     // Until the overrides are loaded, any standby may be cordoned.
     let departing =
         state.server(server).filter(|it| it.is_voter() && inputs.overrides_load_error().is_none())?;
-    let config = inputs.config.clone().unwrap_or_default();
-    let safety = Safety::new(inputs, evidence, &config, state);
-    let others = state.servers.values().filter(|other| other.id != *server);
-    let standbys =
-        others.clone().filter(|it| may_vote(inputs, it) && safety.check_early_promotion(it).is_ok());
-    let mut stopped =
-        others.filter(|it| it.is_voter() && it.is_down() && !it.is_leader() && inputs.capabilities.demotion);
-
-    let working = safety.counted_without(departing);
-    let voters = state.voters.len() - usize::from(departure == Departure::Removal);
-    let (is_needed, is_weakened) = match departure {
-        Departure::Stop => (working <= voters / 2, false),
-        Departure::Removal => (
-            safety.check_leave(departing).is_err(),
-            voters < VOTERS_KEPT || (departing.health.healthy && voters.is_multiple_of(2)),
-        ),
+    let is_stopped = |it: &&ServerState| it.is_voter() && it.is_down() && !it.is_leader() && it.id != *server;
+    let room = Room {
+        safety,
+        departing,
+        departure,
+        voters: state.voters.len() - usize::from(departure == Departure::Removal),
+        working: safety.counted_without(departing),
+        standbys: standbys
+            .iter()
+            .filter_map(|id| state.server(id))
+            .filter(|it| is_ready(inputs, safety, it))
+            .collect(),
+        stopped: state.servers.values().filter(|it| inputs.capabilities.demotion && is_stopped(it)).collect(),
     };
-    let promotions = standbys.clone().count();
-    let demotions = stopped.clone().count().min((voters + promotions).saturating_sub(VOTERS_KEPT));
-    if working + promotions <= (voters + promotions - demotions) / 2 {
-        return None;
-    }
-    let can_demote = is_needed && voters > VOTERS_KEPT;
-    let demoted = stopped.find(|it| can_demote && safety.check_quorum_without(it).is_ok());
-    match standbys.min_by(|a, b| candidate_order(a, b)).filter(|_| is_needed || is_weakened) {
-        Some(ServerState { id, address, .. }) => {
-            let why = if departure == Departure::Stop { "it is stopping" } else { "it is leaving" };
-            let reason = Reason::Replaces { server: server.clone(), why: why.to_owned() };
-            Some(PlannedStep { step: Step::Promote { id: id.clone(), address: address.clone() }, reason })
-        }
-        None => Some(PlannedStep {
-            step: Step::Demote { id: demoted?.id.clone() },
-            reason: Reason::MakesRoom { server: server.clone() },
-        }),
+    if !room.could_have_quorum() {
+        None
+    } else if room.is_vote_needed() {
+        // A promotion comes first, because it adds a copy of the data to the quorum.
+        room.promotion().or_else(|| room.demotion())
+    } else if room.would_lower_tolerance() {
+        room.promotion()
+    } else {
+        None
     }
 }
 
-/// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
-pub(crate) fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
-        let reason = &blocked.reason;
-        matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
-            || matches!(reason, Reason::Ineligible { .. } | Reason::IsStaging)
-    });
-    !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
+/// Returns whether the server could be promoted now, if the promoter wants that. It need not be stable.
+pub(super) fn is_ready(inputs: &Inputs, safety: &Safety<'_>, server: &ServerState) -> bool {
+    !server.is_voter()
+        && !inputs.overrides().is_blocked(&server.id, inputs.now)
+        && safety.check_early_promotion(server).is_ok()
+}
+
+/// The cluster as the departure would leave it now.
+struct Room<'a> {
+    safety: &'a Safety<'a>,
+    departing: &'a ServerState,
+    departure: Departure,
+    voters: usize,
+    /// The voters on which the cluster can rely.
+    working: usize,
+    standbys: Vec<&'a ServerState>,
+    /// The voters that are down, and can be demoted.
+    stopped: Vec<&'a ServerState>,
+}
+
+impl Room<'_> {
+    /// Would all available steps together yield a quorum?
+    fn could_have_quorum(&self) -> bool {
+        let enlarged = self.voters + self.standbys.len();
+        let demotions = self.stopped.len().min(enlarged.saturating_sub(VOTERS_KEPT));
+        is_quorum(self.working + self.standbys.len(), enlarged - demotions)
+    }
+
+    fn is_vote_needed(&self) -> bool {
+        match self.departure {
+            Departure::Stop => !is_quorum(self.working, self.voters),
+            Departure::Removal => self.safety.check_leave(self.departing).is_err(),
+        }
+    }
+
+    /// A stop is temporary, and moves no vote unless it must.
+    fn would_lower_tolerance(&self) -> bool {
+        // Four voters tolerate one failure fewer than five, unless the fifth had failed already.
+        let leaves_even = self.departing.health.healthy && self.voters.is_multiple_of(2);
+        self.departure == Departure::Removal && (self.voters < VOTERS_KEPT || leaves_even)
+    }
+
+    fn promotion(&self) -> Option<PlannedStep> {
+        let ServerState { id, address, .. } = self.standbys.first()?;
+        let why = if self.departure == Departure::Stop { "it is stopping" } else { "it is leaving" };
+        let reason = Reason::Replaces { server: self.departing.id.clone(), why: why.to_owned() };
+        Some(PlannedStep { step: Step::Promote { id: id.clone(), address: address.clone() }, reason })
+    }
+
+    fn demotion(&self) -> Option<PlannedStep> {
+        if self.voters <= VOTERS_KEPT {
+            return None;
+        }
+        let voter = self.stopped.iter().find(|it| self.safety.check_quorum_without(it).is_ok())?;
+        let reason = Reason::MakesRoom { server: self.departing.id.clone() };
+        Some(PlannedStep { step: Step::Demote { id: voter.id.clone() }, reason })
+    }
+}
+
+const fn is_quorum(working: usize, voters: usize) -> bool {
+    working > voters / 2
 }

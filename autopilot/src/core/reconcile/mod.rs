@@ -1,7 +1,7 @@
 //! Stage 4: promotions, demotions, removals and leadership transfers.
 //!
 //! Each rule yields candidate steps: `proposed_changes` those of the promoter, `removal` those for dead servers, and so
-//! on. `plan` chooses at most one. `add`, `leave` and `departure` decide requests instead.
+//! on. `plan` chooses at most one. `add`, `leave`, `departure` and `standbys` serve requests instead.
 
 pub(crate) mod add;
 pub(crate) mod departure;
@@ -12,6 +12,7 @@ pub(crate) mod leave;
 pub(crate) mod plan;
 pub(crate) mod proposed_changes;
 pub(crate) mod removal;
+pub(crate) mod standbys;
 pub(crate) mod successor;
 pub(crate) mod swap;
 mod wanted;

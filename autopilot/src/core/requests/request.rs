@@ -4,9 +4,26 @@ use raft_types::{LogIndex, ServerAddress, ServerId};
 
 use crate::core::control::dry_run::DryRunPlan;
 use crate::model::{
-    AddServerError, AddServerOutcome, ApplyError, ApplyReport, InvalidOverride, LeaveResponse, Machine,
-    OverrideRequest, Overrides, PruneReport, RemoveServerError, StopResponse,
+    Actor, AddServerError, AddServerOutcome, ApplyError, ApplyReport, InvalidOverride, LeaveResponse,
+    Machine, OverrideRequest, Overrides, PruneReport, RemoveServerError, StopResponse,
 };
+
+/// Who makes a request, and how.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    pub by: Actor,
+    /// Whether the request skips the gate.
+    pub is_forced: bool,
+    /// Whether it has waited for the ledger for as long as it may.
+    pub has_waited: bool,
+}
+
+impl Caller {
+    #[must_use]
+    pub const fn new(by: Actor) -> Self {
+        Self { by, is_forced: false, has_waited: false }
+    }
+}
 
 /// A request. Each but the last is documented at the method of `Autopilot` that has its name.
 #[derive(Clone, Debug)]

@@ -20,6 +20,7 @@
 
 use raft_types::Time;
 
+use super::checklist::{Check, Origin};
 use super::limits;
 use super::tolerance::VoterSet;
 use crate::core::input::evidence::Evidence;
@@ -188,7 +189,11 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        if server.is_down() { self.check_quorum_without(server) } else { self.check_vote_loss(server) }?;
+        self.check_quorum_without(server)?;
+        // A voter that is down cannot return at its address, so keeping it would protect nothing.
+        if !server.is_down() {
+            Origin::Eviction.check(Check::MinQuorum, || limits::min_quorum(self.config, self.voters - 1))?;
+        }
         self.voters = self.voters.saturating_sub(1);
         self.replicating_voters -= usize::from(server.health.healthy || server.is_unready_voter());
         self.unready_voters = self.unready_voters.saturating_sub(usize::from(server.is_unready_voter()));

@@ -2,7 +2,8 @@
 //!
 //! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. It checks that a quorum of the
 //! resulting configuration persists the probe's entry, that a server that still replicates is not removed as dead, and
-//! that a member that still responds keeps its address. The next leader must also be able to serve.
+//! that a member that still responds keeps its address. No override or hold may bar a server that gains a vote or
+//! leadership, and the next leader must be able to serve.
 //!
 //! If the Raft implementation cannot write a no-op, the checks for a live server trust the application's reports instead.
 
@@ -61,6 +62,11 @@ impl Purpose {
             if !has_left && (probe.replicates(id) || responds) {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
+        }
+        if let Self::Step(Step::Promote { id, .. } | Step::Swap { id, .. } | Step::Transfer { id }) = self
+            && let Some(reason) = overrides.blocked_by(id, now)
+        {
+            return Err(reason);
         }
         if let Self::Step(Step::Transfer { id }) = self
             && let Some(server) = state.server(id)

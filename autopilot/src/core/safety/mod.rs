@@ -2,8 +2,10 @@
 //!
 //! A step must pass the quorum `checks` and the `limits` when it is planned, and the `gate` just before it is taken.
 
+pub(crate) mod checklist;
 pub(crate) mod checks;
 pub(crate) mod gate;
+pub(crate) mod guarantee;
 pub(crate) mod limits;
 pub(crate) mod probe;
 pub(crate) mod probing;

@@ -58,6 +58,18 @@ pub(crate) struct CallSlots {
     removed: [CallSlot; Run::CALLS_MAX],
 }
 
+/// The result of a call to a removed server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RemovedServer {
+    Silent,
+    /// It responds, and the application allows its readmission.
+    Welcome,
+    /// It responds, and the application does not.
+    Unwelcome,
+    /// The engine does not support such calls.
+    CannotBeCalled,
+}
+
 /// What the engine reports in one round.
 struct EngineReport {
     view: ClusterView,
@@ -101,22 +113,25 @@ impl ExternalCalls {
         }
     }
 
-    /// Returns the server if it responds, and the application allows its readmission.
+    /// Calls a removed server. If it responds, asks the application about its readmission.
     pub(crate) fn call_removed(
         &self,
         slot: usize,
         server: Machine,
-    ) -> impl Future<Output = Result<Option<Machine>, ClusterError>> + use<> {
+    ) -> impl Future<Output = RemovedServer> + use<> {
         /// Enough for a TLS handshake with a distant server.
         const TIMEOUT: Duration = Duration::from_secs(3);
         let (cluster, application, slots) =
             (self.cluster.clone(), self.application.clone(), self.slots.clone());
         let call = async move {
-            let responds = application.may_readmit(&server.id).await
-                && cluster.identify(server.id.clone(), server.address.clone()).await?;
-            Ok(responds.then_some(server))
+            match cluster.identify(server.id.clone(), server.address).await {
+                Ok(true) if application.may_readmit(&server.id).await => RemovedServer::Welcome,
+                Ok(true) => RemovedServer::Unwelcome,
+                Err(ClusterError::Unsupported { .. }) => RemovedServer::CannotBeCalled,
+                Ok(false) | Err(_) => RemovedServer::Silent,
+            }
         };
-        async move { slots.removed[slot].call(TIMEOUT, call).await.unwrap_or(Ok(None)) }
+        async move { slots.removed[slot].call(TIMEOUT, call).await.unwrap_or(RemovedServer::Silent) }
     }
 
     pub(crate) async fn noop_is_disruptive(&self) -> bool {

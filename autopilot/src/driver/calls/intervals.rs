@@ -13,7 +13,8 @@ pub struct Intervals {
     pub reconcile: Duration,
     /// The timeout for one query to Raft, the application or the promoter. Default: half of `update`.
     pub query: Duration,
-    /// The timeout for one membership change, after which its outcome is unknown. Default: 5 s.
+    /// The timeout for one membership change, after which its outcome is unknown. Default: 5 s. A request waits three
+    /// times as long for a new leader to read the ledger.
     pub change: Duration,
 }
 

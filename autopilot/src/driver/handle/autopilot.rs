@@ -3,19 +3,38 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_types::{Clock, LogIndex, ServerAddress, ServerId, Term, Time};
+use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::command::{Caller, Command, Join, JoinKind, PreviewSettings, Request};
+use super::command::{Command, PreviewSettings, Reply};
+use crate::core::requests::{Caller, Request, Response};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
-    Actor, AddServerOutcome, ApplyReport, AuditEntry, Capacity, Event, Finding, LeaveResponse, Overrides,
-    Plan, PruneReport, ServerHealth, State, Tombstone,
+    Actor, AddServerError, AddServerOutcome, ApplyError, ApplyReport, AuditEntry, Capacity, Event, Finding,
+    LeaveResponse, Overrides, Plan, PruneError, PruneReport, RemoveServerError, RequestError, ServerHealth,
+    State, Tombstone,
 };
-use crate::model::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
+
+/// The pause between the attempts of a request that waits for the ledger.
+const LEDGER_RETRY: Duration = Duration::from_millis(250);
+
+/// Has the core decide a request, and unwraps its kind of response.
+macro_rules! decide {
+    ($handle:expr, $request:expr, $kind:ident) => {
+        match $handle.request($request).await? {
+            Response::$kind(response) => response,
+            other => unreachable!("the response to another request: {other:?}"),
+        }
+    };
+}
+pub(super) use decide;
 
 /// Whether autopilot runs.
 /// *Requires feature `tokio`.*
@@ -87,7 +106,7 @@ pub struct Autopilot {
     pub(crate) shared: Arc<Shared>,
     /// The actor to whom this handle's requests are attributed.
     pub(crate) by: Actor,
-    pub(crate) skip_safety_check: bool,
+    pub(crate) is_forced: bool,
 }
 
 /// The time at which the clock of every run starts. It is far from zero, so that timestamps inherited from earlier
@@ -107,7 +126,11 @@ pub(crate) struct Shared {
     pub(crate) epoch: Time,
     pub(crate) cancel: CancellationToken,
     pub(crate) reconciliation: AtomicBool,
-    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) requests: mpsc::Sender<Command>,
+    /// The task's runtime. A caller need not be on any.
+    pub(crate) runtime: Handle,
+    /// How long a request waits for the ledger.
+    pub(crate) ledger_wait: Duration,
     pub(crate) state: watch::Receiver<Arc<State>>,
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) status: watch::Receiver<Status>,
@@ -124,6 +147,10 @@ impl Shared {
     }
     pub(crate) fn is_reconciliation_enabled(&self) -> bool {
         self.reconciliation.load(Ordering::Relaxed)
+    }
+
+    fn retry_pause(&self) -> JoinHandle<()> {
+        self.runtime.spawn(async { tokio::time::sleep(LEDGER_RETRY).await })
     }
 
     pub(crate) fn now(&self) -> Time {
@@ -228,8 +255,7 @@ impl Autopilot {
         address: impl Into<ServerAddress>,
     ) -> Result<AddServerOutcome, AddServerError> {
         let (id, address) = (id.into(), address.into());
-        self.call(|reply| Command::AddServer { join: Join { id, address, kind: JoinKind::Explicit }, reply })
-            .await
+        decide!(self, Request::AddServer { id, address }, Addition)
     }
 
     /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a server that left or was removed
@@ -245,44 +271,46 @@ impl Autopilot {
         address: impl Into<ServerAddress>,
         incarnation: Option<u64>,
     ) -> Result<AddServerOutcome, AddServerError> {
-        let join = Join { id: id.into(), address: address.into(), kind: JoinKind::Automatic { incarnation } };
-        self.call(|reply| Command::AddServer { join, reply }).await
+        decide!(self, Request::Admit { id: id.into(), address: address.into(), incarnation }, Addition)
     }
 
     /// Removes all eligible dead servers now, one at a time, even if automatic removal or reconciliation is
     /// disabled. It waits neither for the grace period nor for a replacement, but the quorum and `min_quorum` are
-    /// kept. A server that still replicates or is in an approved restart is kept.
+    /// kept. So it may leave two voters of three, which the finding `few-voters` then reports.
+    ///
+    /// A server that still replicates or is in an approved restart is kept.
     /// Reports the removed servers, and why the others were kept.
     ///
     /// # Errors
     /// See [`PruneError`]; a follower names the leader. Dropping the future does not undo anything.
     pub async fn remove_dead_servers(&self) -> Result<PruneReport, PruneError> {
-        self.call(|reply| Command::RemoveDead { reply }).await
+        Ok(decide!(self, Request::RemoveDeadServers, Cleanup))
     }
 
-    /// Gracefully removes a member, if the cluster can continue without it. If its vote is needed, a healthy
-    /// non-voter is promoted first, without the stabilization time, or voters that have stopped are demoted. The leader
-    /// is not removed: after [`LeaveResponse::Leads`], transfer leadership and call this on the new leader.
+    /// Gracefully removes a member, if the cluster can continue without it. A healthy standby that the promoter wants
+    /// in its place is promoted first, without the stabilization time. If its vote is still needed, voters that have stopped
+    /// are demoted. The leader is not removed: after [`LeaveResponse::Leads`], transfer leadership and call this on the new
+    /// leader.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
     pub async fn leave(&self, server: impl Into<ServerId>) -> Result<LeaveResponse, RequestError> {
         let id = server.into();
-        self.call(|reply| Command::Leave { id, reply }).await
+        Ok(decide!(self, Request::Leave(id), Leave))
     }
 
     /// Removes a member on request, if the other voters are a working quorum without it; see [`Autopilot::force`].
-    /// Returns the log index of the new configuration. If autopilot has already removed the server as dead, it stops
-    /// counting the server as missing.
+    /// A standby is promoted first, as for a leave, unless reconciliation is disabled. Returns the log index of the new
+    /// configuration, once the tombstone is stored. If autopilot has already removed the server as dead, that becomes final.
     ///
-    /// To retire a running server, prefer [`Autopilot::leave`], which first replaces its vote if that is needed. For
-    /// servers that have failed, use [`Autopilot::remove_dead_servers`].
+    /// To retire a running server, prefer [`Autopilot::leave`], which also frees a voter that the quorum needs, and spares
+    /// the leader's election. For servers that have failed, use [`Autopilot::remove_dead_servers`].
     ///
     /// # Errors
     /// See [`RemoveServerError`]. Dropping the future does not undo anything.
     pub async fn remove_server(&self, id: impl Into<ServerId>) -> Result<LogIndex, RemoveServerError> {
         let id = id.into();
-        self.call(|reply| Command::RemoveServer { id, reply }).await
+        decide!(self, Request::RemoveServer(id), Removal)
     }
 
     /// Checks whether [`Autopilot::remove_server`] would be refused now, without removing the member.
@@ -291,29 +319,29 @@ impl Autopilot {
     /// See [`RemoveServerError`]. Cancel safe.
     pub async fn check_removal(&self, id: impl Into<ServerId>) -> Result<(), RemoveServerError> {
         let id = id.into();
-        self.call(|reply| Command::CheckRemoval { id, reply }).await
+        decide!(self, Request::CheckRemoval(id), Removal).map(drop)
     }
 
-    /// Transfers leadership to `to`, or else to the most suitable healthy voter that no operator override bars from
-    /// leading. Returns the target once this server is no longer the leader. The transfer is refused unless the target
-    /// and a quorum persist a test write.
+    /// Transfers leadership to `to`, or else to the most suitable healthy voter. Returns the target once this server is no
+    /// longer the leader. The transfer is refused if an override or a hold bars the target, or unless the target and a quorum
+    /// persist a test write; [`RequestError::code`] says why.
     ///
     /// # Errors
     /// See [`RequestError`]. Membership is never changed. After an error this server may or may not be the
     /// leader. Dropping the future does not undo anything.
     pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<ServerId, RequestError> {
-        self.call(|reply| Command::Transfer { to, reply }).await
+        Ok(decide!(self, Request::TransferLeadership(to), Transfer))
     }
 
     /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
-    /// quorum needs or that still replicates, and change the address of a member that still responds. The engine's own
-    /// checks remain.
+    /// quorum needs or that still replicates, change the address of a member that still responds, and make a cordoned
+    /// server the leader. Removals and transfers do not wait for the ledger. The engine's own checks remain.
     ///
     /// An engine that resolves addresses by itself may already reach a member at its new address. Use this to record
     /// that address in the configuration.
     #[must_use]
     pub fn force(&self) -> Self {
-        Self { skip_safety_check: true, ..self.clone() }
+        Self { is_forced: true, ..self.clone() }
     }
 
     /// Returns the records of removed servers, each with the actor and the reason: at most
@@ -401,10 +429,10 @@ impl Autopilot {
     /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
     ///
     /// # Errors
-    /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
+    /// See [`ApplyError`]. Dropping the future does not undo anything.
     pub async fn apply(&self, plan: DryRunPlan) -> Result<ApplyReport, ApplyError> {
         let plan = Box::new(plan);
-        self.call(|reply| Command::Apply { plan, reply }).await
+        decide!(self, Request::Apply(plan), Plan)
     }
 
     /// Predicts the steps that autopilot would take with this configuration and, if given, this promoter. Changes
@@ -489,10 +517,22 @@ impl Autopilot {
         self.shared.cancel.is_cancelled()
     }
 
-    pub(crate) async fn call<T, E: From<RequestError>>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
-    ) -> Result<T, E> {
+    /// Repeats the request while the ledger is unread. Waiting here keeps the task free, so a faulty leader can hand over.
+    pub(super) async fn request(&self, request: Request) -> Result<Response, RequestError> {
+        let deadline = Instant::now() + self.shared.ledger_wait;
+        loop {
+            let has_waited = Instant::now() >= deadline;
+            let caller = Caller { by: self.by.clone(), is_forced: self.is_forced, has_waited };
+            match self.call(|reply| Command::Request { request: request.clone(), caller, reply }).await {
+                Err(RequestError::LedgerUnread { .. }) if !has_waited => {
+                    drop(self.shared.retry_pause().await);
+                }
+                response => return response,
+            }
+        }
+    }
+
+    pub(crate) async fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, RequestError> {
         let (reply, mut response) = oneshot::channel();
         self.send(command(reply))?;
         // A request that is sent while the task ends can stay in the closed queue, and its reply is never dropped.
@@ -508,9 +548,7 @@ impl Autopilot {
         if self.shared.cancel.is_cancelled() {
             return Err(RequestError::NotRunning);
         }
-        let caller = Caller { by: self.by.clone(), skip_safety_check: self.skip_safety_check };
-        let request = Request { caller, command };
-        self.shared.requests.try_send(request).map_err(|error| match error {
+        self.shared.requests.try_send(command).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,
         })
@@ -530,6 +568,8 @@ mod tests {
         let (_published, Subscriptions { state, plan, status, overrides, findings, capacity }) =
             Published::new();
         let shared = Arc::new(Shared {
+            runtime: Handle::current(),
+            ledger_wait: Duration::ZERO,
             term: AtomicU64::new(1),
             follows_terms: AtomicBool::new(false),
             is_supervised: false,
@@ -547,7 +587,7 @@ mod tests {
             events: broadcast::Sender::new(1),
             inherited_audit: Mutex::default(),
         });
-        let autopilot = Autopilot { shared, by: Actor::REQUESTER, skip_safety_check: false };
+        let autopilot = Autopilot { shared, by: Actor::REQUESTER, is_forced: false };
         // This leaves the request in the queue, as a send does that races with the end of the task.
         let both = async { tokio::join!(biased; autopilot.voters_count(), async { queue.close() }) };
         let (count, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");

@@ -6,10 +6,12 @@ use std::time::Duration;
 use raft_types::ServerId;
 use tokio::sync::broadcast;
 
-use super::autopilot::Autopilot;
+use super::autopilot::{Autopilot, decide};
 use super::command::Command;
-use crate::model::{Actor, AuditEntry, Event, Ledger, OverrideRequest, Overrides, StopResponse};
-use crate::model::{OverrideError, RequestError};
+use crate::core::requests::{Request, Response};
+use crate::model::{
+    Actor, AuditEntry, Event, Ledger, OverrideError, OverrideRequest, Overrides, RequestError, StopResponse,
+};
 
 /// # Stop a server safely
 impl Autopilot {
@@ -27,7 +29,7 @@ impl Autopilot {
     /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
     pub async fn safe_to_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
         let id = server.into();
-        self.call(|reply| Command::SafeToStop { id, reply }).await
+        Ok(decide!(self, Request::SafeToStop(id), Stop))
     }
 
     /// Like [`Autopilot::safe_to_stop`], for a server that must stop soon. If the quorum needs it, this first makes room
@@ -37,7 +39,7 @@ impl Autopilot {
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
     pub async fn prepare_stop(&self, server: impl Into<ServerId>) -> Result<StopResponse, RequestError> {
         let id = server.into();
-        self.call(|reply| Command::PrepareStop { id, reply }).await
+        Ok(decide!(self, Request::PrepareStop(id), Stop))
     }
 
     /// Cancels a server's pending leave or its stop hold. The server then counts as available again, and may be
@@ -47,7 +49,7 @@ impl Autopilot {
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
     pub async fn cancel_leave(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
         let id = server.into();
-        self.call(|reply| Command::CancelLeave { id, reply }).await
+        self.request(Request::CancelLeave(id)).await.map(drop)
     }
 }
 
@@ -122,7 +124,7 @@ impl Autopilot {
     /// # Errors
     /// See [`OverrideError`]. Dropping the future does not undo anything.
     pub async fn apply_override(&self, request: OverrideRequest) -> Result<Arc<Overrides>, OverrideError> {
-        self.call(|reply| Command::Override { request, reply }).await
+        Ok(Arc::new(decide!(self, Request::ApplyOverride(request), Overrides)?))
     }
 
     /// Returns the active operator overrides, including those that earlier leaders stored.
@@ -191,7 +193,12 @@ impl Autopilot {
         kind: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::AddAuditEntry { kind: kind.into(), subject: None, text: text.into() })
+        self.send(Command::AddAuditEntry {
+            by: self.by.clone(),
+            kind: kind.into(),
+            subject: None,
+            text: text.into(),
+        })
     }
 
     /// Like [`Autopilot::add_audit_note`], for something that happened to a server without a request, such as a repair.
@@ -207,6 +214,7 @@ impl Autopilot {
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
         self.send(Command::AddAuditEntry {
+            by: self.by.clone(),
             kind: kind.into(),
             subject: Some((server, code.into())),
             text: text.into(),

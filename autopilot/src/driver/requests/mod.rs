@@ -1,8 +1,5 @@
-//! Handles requests, one at a time and between two updates.
+//! Handles the commands of handles, one at a time and between two updates.
 
+mod changes;
 mod dispatch;
-mod dry_run;
-pub(super) mod handler;
-mod leave;
-mod membership;
-mod overrides;
+mod queries;

@@ -1,25 +1,27 @@
 //! What every part of the task works with: its calls, its publisher, and what the last round found.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_types::{ServerId, Term, Time};
 
-use super::overrides::ActiveOverrides;
 use super::publisher::{Published, Publisher};
 use super::records::RecentRounds;
 use crate::core::{Conditions, Run};
 use crate::driver::calls::external::ExternalCalls;
 use crate::driver::handle::autopilot::Shared;
-use crate::model::{ClusterError, ClusterView, Config, KnownServer, Plan, State};
+use crate::model::{
+    ClusterError, ClusterView, Config, EventKind, KnownServer, Overrides, Plan, Reason, State, Tombstone,
+};
 
 pub(crate) struct Context {
     pub(crate) external: ExternalCalls,
     pub(crate) shared: Arc<Shared>,
     pub(crate) publisher: Publisher,
     pub(crate) run: Run,
-    pub(crate) overrides: ActiveOverrides,
+    pub(crate) overrides: Overrides,
     pub(crate) conditions: Conditions,
     /// The configuration used in the last round.
     pub(crate) config: Config,
@@ -33,7 +35,7 @@ impl Context {
             publisher: Publisher::new(shared.clone(), published),
             external,
             shared,
-            overrides: ActiveOverrides::default(),
+            overrides: Overrides::default(),
             conditions: Conditions::default(),
             config: Config::default(),
             recent_rounds: RecentRounds::default(),
@@ -44,7 +46,7 @@ impl Context {
     pub(crate) fn begin_term(&mut self, term: Term) {
         self.shared.term.store(term.0, Ordering::Relaxed);
         self.run = new_run(&self.external, &self.shared);
-        self.overrides = ActiveOverrides::default();
+        self.overrides = Overrides::default();
         self.conditions = Conditions::default();
         self.publish_overrides();
     }
@@ -109,19 +111,42 @@ impl Context {
     }
 
     pub(crate) fn publish_overrides(&self) {
-        self.publisher.publish_overrides(&self.overrides.active);
+        self.publisher.publish_overrides(&self.overrides);
     }
 
+    /// Removes expired overrides, and emits an event if a pause has expired.
     pub(crate) fn expire_overrides(&mut self) {
-        self.overrides.expire(self.now(), &mut self.publisher);
+        let pause = self.overrides.paused.clone();
+        self.overrides.expire(self.now());
+        if let (Some(pause), None) = (pause, &self.overrides.paused) {
+            let reason = Reason::Paused { by: pause.order.by, why: pause.order.why, left: Duration::ZERO };
+            self.publisher.emit(EventKind::Resumed, self.publisher.leader(), reason);
+        }
+        self.publish_overrides();
+    }
+
+    /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, in a cluster
+    /// whose replacement servers get new ids, they would accumulate up to the limit on overrides. `old_tombstones` are
+    /// those from before the last removal.
+    pub(crate) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
+        let (state, tombstones) = (self.state(), &self.run.history().tombstones);
+        for id in
+            old_tombstones.keys().filter(|id| !tombstones.contains_key(*id) && state.server(id).is_none())
+        {
+            let cordon = self.overrides.cordoned.remove(id).map(|_| EventKind::Uncordoned);
+            let drain = self.overrides.drained.remove(id).map(|_| EventKind::Undrained);
+            for kind in cordon.into_iter().chain(drain) {
+                self.publisher.emit(kind, id.clone(), Reason::NotMember);
+            }
+        }
     }
 
     /// Ends the holds of servers that have restarted and are healthy again.
     pub(crate) fn end_stop_holds(&mut self, state: &State) {
-        for server in self.run.end_holds(&mut self.overrides.active, state) {
+        for server in self.run.end_holds(&mut self.overrides, state) {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
-            // The next leader would not know of the restart. The next reconciliation stores the updated overrides.
-            self.overrides.changed(&self.publisher);
+            self.publish_overrides();
+            // The reconciliation stores the ledger.
             self.reconcile_soon();
         }
     }

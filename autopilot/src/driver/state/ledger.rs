@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::context::Context;
 use crate::core::{Evidence, Inputs};
-use crate::model::RequestError;
 use crate::model::duration_text::short;
 use crate::model::{Actor, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason};
 use crate::notes;
@@ -89,7 +88,7 @@ impl LedgerStore {
             Ok((refused, ledger)) => {
                 cx.publisher.inherit_audit(ledger.audit(inputs.now, stored.age));
                 audit_expired(cx, &ledger.overrides, inputs.overrides(), stored.age_min);
-                cx.overrides.active.clone_from(inputs.overrides());
+                cx.overrides.clone_from(inputs.overrides());
                 cx.publish_overrides();
                 refused
             }
@@ -115,7 +114,7 @@ impl LedgerStore {
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
     /// and has loaded the previous ledger, since it would otherwise overwrite valid data.
-    async fn store(&self, cx: &mut Context, timeout: Duration) -> Result<(), String> {
+    pub(crate) async fn store(&self, cx: &mut Context, timeout: Duration) -> Result<(), String> {
         if self.load_error.is_some() || cx.state().is_empty() {
             return Err(String::from("the cluster state is not known yet"));
         }
@@ -124,10 +123,9 @@ impl LedgerStore {
         let stored = cx.external.store_ledger(Arc::new(export(cx)), timeout).await;
         cx.record_busy_time(started_at, timeout);
         let is_stored = stored?;
-        cx.overrides.is_dirty = false;
         cx.run.stored(started_at);
-        if !is_stored && (!cx.overrides.active.is_empty() || !cx.run.promoter_memory.is_empty()) {
-            let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
+        if !is_stored && cx.run.needs_ledger(&cx.overrides) {
+            let text = "overrides, removed servers and the promoter's memory are forgotten when the leader changes; implement \
                         `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`";
             cx.external.faults.set("ledger", notes::LEDGER_NOT_STORED, text.to_owned());
             cx.publish_findings();
@@ -140,27 +138,11 @@ impl LedgerStore {
     pub(crate) async fn try_store(&self, cx: &mut Context) {
         let _ = self.store(cx, cx.external.intervals.query).await;
     }
-
-    /// Stores the ledger so that tombstones survive failover. A failure does not affect the removals, and the
-    /// next reconcile retries.
-    pub(crate) async fn store_tombstones(&self, cx: &mut Context) {
-        let _ = self.store(cx, cx.external.intervals.change).await;
-    }
-
-    /// Stores the ledger if the overrides have changed since it was last stored successfully. An acknowledged override
-    /// must survive failover.
-    pub(crate) async fn store_overrides(&self, cx: &mut Context) -> Result<(), RequestError> {
-        if !cx.overrides.is_dirty {
-            return Ok(());
-        }
-        let stored = self.store(cx, cx.external.intervals.change).await;
-        stored.map_err(|why| RequestError::NotStored { why })
-    }
 }
 
 pub(crate) fn export(cx: &Context) -> Ledger {
     let state = cx.state();
-    let ledger = cx.run.export(&state, &cx.overrides.active, &cx.config, cx.now());
+    let ledger = cx.run.export(&state, &cx.overrides, &cx.config, cx.now());
     Ledger { term: cx.shared.term(), ..ledger }.with_audit(cx.publisher.event_log.audit_log())
 }
 
@@ -194,10 +176,10 @@ fn pause_for_operator(cx: &mut Context, inputs: &mut Inputs, error: &LedgerError
     let why = why.chars().take(Overrides::TEXT_BYTES_MAX / 4).collect();
     let pause = OverrideRequest::Pause { lasts: Overrides::SPAN_MAX, why };
     let reason = pause.reason(&Actor::AUTOPILOT);
-    if cx.overrides.active.apply(pause, &Actor::AUTOPILOT, cx.now()).is_ok() {
+    if cx.overrides.apply(pause, &Actor::AUTOPILOT, cx.now()).is_ok() {
         let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         cx.publisher.emit(EventKind::Paused, leader, reason);
         cx.publish_overrides();
     }
-    inputs.overrides_mut().clone_from(&cx.overrides.active);
+    inputs.overrides_mut().clone_from(&cx.overrides);
 }

@@ -106,7 +106,7 @@ impl RunningProbe {
                 state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
             if fetches_stats
                 && unmeasured.next().is_some()
-                && !probing.is_over(&state, &cx.overrides.active, requested_at)
+                && !probing.is_over(&state, &cx.overrides, requested_at)
             {
                 for (id, stats) in cx.external.fetch_server_stats(cx.run.known()).await.unwrap_or_default() {
                     view.stats.entry(id).or_insert(stats);
@@ -118,7 +118,7 @@ impl RunningProbe {
         if Instant::now() >= *next_poll {
             *next_poll = Instant::now() + probing.next_pause();
         }
-        let is_over = probing.is_over(&state, &cx.overrides.active, cx.now());
+        let is_over = probing.is_over(&state, &cx.overrides, cx.now());
         if is_over {
             cx.run.probed(&probing.probe);
             cx.conditions.probed(&probing.probe, &state);

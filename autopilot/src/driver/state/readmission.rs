@@ -2,20 +2,30 @@
 //!
 //! Most of them never do, so the calls run beside the control loop.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_types::{ServerId, Time};
 use tokio::task::JoinSet;
 
 use super::context::Context;
 use crate::core::Run;
-use crate::model::{ClusterError, Finding, Machine};
+use crate::driver::calls::external::RemovedServer;
+use crate::model::{Finding, Machine};
+use crate::notes;
 
-/// The server, if it has responded and the application allows its readmission.
-type CallResult = Result<Option<Machine>, ClusterError>;
+/// How long an application has to notice a server that has returned, or to admit it by itself.
+const UNREPORTED_MAX: Duration = Duration::from_secs(20);
+
+type CallResult = (Machine, RemovedServer);
 
 #[derive(Default)]
 pub(crate) struct Readmission {
     calls: JoinSet<CallResult>,
     /// Whether the engine has turned out not to support such calls.
     is_unsupported: bool,
+    /// Since when each server has responded without being allowed back.
+    unwelcome: BTreeMap<ServerId, Time>,
 }
 
 impl Readmission {
@@ -23,24 +33,47 @@ impl Readmission {
     pub(crate) fn call_removed_servers(&mut self, cx: &mut Context) {
         let now = cx.now();
         let Some(record) = cx.recent_rounds.newest().filter(|_| self.calls.is_empty()) else { return };
-        let servers = cx.run.next_calls(&record.inputs.view.configuration, &cx.overrides.active, now);
+        let servers = cx.run.next_calls(&record.inputs.view.configuration, &cx.overrides, now);
         for (slot, server) in servers.into_iter().enumerate() {
-            self.calls.spawn(cx.external.call_removed(slot, server));
+            let call = cx.external.call_removed(slot, server.clone());
+            self.calls.spawn(async move { (server, call.await) });
         }
     }
 
     /// Waits for a call to end, or returns `None` if there is none. Cancel safe.
     pub(crate) async fn next_result(&mut self) -> Option<CallResult> {
-        let result = self.calls.join_next().await?.ok()?;
-        self.is_unsupported |= matches!(result, Err(ClusterError::Unsupported { .. }));
-        Some(result)
+        self.calls.join_next().await?.ok()
+    }
+
+    /// Records the result of a call, and returns the server if it is to be readmitted.
+    pub(crate) fn record(&mut self, (server, result): CallResult, now: Time) -> Option<Machine> {
+        self.is_unsupported |= result == RemovedServer::CannotBeCalled;
+        let since = self.unwelcome.remove(&server.id).unwrap_or(now);
+        if result == RemovedServer::Unwelcome {
+            self.unwelcome.insert(server.id.clone(), since);
+        }
+        (result == RemovedServer::Welcome).then_some(server)
     }
 
     pub(crate) fn cancel(&mut self) {
         self.calls.abort_all();
     }
 
-    pub(crate) fn findings(&self, run: &Run) -> Vec<Finding> {
-        if self.is_unsupported { run.not_readmitted() } else { Vec::new() }
+    pub(crate) fn findings(&mut self, run: &Run, now: Time) -> Vec<Finding> {
+        if self.is_unsupported {
+            return run.not_readmitted();
+        }
+        let removed = || run.roster.removed().map(|entry| &entry.machine);
+        self.unwelcome.retain(|id, _| removed().any(|it| it.id == *id));
+        let is_overdue = |it: &&Machine| {
+            self.unwelcome.get(&it.id).is_some_and(|since| now.since(*since) >= UNREPORTED_MAX)
+        };
+        let finding = |Machine { id, name, .. }: &Machine| {
+            let text = format!(
+                "{name} was removed for silence and responds again, but the application does not readmit it; let it join, or stop it"
+            );
+            Finding::new(notes::NOT_READMITTED, text).about(id.clone())
+        };
+        removed().filter(is_overdue).map(finding).collect()
     }
 }

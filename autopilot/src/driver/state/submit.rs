@@ -3,117 +3,80 @@
 
 use std::time::Duration;
 
-use raft_types::{LogIndex, ServerId};
+use raft_types::LogIndex;
 use tokio::time::Instant;
 
-use super::change::{Change, ChangeRequest, Precondition};
 use super::context::Context;
+use crate::core::requests::Outcome;
 use crate::core::{RecordedRound, expected};
 use crate::driver::calls::external::ExternalCalls;
-use crate::driver::handle::command::Reply;
-use crate::model::{
-    Actor, ClusterError, ClusterView, Event, EventKind, Performed, PlannedStep, Reason, Step,
-};
-use crate::model::{RemoveServerError, RequestError};
+use crate::model::{Actor, Change, ClusterError, ClusterView, Event, EventKind, InputsHash, Reason, Step};
 
 /// How many changes with an unknown outcome are tracked.
 const UNRESOLVED_MAX: usize = 64;
 /// How often a stopping autopilot polls for the new leader.
 const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 
-/// The change in flight, and the caller to reply to even if autopilot stops first.
-#[derive(Debug)]
-struct InFlight {
-    request: ChangeRequest,
-    reply: Option<Reply<ServerId, RequestError>>,
+/// The state that a change is based on.
+#[derive(Clone, Copy, Debug)]
+struct Precondition {
+    /// The configuration index.
+    index: LogIndex,
+    /// The hash of the control loop's inputs at the time that the change was decided.
+    inputs: Option<InputsHash>,
 }
 
-/// A requested removal, and its log index once it has completed.
-#[derive(Debug)]
-struct PendingRemoval {
-    id: ServerId,
-    index: Option<LogIndex>,
-    reply: Reply<LogIndex, RemoveServerError>,
+#[derive(Clone, Debug)]
+struct ChangeRequest {
+    change: Change,
+    reason: Reason,
+    by: Actor,
+    precondition: Precondition,
+}
+
+impl ChangeRequest {
+    /// Whether the outcome is final, because a configuration newer than that of its precondition is committed.
+    fn has_final_outcome(&self, view: &ClusterView) -> bool {
+        view.configuration_committed && view.configuration_index > self.precondition.index
+    }
 }
 
 /// The changes whose outcome is not yet known or not yet reported.
 #[derive(Default)]
 pub(crate) struct Submitter {
     /// The change that the engine is executing.
-    in_flight: Option<InFlight>,
+    in_flight: Option<ChangeRequest>,
     /// Changes with an unknown outcome, which a later observation may resolve.
     unresolved: Vec<ChangeRequest>,
-    pending_removal: Option<PendingRemoval>,
 }
 
 impl Submitter {
-    /// Submits the step that the latest round chose.
-    pub(crate) async fn submit_step(
-        &mut self,
-        cx: &mut Context,
-        planned: PlannedStep,
-        actor: &Actor,
-    ) -> Result<Option<LogIndex>, ClusterError> {
-        let PlannedStep { step, reason } = planned;
-        let inputs = cx.recent_rounds.newest_round().map(RecordedRound::inputs_hash);
-        let precondition = Precondition { index: cx.plan().configuration_index, inputs };
-        let request = ChangeRequest { change: Change::Step(step), reason, by: actor.clone(), precondition };
-        self.submit(cx, request).await
-    }
-
-    /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
-    /// which creates no configuration entry.
+    /// Submits a change on the configuration of the latest round, waits for the outcome and emits its event. Returns
+    /// `None` for a leadership transfer, which creates no configuration entry.
     pub(crate) async fn submit(
         &mut self,
         cx: &mut Context,
-        request: ChangeRequest,
+        change: Change,
+        reason: Reason,
+        by: &Actor,
     ) -> Result<Option<LogIndex>, ClusterError> {
-        self.in_flight = Some(InFlight { request, reply: None });
-        self.execute(cx).await
-    }
-
-    /// Like [`Submitter::submit`], for a leadership transfer. A transfer usually stops autopilot before the engine
-    /// responds, and the caller gets a reply even then.
-    pub(crate) async fn submit_transfer(
-        &mut self,
-        cx: &mut Context,
-        request: ChangeRequest,
-        reply: Reply<ServerId, RequestError>,
-    ) {
-        self.in_flight = Some(InFlight { request, reply: Some(reply) });
-        // The outcome has already been sent to the caller.
-        let _ = self.execute(cx).await;
-    }
-
-    async fn execute(&mut self, cx: &mut Context) -> Result<Option<LogIndex>, ClusterError> {
-        let Some(InFlight { request, .. }) = &self.in_flight else { return Ok(None) };
-        tracing::debug!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
+        tracing::debug!(%change, %reason, %by, "submitting a change");
+        let inputs = cx.recent_rounds.newest_round().map(RecordedRound::inputs_hash);
+        let precondition = Precondition { index: cx.plan().configuration_index, inputs };
+        self.in_flight = Some(ChangeRequest { change: change.clone(), reason, by: by.clone(), precondition });
         let started_at = cx.now();
-        let outcome = perform(&cx.external, request.change.clone(), request.precondition.index).await;
+        let outcome = perform(&cx.external, change, precondition.index).await;
         // So that the wait is not mistaken for a pause of the process.
         cx.record_busy_time(started_at, cx.external.intervals.change);
-        if let Some(InFlight { request, reply }) = self.in_flight.take() {
-            self.finish(cx, request, reply, &outcome).await;
-        }
+        self.finish(cx, &outcome).await;
         outcome
     }
 
-    async fn finish(
-        &mut self,
-        cx: &mut Context,
-        request: ChangeRequest,
-        reply: Option<Reply<ServerId, RequestError>>,
-        outcome: &Result<Option<LogIndex>, ClusterError>,
-    ) {
-        let server = request.change.server().clone();
+    async fn finish(&mut self, cx: &mut Context, outcome: &Result<Option<LogIndex>, ClusterError>) {
+        let Some(request) = self.in_flight.take() else { return };
         match outcome {
             Ok(index) => self.on_completed(cx, request, *index).await,
             Err(error) => self.on_failed(cx, request, error),
-        }
-        if let Some(reply) = reply {
-            let response = outcome.clone().map(|_| server);
-            // The caller may have gone.
-            let _ = reply.send(response.map_err(Into::into));
         }
     }
 
@@ -123,39 +86,12 @@ impl Submitter {
         // Otherwise an earlier attempt would be reported as completed too.
         self.unresolved.retain(|other| !other.change.has_same_effect(&change));
         let known_server = change.demoted_or_removed().and_then(|id| cx.known_server(id));
-        let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
-        let at = cx.now();
-        let term = cx.shared.term();
-        let why = &reason;
-        let details = Performed { at, term, by: &by, why, index, incarnation };
-        let tombstones = cx.run.history().tombstones.clone();
-        let kind = match &change {
-            Change::Step(step) => {
-                cx.run.performed(step, &details);
-                event_kind(step)
-            }
-            Change::Remove { id, was_voter } => {
-                cx.run.removed(id, *was_voter, &details);
-                if let Some(removal) = self.pending_removal.as_mut().filter(|removal| removal.id == *id) {
-                    removal.index = index;
-                }
-                EventKind::Removed
-            }
-            Change::Add { id, .. } => {
-                if cx.overrides.active.release_stop_hold(id) {
-                    cx.publish_overrides();
-                }
-                let address_changed = cx.state().server(id).is_some();
-                match cx.run.history_mut().readmitted(id) && !address_changed {
-                    true => EventKind::Readmitted,
-                    false => EventKind::Added,
-                }
-            }
-            Change::Transfer(_) => EventKind::Transferred,
-        };
+        let (now, tombstones) = (cx.now(), cx.run.history().tombstones.clone());
+        let kind = cx.run.completed(&change, (&by, &reason), index, &mut cx.overrides, now);
         if change.demoted_or_removed().is_some() {
-            cx.overrides.drop_orphaned(&tombstones, cx.run.history(), &cx.state(), &mut cx.publisher);
+            cx.drop_orphaned_overrides(&tombstones);
         }
+        cx.publish_overrides();
         let event = cx.publisher.new_event(kind, change.server().clone(), reason);
         cx.publisher.emit_event(Event {
             actor: by,
@@ -215,72 +151,47 @@ impl Submitter {
         }
     }
 
-    /// Keeps the reply to a requested removal, so that it is sent even if the removal of the leader stops this run.
-    pub(crate) fn begin_removal(&mut self, id: ServerId, reply: Reply<LogIndex, RemoveServerError>) {
-        self.pending_removal = Some(PendingRemoval { id, index: None, reply });
-    }
-
-    pub(crate) fn end_removal(&mut self, result: Result<LogIndex, RemoveServerError>) {
-        let _ = self.pending_removal.take().map(|removal| removal.reply.send(result));
-    }
-
-    /// On stop, acknowledges a requested removal that has completed.
-    pub(crate) fn reply_to_removal(&mut self) {
-        if let Some(PendingRemoval { index: Some(index), reply, .. }) = self.pending_removal.take() {
-            // The caller may have gone.
-            let _ = reply.send(Ok(index));
-        }
-    }
-
-    /// On stop, queries the engine one last time to determine the outcome of outstanding changes.
-    pub(crate) async fn resolve_on_stop(&mut self, cx: &mut Context) {
+    /// On stop, queries the engine one last time to determine the outcome of outstanding changes. Returns that of the
+    /// change in flight, if it has completed or is a transfer.
+    pub(crate) async fn resolve_on_stop(&mut self, cx: &mut Context) -> Option<Outcome> {
         if self.in_flight.is_none() && self.unresolved.is_empty() {
-            return;
+            return None;
         }
         let view = self.last_view(cx).await;
-        if let Some(InFlight { request, reply }) = self.in_flight.take() {
-            let outcome = match &view {
-                Some(view) if request.change.is_transfer() && request.change.is_reflected_in(view) => {
-                    Ok(None)
-                }
-                Some(view) if request.has_final_outcome(view) && request.change.is_reflected_in(view) => {
-                    Ok(Some(view.configuration_index))
-                }
-                _ => {
-                    let reason = String::from("this server lost leadership during the change");
-                    Err(ClusterError::OutcomeUnknown { reason })
-                }
-            };
-            self.finish(cx, request, reply, &outcome).await;
-        }
+        let is_transfer = self.is_transferring();
+        let shown =
+            self.in_flight.as_ref().zip(view.as_ref()).filter(|(it, view)| it.change.is_reflected_in(view));
+        let outcome = match shown {
+            Some(_) if is_transfer => Ok(None),
+            Some((request, view)) if request.has_final_outcome(view) => Ok(Some(view.configuration_index)),
+            _ => {
+                let reason = String::from("this server lost leadership during the change");
+                Err(ClusterError::OutcomeUnknown { reason })
+            }
+        };
+        self.finish(cx, &outcome).await;
         if let Some(view) = view {
             self.resolve(cx, &view).await;
         }
+        (is_transfer || outcome.is_ok()).then(|| outcome.map_or_else(Outcome::Failed, Outcome::Performed))
+    }
+
+    fn is_transferring(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|request| request.change.is_transfer())
     }
 
     /// Returns the engine's view on stop. During a leadership transfer it waits briefly for the new leader,
     /// which becomes known shortly after this server steps down.
     async fn last_view(&self, cx: &Context) -> Option<ClusterView> {
-        let is_transfer = self.in_flight.as_ref().is_some_and(|change| change.request.change.is_transfer());
         let deadline = Instant::now() + cx.external.intervals.query;
         loop {
             let view = cx.external.view().await.ok()?;
             let has_new_leader = view.leader.is_some() && !view.is_leader;
-            if !is_transfer || has_new_leader || Instant::now() >= deadline {
+            if !self.is_transferring() || has_new_leader || Instant::now() >= deadline {
                 return Some(view);
             }
             tokio::time::sleep(NEW_LEADER_POLL).await;
         }
-    }
-}
-
-const fn event_kind(step: &Step) -> EventKind {
-    match step {
-        Step::Promote { .. } => EventKind::Promoted,
-        Step::Demote { .. } => EventKind::Demoted,
-        Step::Remove { .. } => EventKind::Removed,
-        Step::Swap { .. } => EventKind::Swapped,
-        Step::Transfer { .. } => EventKind::Transferred,
     }
 }
 
@@ -306,11 +217,13 @@ async fn perform(
                 Change::Step(Step::Transfer { id }) | Change::Transfer(id) => {
                     return cluster.transfer_leadership(id).await.map(|()| None);
                 }
-                Change::Add { id, address, as_voter: true } => cluster.add_voter(id, address, expected).await,
+                Change::Add { id, address, as_voter: true, .. } => {
+                    cluster.add_voter(id, address, expected).await
+                }
                 Change::Add { .. } if !capabilities.nonvoters => {
                     Err(ClusterError::Unsupported { what: "add non-voters" })
                 }
-                Change::Add { id, address, as_voter: false } => {
+                Change::Add { id, address, as_voter: false, .. } => {
                     cluster.add_nonvoter(id, address, expected).await
                 }
             };

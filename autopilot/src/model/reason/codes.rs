@@ -159,6 +159,14 @@ meanings! { Reason {
     Self::ReportedAlive => "reported-alive", "the server does not respond, but the application does not report it as failed yet",
         remedy: "repeat the cleanup later, or remove the server by its id";
     Self::RespondsAgain => "responds-again", "the server was removed for silence, and now responds with its own id and this cluster's";
+    Self::PartlyDone { .. } => "partly-done", "the request was refused after it had made the listed changes, which stay",
+        remedy: "resolve the named cause, and repeat the request";
+    Self::NotStored { .. } => "not-stored", "the leader is not removed, because its tombstone could not be stored first",
+        remedy: "repeat the request, or transfer leadership first";
+    Self::KeptOut => "kept-out", "the server left or was removed on request, and may not join by itself",
+        remedy: "add it explicitly";
+    Self::InvalidRequest => "invalid-request", "the request exceeds a limit, or would make the configuration invalid",
+        remedy: "correct the request";
 } Self::Health(reason) => reason.row() }
 
 meanings! { HealthReason {

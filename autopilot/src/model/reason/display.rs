@@ -198,6 +198,9 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("it does not respond, but the application still reports it as alive")
         }
         Reason::RespondsAgain => f.write_str("it was removed for silence, and responds again"),
+        Reason::PartlyDone { changes, why } => write!(f, "{why}; already done: {changes}"),
+        Reason::NotStored { error } => write!(f, "its tombstone could not be stored: {error}"),
+        Reason::KeptOut | Reason::InvalidRequest => f.write_str(reason.meaning()),
         Reason::Forced => f.write_str("forced on request, without the safety checks"),
         Reason::TooFewEligible { voters, rule } => {
             write!(f, "fewer than {voters} healthy servers are eligible to vote{}", nested(rule))

@@ -344,6 +344,14 @@ pub enum Reason {
     ReportedAlive,
     /// The server was removed for silence, and now responds with its own id and this cluster's.
     RespondsAgain,
+    /// The request was refused after it had made these changes, which stay.
+    PartlyDone { changes: String, why: String },
+    /// The leader is not removed, because its tombstone could not be stored first.
+    NotStored { error: String },
+    /// The server left or was removed on request, and may not join by itself.
+    KeptOut,
+    /// The request exceeds a limit, or would make the configuration invalid.
+    InvalidRequest,
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::core::requests::Response;
 use autopilot::ledger::Ledger;
 use autopilot::overrides::OverrideRequest;
 use autopilot::{LogIndex, ServerId, Term};
@@ -122,8 +123,8 @@ pub struct Operators {
     pub removed_for_silence: BTreeMap<ServerId, LogIndex>,
     /// Overrides that wait until the leader's task is idle.
     pub queued_overrides: Vec<OverrideRequest>,
-    /// The latest safe-to-stop response.
-    pub stop_response: Option<bool>,
+    /// The response to the latest request.
+    pub response: Option<Response>,
     /// The process generation that the leader knew when it first approved stopping each server.
     pub approved_generations: BTreeMap<ServerId, Option<u64>>,
 }
@@ -140,7 +141,7 @@ impl Operators {
             to_readmit: BTreeSet::new(),
             removed_for_silence: BTreeMap::new(),
             queued_overrides: Vec::new(),
-            stop_response: None,
+            response: None,
             approved_generations: BTreeMap::new(),
         }
     }

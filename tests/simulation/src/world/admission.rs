@@ -1,70 +1,72 @@
-//! Chooses the servers that the leader adds: new ones, and those that were removed and have returned.
+//! The servers that ask to join: new ones, and those that were removed and have returned.
 
 use std::time::Duration;
 
+use autopilot::core::requests::Request;
 use autopilot::{NodeStatus, ServerId};
+use raft::core::Peer;
 
 use super::World;
 use crate::check::autopilot::guarantees;
 use crate::control_plane::operators::GuaranteeKind;
 
 impl World {
-    /// The first non-member that the leader's application reports as alive, and that may join. One that an operator
-    /// removed permanently (`excluded`) never does.
-    pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
+    /// Returns a request for each non-member that the leader's application reports as alive, last first. One that an
+    /// operator removed permanently (`excluded`) makes none.
+    pub(super) fn joins(&mut self, node: usize) -> Option<Vec<Request>> {
         let known = self.known_servers(node).ok()?;
-        let configuration = self.servers[node].core.as_ref()?.configuration();
+        let configuration = self.servers[node].core.as_ref().filter(|core| core.is_ready())?.configuration();
         let task = self.fleet.tasks.get_mut(&node)?;
         let called = task.loop_state.next_calls(configuration, &task.overrides, task.state.at);
-        let tombstones = &task.loop_state.memory.tombstones;
-        let operators = &self.fleet.operators;
-        let mut refused = false;
-        let joiner =
-            (0..self.servers.len()).filter(|it| !self.fleet.excluded.contains(it)).find(|candidate| {
-                let id = self.servers[*candidate].id();
-                let server = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
-                let Some(server) = server.filter(|_| configuration.server(id).is_none()) else {
-                    return false;
-                };
-                let Some(tombstone) = tombstones.get(id) else { return true };
+        let (tombstones, operators) = (&task.loop_state.memory.tombstones, &self.fleet.operators);
+        let request = |candidate: usize| {
+            let Peer { id, address } = self.servers[candidate].peer.clone();
+            let server = known.iter().find(|it| it.id == id && it.node_status == NodeStatus::Alive);
+            let incarnation = server.filter(|_| configuration.server(&id).is_none())?.incarnation;
+            let removed_at = tombstones.get(&id).and_then(|tombstone| tombstone.index.as_ref());
+            if removed_at.is_some() && removed_at == operators.removed_for_silence.get(&id) {
                 // As under an application without discovery, only the leader's call brings it back.
-                if operators.removed_for_silence.get(id).is_some_and(|index| tombstone.index == Some(*index))
-                {
-                    return called.iter().any(|it| it.id == *id) && self.servers[*candidate].is_up();
-                }
-                let stays_out =
-                    tombstone.refuses(server.incarnation, false) && !operators.to_readmit.contains(candidate);
-                refused |= stays_out;
-                !stays_out
-            });
-        if refused {
-            self.record_coverage("autopilot: admissions blocked by a tombstone");
-        }
-        joiner
+                let responds = called.iter().find(|it| it.id == id && self.servers[candidate].is_up());
+                responds.cloned().map(Request::Readmit)
+            } else if operators.to_readmit.contains(&candidate) {
+                Some(Request::AddServer { id, address })
+            } else {
+                Some(Request::Admit { id, address, incarnation })
+            }
+        };
+        Some(
+            (0..self.servers.len())
+                .rev()
+                .filter(|it| !self.fleet.excluded.contains(it))
+                .filter_map(request)
+                .collect(),
+        )
     }
 
-    /// Checks that adding this server does not violate a tombstone, then lifts the tombstone guarantee.
-    pub(super) fn check_admission(&mut self, node: usize, joiner: usize) {
-        let id = self.servers[joiner].id().clone();
+    /// After each update, the joins are tried until one is accepted.
+    pub(super) fn try_next_join(&mut self, node: usize, task_id: u64) {
+        match self.fleet.tasks.get_mut(&node).and_then(|task| task.joins.pop()) {
+            Some(request) => self.begin_request(node, request),
+            None => self.schedule_update(node, task_id),
+        }
+    }
+
+    /// Checks that adding this server does not violate a tombstone, then lifts the guarantees that an addition ends.
+    pub(super) fn check_admission(&mut self, node: usize, id: &ServerId) {
         let known = self.known_servers(node).unwrap_or_default();
-        let generation = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
+        let generation = known.iter().find(|known| known.id == *id).and_then(|known| known.incarnation);
         let local = self.servers[node].clock.local(self.now);
-        if self.fleet.operators.to_readmit.contains(&joiner) {
+        if self.fleet.operators.to_readmit.iter().any(|it| self.servers[*it].id() == id) {
             self.record_coverage("operators: servers readmitted");
         } else {
-            let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), &id, generation);
+            let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), id, generation);
             self.check("a_tombstones", verdict);
         }
-        self.fleet
-            .operators
-            .lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if *removed == id));
+        self.fleet.operators.lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(it, _) | GuaranteeKind::StopApproved(it) if it == id));
     }
 
-    /// Clears the tombstone of a server that has been added.
-    pub(super) fn clear_tombstone(&mut self, node: usize, joiner: &ServerId) {
-        if let Some(task) = self.fleet.tasks.get_mut(&node) {
-            task.loop_state.memory.readmitted(joiner);
-        }
+    pub(super) fn record_admission(&mut self, joiner: &ServerId) {
+        self.record_coverage("autopilot: servers added");
         if self.fleet.operators.removed_for_silence.remove(joiner).is_some() {
             self.record_coverage("autopilot: servers readmitted after silence");
         }

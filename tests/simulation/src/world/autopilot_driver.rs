@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use autopilot::core::requests::Change;
 use autopilot::core::{
-    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, Purpose, RoundBuffers, Run,
-    Sequence, Trigger, expected, plan_add,
+    self as library, Conditions, Gathered, Mode, Operation, Published, Purpose, RoundBuffers, Run, Sequence,
+    Trigger, expected,
 };
-use autopilot::core::{Inputs, Performed, Round};
+use autopilot::core::{Inputs, Round};
 use autopilot::health::ServerStats;
 use autopilot::overrides::Actor;
 use autopilot::plan::{Plan, PlannedStep, Verdict};
@@ -30,7 +31,7 @@ use crate::workload::ClientRequest;
 /// How long an update is postponed while a request is being handled.
 const BUSY_RETRY: Duration = Duration::from_millis(20);
 /// The simulated Raft implementation supports every operation.
-const CAPABILITIES: Capabilities =
+pub(super) const CAPABILITIES: Capabilities =
     Capabilities { nonvoters: true, demotion: true, transfer: true, compare_and_set: true, atomic: true };
 /// The maximum delay before a server starts or stops its autopilot task after a leadership change.
 const TASK_SWITCH_DELAY: Duration = Duration::from_millis(3);
@@ -46,6 +47,9 @@ impl World {
             ControlEvent::Decide { node, task_id, results } => self.decide(node, task_id, *results),
             ControlEvent::Continue { node, task_id, outcome } => {
                 self.continue_update(node, task_id, &outcome);
+            }
+            ControlEvent::ContinueRequest { node, task_id, outcome } => {
+                self.continue_request(node, task_id, *outcome);
             }
             ControlEvent::ChangeTimeout { node, task_id, request } => {
                 self.on_change_timeout(node, task_id, request);
@@ -142,14 +146,16 @@ impl World {
             plan: Plan::default(),
             stage: Stage::Idle,
             probing: None,
-            request_inputs: None,
+            inputs: None,
+            request: None,
+            requested_change: None,
             operations: None,
             storage_alarms: Conditions::default(),
             rounds: 0,
             next_tick: self.now + settings.update_interval,
             timer: 0,
             refusals: BTreeSet::new(),
-            admitting: None,
+            joins: Vec::new(),
             overrides: Overrides::default(),
             ledger_loaded: false,
             ledger_due: false,
@@ -203,7 +209,9 @@ impl World {
             Mutant::with_enabled(self.options.mutant, || task.operations.as_mut().and_then(next))
         else {
             task.operations = None;
-            return self.admit_new_server(node, task_id);
+            let joins = self.joins(node).unwrap_or_default();
+            self.fleet.tasks.entry(node).and_modify(|task| task.joins = joins);
+            return self.try_next_join(node, task_id);
         };
         match operation {
             Operation::Round(mode) => return self.gather(node, task_id, mode),
@@ -257,7 +265,7 @@ impl World {
 
     /// Runs one round on the query results. Returns `None` if the first round has to wait for more responses, there is
     /// no task, or a checker fails.
-    fn run_round(&mut self, node: usize, results: QueryResults) -> Option<(Inputs, Round)> {
+    fn run_round(&mut self, node: usize, results: QueryResults) -> Option<Round> {
         let settings = self.options.autopilot.clone()?;
         let mutant = self.options.mutant;
         let fetched = self.application_stats(node);
@@ -317,22 +325,23 @@ impl World {
         self.update_replicated_ledgers();
         self.check_round(node, &inputs, &round);
         self.end_stop_approvals(node);
-        self.failure.is_none().then_some((inputs, round))
+        self.fleet.tasks.get_mut(&node)?.inputs = Some(inputs);
+        self.failure.is_none().then_some(round)
     }
 
     /// Runs an on-demand round for a request, outside the regular schedule.
-    pub(super) fn on_demand_round(&mut self, node: usize) -> Option<(Inputs, Round)> {
+    pub(super) fn on_demand_round(&mut self, node: usize, mode: Mode) -> Option<()> {
         let at = self.servers[node].clock.local(self.now);
         let view = self.view(node)?;
         let (config, known) = (self.application_config(node), self.known_servers(node));
-        self.run_round(node, QueryResults { at, mode: Mode::Watch, view, config, known })
+        self.run_round(node, QueryResults { at, mode, view, config, known }).map(drop)
     }
 
     fn decide(&mut self, node: usize, task_id: u64, results: QueryResults) {
         if !self.has_task(node, task_id) {
             return;
         }
-        let Some((_, round)) = self.run_round(node, results) else { return };
+        let Some(round) = self.run_round(node, results) else { return };
         self.hash = hash_number(self.hash, round.state.failure_tolerance as u64);
         let Some(planned) = round.plan.step else {
             return self.continue_update(node, task_id, &library::Outcome::Done);
@@ -442,23 +451,11 @@ impl World {
             let refused = Outcome::Refused(Refusal::StorageFailed);
             return self.finish_change(node, Some(&step), &refused);
         }
-        let mut changes = step.changes();
         let before =
             self.servers[node].core.as_ref().map(|core| (RaftState::of(core), core.configuration().clone()));
         let Some((raft_state, configuration)) = before else { return };
         let transferring = self.checks.transfers.is_transferring(node);
-        let request = match (changes.len(), changes.pop()) {
-            (1, Some(change)) => self.change_expecting(node, change, expected),
-            (_, Some(last)) => {
-                changes.push(last);
-                let input = |request| raft::core::Input::ChangeMembership { request, changes, expected };
-                self.submit(node, ClientRequest::Change, input)
-            }
-            (_, None) => {
-                let to = self.servers.iter().position(|server| server.peer.id == *step.id());
-                self.transfer_leadership(node, to)
-            }
-        };
+        let request = self.submit_change(node, &Change::Step(step.clone()), expected);
         let accepted =
             self.servers[node].core.as_ref().is_some_and(|core| raft_state.has_accepted_change(core));
         if accepted {
@@ -474,7 +471,7 @@ impl World {
         self.await_change(node, task_id, request, Some(step));
     }
 
-    fn await_change(&mut self, node: usize, task_id: u64, request: RequestId, step: Option<Step>) {
+    pub(super) fn await_change(&mut self, node: usize, task_id: u64, request: RequestId, step: Option<Step>) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         let resolved = self.workload.outcome(request).cloned();
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
@@ -505,8 +502,7 @@ impl World {
         }
     }
 
-    /// Records the outcome of a change, and continues the update. Without a `step`, the change added a server, which
-    /// clears its tombstone.
+    /// Records the outcome of a change, and continues the update. Without a `step`, the change was requested.
     fn finish_change(&mut self, node: usize, step: Option<&Step>, outcome: &Outcome) {
         let local = self.servers[node].clock.local(self.now);
         let mutant = self.options.mutant;
@@ -523,29 +519,18 @@ impl World {
         let known =
             step.and_then(Step::demoted_or_removed).and_then(|id| task.loop_state.known().servers.get(id));
         let incarnation = known.and_then(|server| server.incarnation);
-        let Some(step) = step else {
-            if let (None, Some(id)) = (&failure, task.admitting.take()) {
-                task.loop_state.reconcile_soon(local);
-                self.clear_tombstone(node, &id);
-            }
-            self.record_coverage(if failure.is_none() {
-                "autopilot: servers added"
-            } else {
-                "autopilot: additions that failed"
-            });
-            return match failure {
-                None => self.gather(node, task_id, Mode::Watch),
-                Some(_) => self.schedule_update(node, task_id),
-            };
-        };
+        let Some(step) = step else { return self.finish_requested_change(node, failure) };
         match (&failure, task.plan.step.as_ref().map(|planned| &planned.reason)) {
             (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
             (None, Some(why)) => {
-                let term = task.loop_state.term();
-                let by = &Actor::AUTOPILOT;
-                let index = Some(task.plan.configuration_index);
-                let performed = Performed { at: local, term, by, why, index, incarnation };
-                task.loop_state.performed(step, &performed);
+                let (change, index) = (Change::Step(step.clone()), Some(task.plan.configuration_index));
+                task.loop_state.completed(
+                    &change,
+                    (&Actor::AUTOPILOT, why),
+                    index,
+                    &mut task.overrides,
+                    local,
+                );
             }
             (None, None) => {}
         }
@@ -617,23 +602,24 @@ impl World {
         }
     }
 
-    /// Adds a server that the leader's application reports as alive and that is not a member, if there is one.
-    fn admit_new_server(&mut self, node: usize, task_id: u64) {
-        let joiner = self.next_joiner(node);
-        let core = self.servers[node].core.as_ref().filter(|core| core.is_ready());
-        let (Some(joiner), Some(core)) = (joiner, core) else { return self.schedule_update(node, task_id) };
-        let peer = self.servers[joiner].peer.clone();
-        let leader = core.leader().map(|leader| leader.id.clone());
-        let plan = plan_add(core.configuration(), leader.as_ref(), &peer.id, &peer.address);
-        let index = core.configuration_index();
-        let Ok(AddPlan::Change { .. }) = plan else { return self.schedule_update(node, task_id) };
-        self.check_admission(node, joiner);
-        if let Some(task) = self.fleet.tasks.get_mut(&node) {
-            task.admitting = Some(peer.id.clone());
+    pub(super) fn submit_change(
+        &mut self,
+        node: usize,
+        change: &Change,
+        expected: Option<LogIndex>,
+    ) -> RequestId {
+        let changes = change.changes();
+        match &changes[..] {
+            [] => {
+                let to = self.servers.iter().position(|server| server.id() == change.server());
+                self.transfer_leadership(node, to)
+            }
+            [change] => self.change_expecting(node, change.clone(), expected),
+            _ => {
+                let input = |request| raft::core::Input::ChangeMembership { request, changes, expected };
+                self.submit(node, ClientRequest::Change, input)
+            }
         }
-        let change = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
-        let request = self.change_expecting(node, change, Some(index));
-        self.await_change(node, task_id, request, None);
     }
 
     /// Requests a membership change that is conditional on the `expected` configuration index, if given.

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Inputs, safe_to_stop};
-use autopilot::core::{Probe, Purpose};
+use autopilot::core::Inputs;
+use autopilot::core::requests::Request;
 use autopilot::health::Witnesses;
-use autopilot::overrides::{Actor, OverrideRequest};
+use autopilot::overrides::OverrideRequest;
 use autopilot::{Config, NodeStatus, Overrides, ServerId, Step};
 use raft::Time;
 use rand::RngExt;
@@ -26,7 +26,7 @@ use crate::random::{between, chance_per_mille};
 
 /// How long an operator waits before retrying when the leader is busy or missing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for a ledger to commit, or for a safe-to-stop response.
+/// How long to wait for a ledger to commit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of queued overrides.
 const QUEUED_MAX: usize = 8;
@@ -66,7 +66,7 @@ impl World {
             }),
             74..=75 => self.submit_override(OverrideRequest::Unschedule { server: subject }),
             76..=89 => {
-                self.request_safe_to_stop(node);
+                self.request(Request::SafeToStop, node);
             }
             93..=94 if self.can_terminate(node) && !self.leads(node) => {
                 self.request_removal(node);
@@ -134,24 +134,15 @@ impl World {
             return self.schedule_control(RETRY_INTERVAL, ControlEvent::SubmitOverrides);
         };
         let request = self.fleet.operators.queued_overrides.remove(0);
-        self.apply_override(leader, &request);
+        self.begin_request(leader, Request::ApplyOverride(request));
         if !self.fleet.operators.queued_overrides.is_empty() {
             self.schedule_control(RETRY_INTERVAL, ControlEvent::SubmitOverrides);
         }
     }
 
-    /// Applies an override on the leader, and stores the ledger.
-    fn apply_override(&mut self, node: usize, request: &OverrideRequest) {
-        let local = self.servers[node].clock.local(self.now);
+    /// Records the guarantee of an override that has taken effect.
+    pub(super) fn record_override(&mut self, node: usize, request: OverrideRequest) {
         self.trace(|| format!("{} applies override {request:?}", self.servers[node].id()));
-        let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
-        let previous = task.overrides.clone();
-        let changed = task.overrides.apply(request.clone(), &Actor::named("operator"), local);
-        if !matches!(changed, Ok(true)) {
-            return;
-        }
-        task.loop_state.reconcile_soon(local);
-        self.record_override(node, request, &previous);
         self.record_coverage(match request {
             OverrideRequest::Cordon { .. } => "operators: cordons",
             OverrideRequest::Uncordon { .. } => "operators: cordons lifted",
@@ -162,12 +153,8 @@ impl World {
             OverrideRequest::Schedule { .. } => "operators: maintenance windows",
             _ => "operators: maintenance windows cancelled",
         });
-        self.store_ledger(node);
-    }
-
-    fn record_override(&mut self, node: usize, request: &OverrideRequest, previous: &Overrides) {
         let forever = (Duration::ZERO, Duration::MAX);
-        match request.clone() {
+        match request {
             OverrideRequest::Cordon { server, .. } => {
                 self.record_guarantee(node, GuaranteeKind::Cordoned(server), forever);
             }
@@ -175,9 +162,7 @@ impl World {
                 self.record_guarantee(node, GuaranteeKind::Drained(server), forever);
             }
             OverrideRequest::Pause { lasts: duration, .. } => {
-                if previous.paused.is_some() {
-                    self.fleet.operators.lift(|kind| *kind == GuaranteeKind::Paused);
-                }
+                self.fleet.operators.lift(|kind| *kind == GuaranteeKind::Paused);
                 self.record_guarantee(node, GuaranteeKind::Paused, (Duration::ZERO, duration));
             }
             OverrideRequest::Schedule { server, starts_in, lasts: duration, .. } => {
@@ -329,35 +314,6 @@ impl World {
         self.record_coverage(counter);
     }
 
-    /// Asks whether this server is safe to stop, and waits for the response; `None` if no leader responds.
-    pub fn query_safe_to_stop(&mut self, node: usize) -> Option<bool> {
-        self.fleet.operators.stop_response = None;
-        let leader = self.request_safe_to_stop(node)?;
-        self.run_until(RESPONSE_TIMEOUT, |world| {
-            world.autopilot_task(leader).is_none_or(|task| task.stage != Stage::Probing)
-        });
-        self.fleet.operators.stop_response
-    }
-
-    /// Sends a safe-to-stop request without waiting. Returns the leader that accepted it.
-    fn request_safe_to_stop(&mut self, node: usize) -> Option<usize> {
-        let leader = self.idle_leader()?;
-        let (inputs, round) = self.on_demand_round(leader)?;
-        let server = self.servers[node].id().clone();
-        let overrides = &self.fleet.tasks.get(&leader)?.overrides;
-        let response = Mutant::with_enabled(self.options.mutant, || {
-            safe_to_stop(&round.state, overrides, &server, inputs.now)
-        });
-        let configuration = &inputs.view.configuration;
-        let needs_probe = response.safe && (configuration.is_voter(&server) || configuration.is_joint());
-        if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
-            self.fleet.tasks.get_mut(&leader)?.request_inputs = Some(inputs);
-        } else {
-            self.decide_safe_to_stop(leader, &server, &inputs, None);
-        }
-        Some(leader)
-    }
-
     /// Ends the holds that the library considers finished, and checks that those servers have restarted.
     pub(super) fn end_stop_approvals(&mut self, leader: usize) {
         let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
@@ -383,56 +339,27 @@ impl World {
         }
     }
 
-    /// Decides safe-to-stop from the round with these inputs. After an approval, the caller may stop the server.
-    pub(super) fn decide_safe_to_stop(
-        &mut self,
-        leader: usize,
-        server: &ServerId,
-        inputs: &Inputs,
-        probe: Option<&Probe>,
-    ) {
-        let Some(node) = self.servers.iter().position(|candidate| candidate.id() == server) else { return };
-        let local = self.servers[leader].clock.local(self.now);
-        let approved = self.approved_to_stop(leader, local);
-        let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
-        task.overrides.expire(local);
-        let response = Mutant::with_enabled(self.options.mutant, || match probe {
-            Some(probe) => probe.safe_to_stop(&task.state, &task.overrides, server, local),
-            None => safe_to_stop(&task.state, &task.overrides, server, local),
-        });
-        self.fleet.operators.stop_response = Some(response.safe);
-        let reasons: Vec<&str> = response.reasons.iter().map(autopilot::Reason::code).collect();
-        let summary = format!("responds to safe-to-stop for {server}: {reasons:?}");
-        if !response.safe {
-            self.trace(|| format!("{} {summary}", self.servers[leader].id()));
-            self.record_coverage("operators: stops denied");
-            return;
-        }
-        if task.overrides.leaving.len() < Overrides::OVERRIDES_MAX {
-            task.overrides.leaving.insert(server.clone(), local + Overrides::LEAVING);
-        }
+    /// Checks an approval, and records its guarantee.
+    pub(super) fn record_stop_approval(&mut self, leader: usize, server: &ServerId) {
+        let approved = self.approved_to_stop(leader);
+        let task = &self.fleet.tasks[&leader];
+        let Some(inputs) = &task.inputs else { return };
         let drained = task.overrides.drained.contains_key(server);
         let verdict =
             guarantees::check_stop_approval(&task.checks.observations, inputs, server, &approved, drained);
-        self.check("a_safe_to_stop", verdict);
-        self.trace(|| format!("{} {summary}", self.servers[leader].id()));
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
+        self.check("a_safe_to_stop", verdict);
         self.fleet.operators.approved_generations.entry(server.clone()).or_insert(incarnation);
-        self.end_stop_approvals(leader);
         self.record_guarantee(
             leader,
             GuaranteeKind::StopApproved(server.clone()),
             (Duration::ZERO, Overrides::LEAVING),
         );
-        self.store_ledger(leader);
         self.record_coverage("operators: stops approved");
-        // Runs in which an operator follows routine procedures, such as upgrades, have no random stops.
-        if self.options.routines.is_none() {
-            self.stop_and_check_quorum(node, &approved);
-        }
     }
 
-    fn approved_to_stop(&self, leader: usize, local: Time) -> BTreeSet<ServerId> {
+    fn approved_to_stop(&self, leader: usize) -> BTreeSet<ServerId> {
+        let local = self.servers[leader].clock.local(self.now);
         let binding = self.binding_guarantees(leader, local).into_iter();
         let approved = binding.filter_map(|guarantee| match guarantee.kind {
             GuaranteeKind::StopApproved(server) => Some(server),
@@ -443,7 +370,11 @@ impl World {
 
     /// Sometimes stops an approved server. In a steady cluster the approval must be accurate, so this also checks that
     /// a quorum remains.
-    fn stop_and_check_quorum(&mut self, node: usize, approved: &BTreeSet<ServerId>) {
+    pub(super) fn stop_and_check_quorum(&mut self, leader: usize, server: &ServerId) {
+        let node = self.servers.iter().position(|candidate| candidate.id() == server);
+        // Runs in which an operator follows routine procedures, such as upgrades, have no random stops.
+        let Some(node) = node.filter(|_| self.options.routines.is_none()) else { return };
+        let approved = self.approved_to_stop(leader);
         // The leader may not have detected a recent termination yet.
         let lost = self.fleet.terminated.iter().map(|index| self.servers[*index].id());
         let steady = self.is_steady() && lost.into_iter().all(|id| !self.is_voter_id(id));

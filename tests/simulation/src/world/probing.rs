@@ -1,7 +1,7 @@
 //! Runs autopilot's probes: the periodic ones, and those that confirm that a step, a stop or a requested removal is
 //! safe.
 
-use autopilot::core::{Outcome, Probe, Probing, Purpose};
+use autopilot::core::{Outcome, Probing, Purpose, requests};
 use raft::Time;
 use raft::core::Input;
 
@@ -76,23 +76,14 @@ impl World {
         // Record the wait, because autopilot would otherwise mistake it for a process pause.
         task.loop_state.was_busy(busy);
         task.checks.observations.record_probe_wait(busy);
-        // Unless an operator's request is waiting for the probe, the control loop itself is.
-        let Some(inputs) = task.request_inputs.take() else {
-            if let Purpose::Step(step) = &purpose
-                && self.fleet.race_with_next_step
-            {
-                return self.continue_before_step(node, task_id, Some(step), Outcome::Probed(probe));
-            }
-            return self.continue_update(node, task_id, &Outcome::Probed(probe));
-        };
-        task.stage = Stage::Idle;
-        let stale = local.since(inputs.now) > Probe::SLOW;
-        // After a slow probe, repeat the round to get fresh inputs.
-        let inputs = if stale { self.on_demand_round(node).map(|(inputs, _)| inputs) } else { Some(inputs) };
-        match (inputs, purpose) {
-            (Some(inputs), Purpose::Stop(id)) => self.decide_safe_to_stop(node, &id, &inputs, Some(&probe)),
-            (Some(inputs), Purpose::Removal(id)) => self.decide_removal(node, &id, &inputs, Some(&probe)),
-            _ => {}
+        if task.request.is_some() {
+            return self.continue_request(node, task_id, requests::Outcome::Probed(probe));
         }
+        if let Purpose::Step(step) = &purpose
+            && self.fleet.race_with_next_step
+        {
+            return self.continue_before_step(node, task_id, Some(step), Outcome::Probed(probe));
+        }
+        self.continue_update(node, task_id, &Outcome::Probed(probe));
     }
 }

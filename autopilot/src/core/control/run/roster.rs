@@ -72,6 +72,18 @@ impl Run {
         self.history_mut().dismissed(id, by) || may_return
     }
 
+    /// Returns whether something is lost at a failover unless the ledger is stored. A leader that removes dead servers
+    /// must assume that its predecessor did, and it cannot readmit those.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn needs_ledger(&self, overrides: &Overrides) -> bool {
+        let removes_servers =
+            self.may_write && self.config().is_some_and(|config| config.cleanup_dead_servers);
+        removes_servers
+            || !overrides.is_empty()
+            || !self.promoter_memory.is_empty()
+            || !self.history().tombstones.is_empty()
+    }
+
     /// Returns the findings for an engine that cannot call removed servers.
     #[must_use]
     pub fn not_readmitted(&self) -> Vec<Finding> {

@@ -1,39 +1,33 @@
 //! Membership and leadership changes, and how to recognize their outcome in Raft's view of the cluster.
 
-use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
+use raft_types::{Configuration, ConfigurationChange, ServerAddress, ServerId};
 
-use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
+use super::{ClusterView, Step};
 
-/// The state that a change is based on.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Precondition {
-    /// The configuration index.
-    pub(crate) index: LogIndex,
-    /// The hash of the control loop's inputs at the time that the change was decided.
-    pub(crate) inputs: Option<InputsHash>,
-}
-
+/// A change to submit to the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
+pub enum Change {
     /// A step that the control loop chose.
     Step(Step),
     /// A requested removal.
     Remove { id: ServerId, was_voter: bool },
     /// A new member, or an address change.
-    Add { id: ServerId, address: ServerAddress, as_voter: bool },
+    Add { id: ServerId, address: ServerAddress, as_voter: bool, is_member: bool },
     /// A requested leadership transfer.
     Transfer(ServerId),
 }
 
+#[allow(missing_docs, reason = "the other methods are self-explanatory")]
 impl Change {
-    pub(crate) const fn server(&self) -> &ServerId {
+    pub const fn server(&self) -> &ServerId {
         match self {
             Self::Step(step) => step.id(),
             Self::Remove { id, .. } | Self::Add { id, .. } | Self::Transfer(id) => id,
         }
     }
 
-    pub(crate) const fn demoted_or_removed(&self) -> Option<&ServerId> {
+    pub const fn demoted_or_removed(&self) -> Option<&ServerId> {
         match self {
             Self::Step(step) => step.demoted_or_removed(),
             Self::Remove { id, .. } => Some(id),
@@ -41,8 +35,21 @@ impl Change {
         }
     }
 
+    /// Returns the changes of the configuration; none for a transfer.
+    pub fn changes(&self) -> Vec<ConfigurationChange> {
+        match self.clone() {
+            Self::Step(step) => step.changes(),
+            Self::Remove { id, .. } => vec![ConfigurationChange::RemoveServer { id }],
+            Self::Add { id, address, as_voter: true, .. } => {
+                vec![ConfigurationChange::AddVoter { id, address }]
+            }
+            Self::Add { id, address, .. } => vec![ConfigurationChange::AddNonvoter { id, address }],
+            Self::Transfer(_) => Vec::new(),
+        }
+    }
+
     /// Whether the view reflects this change.
-    pub(crate) fn is_reflected_in(&self, view: &ClusterView) -> bool {
+    pub fn is_reflected_in(&self, view: &ClusterView) -> bool {
         let configuration = &view.configuration;
         match self {
             Self::Step(Step::Promote { id, .. }) => is_voter(configuration, id),
@@ -63,7 +70,7 @@ impl Change {
     }
 
     /// Whether both changes have the same effect, so that a view cannot tell them apart.
-    pub(crate) fn has_same_effect(&self, other: &Self) -> bool {
+    pub fn has_same_effect(&self, other: &Self) -> bool {
         match (self.removed_server(), other.removed_server()) {
             (Some(one), Some(other)) => one == other,
             _ => self == other,
@@ -77,7 +84,7 @@ impl Change {
         }
     }
 
-    pub(crate) const fn is_transfer(&self) -> bool {
+    pub const fn is_transfer(&self) -> bool {
         matches!(self, Self::Step(Step::Transfer { .. }) | Self::Transfer(_))
     }
 }
@@ -94,20 +101,5 @@ impl std::fmt::Display for Change {
             Self::Add { id, address, .. } => write!(f, "add server {id} at {address}"),
             Self::Transfer(id) => write!(f, "transfer leadership to server {id}"),
         }
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct ChangeRequest {
-    pub(crate) change: Change,
-    pub(crate) reason: Reason,
-    pub(crate) by: Actor,
-    pub(crate) precondition: Precondition,
-}
-
-impl ChangeRequest {
-    /// Whether the outcome is final, because a configuration newer than that of its precondition is committed.
-    pub(crate) fn has_final_outcome(&self, view: &ClusterView) -> bool {
-        view.configuration_committed && view.configuration_index > self.precondition.index
     }
 }

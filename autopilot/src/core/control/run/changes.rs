@@ -1,0 +1,56 @@
+//! The part of a run that records completed changes.
+
+use raft_types::{LogIndex, ServerId, Time};
+
+use super::Run;
+use crate::model::{Actor, Change, EventKind, Overrides, Performed, Reason, Step};
+
+impl Run {
+    /// Records a change that the engine has completed, and returns the kind of its event.
+    #[doc(hidden)]
+    pub fn completed(
+        &mut self,
+        change: &Change,
+        (by, why): (&Actor, &Reason),
+        index: Option<LogIndex>,
+        overrides: &mut Overrides,
+        now: Time,
+    ) -> EventKind {
+        let details = Performed { index, ..self.details(change.demoted_or_removed(), by, why, now) };
+        match change {
+            Change::Step(step) => {
+                self.performed(step, &details);
+                match step {
+                    Step::Promote { .. } => EventKind::Promoted,
+                    Step::Demote { .. } => EventKind::Demoted,
+                    Step::Remove { .. } => EventKind::Removed,
+                    Step::Swap { .. } => EventKind::Swapped,
+                    Step::Transfer { .. } => EventKind::Transferred,
+                }
+            }
+            Change::Remove { id, was_voter } => {
+                self.removed(id, *was_voter, &details);
+                EventKind::Removed
+            }
+            Change::Add { id, is_member, .. } => {
+                overrides.release_stop_hold(id);
+                match self.history_mut().readmitted(id) && !is_member {
+                    true => EventKind::Readmitted,
+                    false => EventKind::Added,
+                }
+            }
+            Change::Transfer(_) => EventKind::Transferred,
+        }
+    }
+
+    pub(crate) fn details<'a>(
+        &self,
+        outgoing: Option<&ServerId>,
+        by: &'a Actor,
+        why: &'a Reason,
+        at: Time,
+    ) -> Performed<'a> {
+        let incarnation = outgoing.and_then(|id| self.known.servers.get(id)?.incarnation);
+        Performed { at, term: self.term, by, why, index: None, incarnation }
+    }
+}

@@ -1,0 +1,56 @@
+//! Asks the promoter which standbys should take a departing voter's place.
+
+use raft_types::ServerId;
+
+use super::departure::is_ready;
+use super::what_if;
+use crate::core::input::inputs::Inputs;
+use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::checks::Safety;
+use crate::core::update::state::{mark_blocked, summarise};
+use crate::model::{Config, ServerState, State};
+
+/// Returns the standbys that the promoter wants once the server is gone, best first.
+pub(crate) fn wanted_without(
+    server: &ServerId,
+    inputs: &Inputs,
+    config: &Config,
+    mut state: State,
+    safety: &Safety<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+) -> Vec<ServerId> {
+    // A departure does not wait, so the promoter sees only the standbys that are ready, and all of them as stable.
+    state.servers.retain(|_, it| it.is_voter() || is_ready(inputs, safety, it));
+    for member in state.servers.values_mut().filter(|it| it.health.healthy) {
+        member.stable_at = member.stable_at.min(inputs.now);
+        member.health.stable_since = member.health.stable_since - config.server_stabilization_time;
+    }
+    let is_departing = |it: &ServerState| it.id == *server;
+    let is_held = |it: &ServerState| inputs.overrides().stop_hold_remaining(&it.id, inputs.now).is_some();
+    let absences: [&dyn Fn(&ServerState) -> bool; 3] = [
+        &is_departing,
+        // The voters that are down or about to stop may have to be made up for too.
+        &|it| is_departing(it) || is_held(it) || !it.is_undoubted_voter(),
+        // A promoter that keeps the number odd wants no second voter. It may have wanted the same server as a third.
+        &|_| false,
+    ];
+    let mut wanted = Vec::new();
+    for is_absent in absences {
+        let mut state = state.clone();
+        state.servers.retain(|_, it| !(it.is_voter() && is_absent(it)));
+        state.leader.take_if(|id| !state.servers.contains_key(id));
+        summarise(&mut state, safety.evidence);
+        if let Some(leader) = state.voters.first().cloned() {
+            what_if::set_leader(&mut state, &leader);
+        }
+        mark_blocked(inputs, config, &mut state, promoter);
+        for promotion in promoter.changes(&inputs.promoter_input(config, &state)).promotions {
+            let is_promotable =
+                state.server(&promotion.server).is_some_and(|it| it.is_promotable(inputs.now));
+            if is_promotable && !wanted.contains(&promotion.server) {
+                wanted.push(promotion.server);
+            }
+        }
+    }
+    wanted
+}

@@ -1,0 +1,191 @@
+//! Removals, leaves and stops.
+
+use raft_types::ServerId;
+
+use super::handler::{Flow, Handler, Interrupt, Leader, Permit};
+use super::operation::{Operation, Question};
+use crate::core::input::inputs::Mode;
+use crate::core::reconcile::departure::{self, Departure};
+use crate::core::reconcile::leave;
+use crate::core::safety::checklist::Origin;
+use crate::core::safety::gate::Purpose;
+use crate::core::safety::safe_to_stop::safe_to_stop;
+use crate::model::{
+    Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, Step, StopResponse,
+};
+
+impl Handler<'_, '_> {
+    pub(super) fn remove_server(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
+        self.observe()?;
+        let Leader { now, state, .. } = *self.leader;
+        self.check(Origin::RemoveServer, state.server(id))?;
+        let Some(server) = state.server(id) else {
+            return Ok(if self.make_removal_final(id)? {
+                Ok(())
+            } else {
+                Err(RemoveServerError::NotMember { id: id.clone() })
+            });
+        };
+        self.check_committed()?;
+        // Unlike a leave, this moves no vote for a server that the quorum needs, nor where the application moves them all.
+        let is_spare = state.voters.len() > 1
+            && Purpose::Removal(id.clone()).check(state, self.leader.overrides, None, now).is_ok();
+        if is_spare && self.leader.run.may_write() && !self.caller.is_forced {
+            self.make_room(Origin::RemoveServer, id, Departure::Removal)?;
+        }
+        match self.removal_gate(id)? {
+            Ok(permit) => self.perform(
+                &permit,
+                Change::Remove { id: id.clone(), was_voter: server.is_voter() },
+                self.reason(),
+            ),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    pub(super) fn check_removal(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
+        self.observe()?;
+        let Some(server) = self.leader.state.server(id) else {
+            return Ok(Err(RemoveServerError::NotMember { id: id.clone() }));
+        };
+        self.check(Origin::RemoveServer, Some(server))?;
+        Ok(self.removal_gate(id)?.map(drop))
+    }
+
+    fn removal_gate(&mut self, id: &ServerId) -> Flow<Result<Permit, RemoveServerError>> {
+        Ok(self.gate(&Purpose::Removal(id.clone()))?.map_err(|reason| {
+            self.report(EventKind::Refused, id, reason.clone());
+            RemoveServerError::Refused { id: id.clone(), reason }
+        }))
+    }
+
+    /// Keeps a server out that is no longer a member. Returns false if there was nothing left to do.
+    fn make_removal_final(&mut self, id: &ServerId) -> Flow<bool> {
+        let has_tombstone = self.leader.run.history().tombstones.contains_key(id);
+        if !has_tombstone {
+            // An earlier attempt may have timed out, and its removal may yet be lost.
+            self.check_committed()?;
+        }
+        let run = &mut *self.leader.run;
+        let could_return = run.dismiss(id, &self.caller.by);
+        // The leader that removed it for silence has failed before it could store that.
+        if could_return && !has_tombstone {
+            let tombstone =
+                run.details(Some(id), &self.caller.by, &Reason::Requested, self.leader.now).tombstone(id);
+            run.history_mut().add_tombstone(tombstone);
+        }
+        if could_return {
+            self.report(EventKind::Removed, id, Reason::Requested);
+            self.progress.queue.push_back(Operation::Round(Mode::Watch));
+        }
+        if could_return || has_tombstone {
+            self.promise(could_return);
+        }
+        Ok(self.progress.must_store)
+    }
+
+    pub(super) fn leave(&mut self, id: &ServerId) -> Flow<LeaveResponse> {
+        self.observe()?;
+        let Leader { inputs, state, .. } = *self.leader;
+        self.check(Origin::Leave, state.server(id))?;
+        let Some(server) = state.server(id) else {
+            self.make_removal_final(id)?;
+            return Ok(LeaveResponse::Left);
+        };
+        self.make_room(Origin::Leave, id, Departure::Removal)?;
+        if let Some(response) = leave::obstacle(inputs, state, &self.safety(), server) {
+            return Ok(response);
+        }
+        // For the quorum, a voter that leaves is the same as one that is demoted.
+        let purpose = match server.is_voter() {
+            true => Purpose::Step(Step::Demote { id: id.clone() }),
+            false => Purpose::Removal(id.clone()),
+        };
+        match self.gate(&purpose)? {
+            Err(reason) => Ok(LeaveResponse::Needed { reason, soon: true }),
+            Ok(_) if server.is_leader() => {
+                // The hold keeps the next leader from transferring leadership back.
+                self.place_hold(id);
+                Ok(LeaveResponse::Leads)
+            }
+            Ok(permit) => self.perform(
+                &permit,
+                Change::Remove { id: id.clone(), was_voter: server.is_voter() },
+                self.reason(),
+            ),
+        }
+    }
+
+    pub(super) fn prepare_stop(&mut self, id: &ServerId) -> Flow<StopResponse> {
+        self.observe()?;
+        self.check_ledger(Origin::Stop)?;
+        if self.check_limits(Origin::Stop, None).is_ok() {
+            self.make_room(Origin::Stop, id, Departure::Stop)?;
+        }
+        self.safe_to_stop(id)
+    }
+
+    pub(super) fn safe_to_stop(&mut self, id: &ServerId) -> Flow<StopResponse> {
+        self.observe()?;
+        self.check_ledger(Origin::Stop)?;
+        let Leader { now, inputs, state, .. } = *self.leader;
+        let mut response = safe_to_stop(state, self.leader.overrides, id, now);
+        if let Some(member) = state.server(id) {
+            // In a joint configuration, a non-voter may still be one of the outgoing voters.
+            let may_vote = member.is_voter() || inputs.view.configuration.is_joint();
+            if response.safe
+                && may_vote
+                && let Some(probe) = self.probe(&Purpose::Stop(id.clone()))?
+            {
+                response = probe.safe_to_stop(state, self.leader.overrides, id, now);
+            }
+            if let Err(reason) = self.check_limits(Origin::Stop, None) {
+                response.reasons.push(reason);
+                response.safe = false;
+                response.failure_tolerance = 0;
+            }
+        }
+        if response.safe {
+            self.place_hold(id);
+        }
+        Ok(response)
+    }
+
+    fn place_hold(&mut self, id: &ServerId) {
+        self.leader.overrides.leaving.insert(id.clone(), self.leader.now + Overrides::LEAVING);
+        // This notes the server's generation, by which its restart is recognized.
+        self.leader.run.end_holds(self.leader.overrides, self.leader.state);
+        self.report(EventKind::Released, id, Reason::Requested);
+        self.promise(true);
+    }
+
+    /// Takes the steps that a departure needs, as far as the gate allows.
+    pub(super) fn make_room(&mut self, origin: Origin, id: &ServerId, departure: Departure) -> Flow<()> {
+        let Leader { inputs, state, .. } = *self.leader;
+        let is_exhausted =
+            self.progress.stopped.is_some() || self.progress.changes.len() >= state.servers.len();
+        if is_exhausted || !state.voters.contains(id) {
+            return Ok(());
+        }
+        let standbys = match state.servers.len() > state.voters.len() {
+            true => self
+                .ask(Question::Standbys { departing: id.clone(), except: self.progress.passed_over.clone() })?
+                .unwrap_or_default(),
+            false => Vec::new(),
+        };
+        let Some(planned) = departure::next_step(inputs, state, &self.safety(), id, departure, &standbys)
+        else {
+            return Ok(());
+        };
+        let standby = matches!(planned.step, Step::Promote { .. }).then(|| planned.step.id().clone());
+        match self.take_step(origin, planned)? {
+            // Only this standby has failed the probe, so another may do.
+            Reason::Unproven { servers } if standby.is_some() && servers == standby.as_slice() => {
+                self.progress.passed_over.extend(servers);
+                self.progress.advice = None;
+            }
+            reason => self.progress.stopped = Some(reason),
+        }
+        Err(Interrupt::Wait)
+    }
+}

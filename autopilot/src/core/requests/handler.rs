@@ -1,0 +1,255 @@
+//! The one path of every request: a fresh round, the checklist, the gate, and the change.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use raft_types::{LogIndex, ServerId, Time};
+
+use super::operation::{Advice, Operation, Question};
+use super::request::{Caller, Response};
+use crate::compat::codes;
+use crate::core::control::run::Run;
+use crate::core::explain::conditions::Conditions;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::{Inputs, Mode};
+use crate::core::safety::checklist::{Check, Origin};
+use crate::core::safety::checks::Safety;
+use crate::core::safety::gate::Purpose;
+use crate::core::safety::probe::Probe;
+use crate::core::safety::{guarantee, limits};
+use crate::model::{
+    Actor, Change, ClusterError, ClusterView, Config, EventKind, Overrides, Plan, PlannedStep, Reason,
+    RequestError, ServerState, State,
+};
+
+/// What the leader keeps between rounds, and its latest round.
+#[derive(Debug)]
+pub struct Leader<'a> {
+    pub now: Time,
+    pub run: &'a mut Run,
+    pub overrides: &'a mut Overrides,
+    pub conditions: &'a Conditions,
+    pub inputs: &'a Inputs,
+    pub evidence: &'a Evidence,
+    pub state: &'a State,
+    pub plan: &'a Plan,
+}
+
+/// What has been done for a request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Progress {
+    /// The operations to carry out before the handler runs again.
+    pub(super) queue: VecDeque<Operation>,
+    /// Whether the latest round ran for this request, and is recent enough to decide on.
+    pub(super) is_observed: bool,
+    /// The promoter's answer since the last change.
+    pub(super) advice: Option<Advice>,
+    /// The finished probes, each with the index of the configuration for which it holds.
+    pub(super) probes: Vec<(Purpose, LogIndex, Option<Probe>)>,
+    /// The completed changes, each with the index of its configuration.
+    pub(super) changes: Vec<(Change, LogIndex)>,
+    /// The servers for which a step was refused, so that others get a turn.
+    pub(super) passed_over: BTreeSet<ServerId>,
+    /// Why no further step is taken.
+    pub(super) stopped: Option<Reason>,
+    /// Whether the response promises something that the next leader must know.
+    pub(super) must_store: bool,
+}
+
+/// Why a handler returns early.
+#[derive(Debug)]
+pub(super) enum Interrupt {
+    /// It has queued operations, and runs again after them.
+    Wait,
+    Respond(Box<Result<Response, RequestError>>),
+}
+
+pub(super) type Flow<T> = Result<T, Interrupt>;
+
+impl<E: Into<RequestError>> From<E> for Interrupt {
+    fn from(error: E) -> Self {
+        Self::Respond(Box::new(Err(error.into())))
+    }
+}
+
+/// Proof that the gate has let a change pass.
+pub(super) struct Permit(());
+
+pub(super) struct Handler<'a, 'b> {
+    pub(super) caller: &'a Caller,
+    /// The engine's view when the request arrived.
+    pub(super) view: &'a ClusterView,
+    pub(super) config: &'a Config,
+    pub(super) leader: &'a mut Leader<'b>,
+    pub(super) progress: &'a mut Progress,
+}
+
+impl<'a> Handler<'a, '_> {
+    pub(super) fn wait<T>(&mut self, operation: Operation) -> Flow<T> {
+        self.progress.queue.push_back(operation);
+        Err(Interrupt::Wait)
+    }
+
+    pub(super) fn check_leads(&self, view: &ClusterView) -> Flow<()> {
+        let leads = view.is_leader && view.term == self.leader.run.term();
+        if leads { Ok(()) } else { Err(ClusterError::NotLeader { leader: view.leader.clone() }.into()) }
+    }
+
+    pub(super) fn round(&mut self, mode: Mode) -> Flow<()> {
+        self.check_leads(self.view)?;
+        if self.progress.is_observed { Ok(()) } else { self.wait(Operation::Round(mode)) }
+    }
+
+    /// Requires a fresh round in which this server leads.
+    pub(super) fn observe(&mut self) -> Flow<()> {
+        self.round(Mode::Watch)?;
+        self.check_leads(&self.leader.inputs.view)
+    }
+
+    /// Like [`Handler::observe`], for a decision that needs the members and the ledger, but not the servers' health.
+    pub(super) fn observe_members(&mut self) -> Flow<()> {
+        let Leader { inputs, state, .. } = *self.leader;
+        let is_current = self.check_leads(&inputs.view).is_ok()
+            && inputs.view.configuration == self.view.configuration
+            && inputs.overrides_load_error().is_none()
+            && !state.is_empty();
+        if is_current { self.check_leads(self.view) } else { self.observe() }
+    }
+
+    /// Runs the whole checklist. `removed` is the member that the request names for removal.
+    pub(super) fn check(&self, origin: Origin, removed: Option<&ServerState>) -> Flow<()> {
+        self.check_ledger(origin)?;
+        Ok(self.check_limits(origin, removed).map_err(|reason| codes::refusal(&reason, ""))?)
+    }
+
+    /// The caller waits for the ledger by repeating the request, so this must precede every change.
+    pub(super) fn check_ledger(&self, origin: Origin) -> Flow<()> {
+        // These need it only for the gate. The others read or change what it holds.
+        let can_be_forced = matches!(origin, Origin::RemoveServer | Origin::Eviction | Origin::Transfer);
+        if !origin.requires(Check::Ledger) || (can_be_forced && self.caller.is_forced) {
+            return Ok(());
+        }
+        Ok(check_ledger(self.leader.inputs.overrides_load_error(), self.leader.state)?)
+    }
+
+    pub(super) fn check_limits(&self, origin: Origin, removed: Option<&ServerState>) -> Result<(), Reason> {
+        let Leader { now, inputs, state, conditions, .. } = *self.leader;
+        origin.check(Check::Pause, || self.leader.overrides.pause_reason(now).map_or(Ok(()), Err))?;
+        origin.check(Check::Alarm, || conditions.alarm().map_or(Ok(()), Err))?;
+        let Some(server) = removed else { return Ok(()) };
+        if server.is_voter() {
+            origin.check(Check::MinQuorum, || limits::min_quorum(self.config, state.voters.len() - 1))?;
+            origin.check(Check::Floor, || limits::check_voter_floor(self.config, state))?;
+        }
+        origin.check(Check::RateLimits, || limits::check_removal_rate(inputs, self.config, state, server))
+    }
+
+    /// Another leader could replace an uncommitted configuration at the same index, which would then not identify it.
+    pub(super) fn check_committed(&self) -> Flow<()> {
+        let view = &self.leader.inputs.view;
+        let is_settled = view.configuration_committed && !view.configuration.is_joint();
+        if is_settled {
+            Ok(())
+        } else {
+            Err(ClusterError::ChangeInProgress { index: view.configuration_index }.into())
+        }
+    }
+
+    pub(super) fn safety(&self) -> Safety<'a> {
+        Safety::new(self.leader.inputs, self.leader.evidence, self.config, self.leader.state)
+    }
+
+    pub(super) fn ask(&mut self, question: Question) -> Flow<Advice> {
+        self.progress.advice.clone().map_or_else(|| self.wait(Operation::Ask(question)), Ok)
+    }
+
+    /// Returns `None` if the probe could show nothing.
+    pub(super) fn probe(&mut self, purpose: &Purpose) -> Flow<Option<Probe>> {
+        let index = self.leader.state.configuration_index;
+        match self.progress.probes.iter().find(|(asked, on, _)| asked == purpose && *on == index) {
+            Some((_, _, probe)) => Ok(probe.clone()),
+            None => self.wait(Operation::Probe(purpose.clone())),
+        }
+    }
+
+    pub(super) fn gate(&mut self, purpose: &Purpose) -> Flow<Result<Permit, Reason>> {
+        if self.caller.is_forced {
+            return Ok(Ok(Permit(())));
+        }
+        let Leader { now, state, .. } = *self.leader;
+        let was_probed = self.progress.probes.iter().any(|(asked, ..)| asked == purpose);
+        let probe = if was_probed || purpose.needs_probe(state) { self.probe(purpose)? } else { None };
+        match purpose.check(state, self.leader.overrides, probe.as_ref(), now) {
+            Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
+            verdict => Ok(verdict.map(Permit)),
+        }
+    }
+
+    pub(super) fn perform<T>(&mut self, _: &Permit, change: Change, reason: Reason) -> Flow<T> {
+        let Leader { now, inputs, .. } = *self.leader;
+        // An engine that reports success without showing the change would cause an endless loop.
+        if let Some((_, index)) = self.progress.changes.last().filter(|(done, _)| *done == change) {
+            return Err(ClusterError::ChangeInProgress { index: *index }.into());
+        }
+        if change.is_transfer() {
+            // This server cannot write afterwards.
+            self.progress.queue.push_back(Operation::AuditTransfer(change.server().clone(), reason.clone()));
+            if inputs.reconciliation_enabled || self.leader.run.has_unstored_promise {
+                self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
+            }
+            return self.wait(Operation::Perform(change, reason));
+        }
+        self.check_committed()?;
+        if let (Change::Remove { id, .. }, Reason::Requested | Reason::Forced) = (&change, &reason) {
+            // The tombstone goes first, so that no failover separates it from the removal. If that fails, it is stored
+            // afterwards, because this removal may be what lets the cluster commit again. A leader has no afterwards.
+            let run = &mut *self.leader.run;
+            run.next_tombstone = Some(run.details(Some(id), &self.caller.by, &reason, now).tombstone(id));
+            let is_required = *id == inputs.view.id && !self.caller.is_forced;
+            self.progress.queue.push_back(Operation::StoreLedger { is_required });
+        }
+        self.wait(Operation::Perform(change, reason))
+    }
+
+    /// Takes a step that a rule has chosen, or returns why the gate refuses it.
+    pub(super) fn take_step(&mut self, origin: Origin, planned: PlannedStep) -> Flow<Reason> {
+        self.check_committed()?;
+        guarantee::assert_kept(origin, &planned.step, self.leader.inputs, self.leader.state);
+        match self.gate(&Purpose::Step(planned.step.clone()))? {
+            Ok(permit) => {
+                self.leader.run.count_optional_transfer(&planned, self.leader.now);
+                self.perform(&permit, Change::Step(planned.step), planned.reason)
+            }
+            Err(reason) => {
+                self.report(EventKind::Refused, planned.step.id(), reason.clone());
+                Ok(reason)
+            }
+        }
+    }
+
+    pub(super) fn report(&mut self, kind: EventKind, server: &ServerId, reason: Reason) {
+        let by = if kind == EventKind::Refused { Actor::AUTOPILOT } else { self.caller.by.clone() };
+        self.progress.queue.push_back(Operation::Report { kind, by, server: server.clone(), reason });
+    }
+
+    /// Holds the response back until the ledger is stored. If nothing `has_changed`, an earlier attempt may have.
+    pub(super) const fn promise(&mut self, has_changed: bool) {
+        self.leader.run.has_unstored_promise |= has_changed;
+        self.progress.must_store = self.leader.run.has_unstored_promise;
+    }
+
+    pub(super) const fn reason(&self) -> Reason {
+        if self.caller.is_forced { Reason::Forced } else { Reason::Requested }
+    }
+}
+
+/// Checks that the ledger has been read, and can be written.
+pub(crate) fn check_ledger(load_error: Option<&String>, state: &State) -> Result<(), RequestError> {
+    if let Some(why) = load_error {
+        return Err(RequestError::LedgerUnread { why: why.clone() });
+    }
+    // The next leader would take a ledger without members for another cluster's.
+    if state.is_empty() {
+        return Err(ClusterError::Unavailable { reason: "the engine reports no members".to_owned() }.into());
+    }
+    Ok(())
+}

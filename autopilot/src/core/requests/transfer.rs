@@ -1,0 +1,52 @@
+//! Leadership transfers.
+
+use raft_types::ServerId;
+
+use super::handler::{Flow, Handler, Leader};
+use super::operation::Question;
+use crate::compat::codes::refusal;
+use crate::core::reconcile::faulty_leader;
+use crate::core::safety::checklist::Origin;
+use crate::core::safety::gate::Purpose;
+use crate::model::{Change, ClusterError, Reason, Step};
+
+impl Handler<'_, '_> {
+    pub(super) fn transfer<T>(&mut self, to: Option<&ServerId>) -> Flow<T> {
+        self.observe()?;
+        let Leader { inputs, state, .. } = *self.leader;
+        if !inputs.capabilities.transfer {
+            return Err(ClusterError::Unsupported { what: "transfer leadership" }.into());
+        }
+        // A leader that has failed to read the ledger in time cannot serve either, and any successor is better.
+        let cannot_serve = faulty_leader::cause(state).is_some() || (self.caller.has_waited && to.is_none());
+        self.check_ledger(if cannot_serve { Origin::FaultyLeader } else { Origin::Transfer })?;
+        self.check_limits(Origin::Transfer, None).map_err(|reason| refusal(&reason, ""))?;
+        let targets = match to.map(|id| state.server(id)) {
+            None => self.successors()?,
+            Some(None) => return Err(refusal(&Reason::NotMember, "").into()),
+            Some(Some(server)) if !server.is_voter() => return Err(refusal(&Reason::NotVoter, "").into()),
+            Some(Some(server)) => vec![server.id.clone()],
+        };
+        let mut last = Reason::NoSuccessor;
+        for id in targets {
+            last = match self.gate(&Purpose::Step(Step::Transfer { id: id.clone() }))? {
+                Ok(permit) => return self.perform(&permit, Change::Transfer(id), self.reason()),
+                Err(reason) => reason,
+            };
+            // If only the target has failed the probe, the next best may do.
+            if last != (Reason::Unproven { servers: vec![id] }) {
+                break;
+            }
+        }
+        Err(refusal(&last, "").into())
+    }
+
+    fn successors(&mut self) -> Flow<Vec<ServerId>> {
+        self.ask(Question::Successors)?.map_err(|obstacles| {
+            let name = |id| self.leader.state.server(id).map_or("", |server| server.label());
+            let details: String =
+                obstacles.iter().map(|(id, reason)| format!("; {}: {reason}", name(id))).collect();
+            refusal(&Reason::NoSuccessor, &details).into()
+        })
+    }
+}

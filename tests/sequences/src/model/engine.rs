@@ -1,0 +1,175 @@
+//! A model of Raft and of `RaftApplication`. Running members replicate at once, and an election takes a fixed time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::core::requests::Change;
+use autopilot::health::ServerStats;
+use autopilot::membership::{Configuration, EntryId};
+use autopilot::{
+    ClusterError, ClusterView, KnownServer, LogIndex, NodeStatus, Server, ServerAddress, ServerId, Term, Time,
+};
+
+use crate::cluster::{DEAD_AFTER, tags};
+
+const ELECTION: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Debug)]
+pub(super) struct Engine {
+    pub(super) now: Time,
+    pub(super) leader: Option<ServerId>,
+    pub(super) last: EntryId,
+    pub(super) configuration: Configuration,
+    configuration_index: LogIndex,
+    machines: BTreeMap<ServerId, Machine>,
+    /// When a leader last had a quorum.
+    led_at: Time,
+}
+
+#[derive(Clone, Debug)]
+struct Machine {
+    known: KnownServer,
+    is_running: bool,
+    /// When it last responded to this leader, and the end of its log then.
+    contact: Option<(Time, EntryId)>,
+    /// When this leader first saw it as a member.
+    seen_at: Time,
+}
+
+impl Engine {
+    pub(super) fn new(members: &[Server], now: Time) -> Self {
+        let mut engine = Self {
+            now,
+            leader: None,
+            last: EntryId { term: Term(1), index: LogIndex(1) },
+            configuration: Configuration::new(members.to_vec()),
+            configuration_index: LogIndex(1),
+            machines: BTreeMap::new(),
+            led_at: now,
+        };
+        members.iter().for_each(|it| engine.start(&it.id, &it.address));
+        engine
+    }
+
+    pub(super) fn start(&mut self, id: &ServerId, address: &ServerAddress) {
+        let earlier = self.machines.remove(id);
+        let incarnation = earlier.as_ref().and_then(|it| it.known.incarnation).unwrap_or(0) + 1;
+        let (meta, incarnation) = (Arc::new(tags(id).into()), Some(incarnation));
+        let known = KnownServer { meta, incarnation, ..KnownServer::alive(id.clone(), address.clone()) };
+        let (contact, seen_at) = earlier.map_or((None, self.now), |it| (it.contact, it.seen_at));
+        self.machines.insert(id.clone(), Machine { known, is_running: true, contact, seen_at });
+    }
+
+    pub(super) fn stop(&mut self, id: &ServerId) {
+        self.machines.entry(id.clone()).and_modify(|it| it.is_running = false);
+        self.leader.take_if(|leader| leader == id);
+    }
+
+    pub(super) fn responds(&self, id: &ServerId, address: &ServerAddress) -> bool {
+        self.machines[id].is_running && self.machines[id].known.address == *address
+    }
+
+    fn live_voters(&self) -> impl Iterator<Item = &Server> {
+        self.configuration.voters().filter(|it| self.responds(&it.id, &it.address))
+    }
+
+    pub(super) fn commits(&self) -> bool {
+        self.leader.is_some() && self.live_voters().count() >= self.configuration.quorum()
+    }
+
+    pub(super) fn advance(&mut self, time: Duration) {
+        self.now = self.now + time;
+        if !self.commits() && self.now.since(self.led_at) >= ELECTION {
+            self.leader = None;
+            let first = self.live_voters().next().map(|it| it.id.clone());
+            first.iter().for_each(|id| self.elect(id));
+        }
+        if self.commits() {
+            self.led_at = self.now;
+        }
+        for (id, machine) in &mut self.machines {
+            match self.configuration.server(id) {
+                Some(it) if machine.is_running && machine.known.address == it.address => {
+                    machine.contact = Some((self.now, self.last));
+                }
+                Some(_) => {}
+                None => (machine.contact, machine.seen_at) = (None, self.now),
+            }
+        }
+    }
+
+    /// Does nothing unless the server can win.
+    pub(super) fn elect(&mut self, id: &ServerId) {
+        if self.live_voters().count() >= self.configuration.quorum()
+            && self.live_voters().any(|it| it.id == *id)
+        {
+            self.leader = Some(id.clone());
+            self.last.term = self.last.term.next();
+            self.machines.values_mut().for_each(|it| (it.contact, it.seen_at) = (None, self.now));
+            self.append();
+        }
+    }
+
+    pub(super) fn append(&mut self) {
+        self.last.index = self.last.index.next();
+        self.advance(Duration::ZERO);
+    }
+
+    pub(super) fn perform(&mut self, change: &Change) -> Result<Option<LogIndex>, ClusterError> {
+        let (id, unknown) =
+            (change.server(), ClusterError::OutcomeUnknown { reason: "no quorum".to_owned() });
+        if change.is_transfer() {
+            if self.leader.as_ref() == Some(id) {
+                return Err(ClusterError::Refused { reason: "it is the leader".to_owned() });
+            }
+            self.elect(id);
+            return if self.leader.as_ref() == Some(id) { Ok(None) } else { Err(unknown) };
+        }
+        self.configuration = match &change.changes()[..] {
+            [change] => self.configuration.apply(change)?,
+            changes => self.configuration.apply_all(changes)?.leave_joint(),
+        };
+        self.append();
+        self.configuration_index = self.last.index;
+        let result = if self.commits() { Ok(Some(self.last.index)) } else { Err(unknown) };
+        self.leader.take_if(|id| !self.configuration.is_voter(id));
+        result
+    }
+
+    pub(super) fn view(&self, id: &ServerId) -> ClusterView {
+        let stats = |(at, last): (Time, EntryId)| ServerStats {
+            last_contact: Some(self.now.since(at)),
+            last_term: last.term,
+            last_index: last.index,
+        };
+        let members = self.configuration.servers().iter();
+        ClusterView {
+            id: id.clone(),
+            term: self.last.term,
+            leader: self.leader.clone(),
+            is_leader: self.leader.as_ref() == Some(id),
+            ready: true,
+            configuration: self.configuration.clone(),
+            configuration_index: self.configuration_index,
+            configuration_committed: true,
+            last: self.last,
+            stats: members
+                .map(|it| (it.id.clone(), self.machines[&it.id].contact.map(stats).unwrap_or_default()))
+                .collect(),
+            installing: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn known_servers(&self) -> Vec<KnownServer> {
+        let known = |member: &Server| {
+            let Machine { known, contact, seen_at, .. } = &self.machines[&member.id];
+            let is_dead = self.now.since(contact.map_or(*seen_at, |(at, _)| at)) >= DEAD_AFTER;
+            KnownServer {
+                node_status: if is_dead { NodeStatus::Failed } else { NodeStatus::Alive },
+                ..known.clone()
+            }
+        };
+        self.configuration.servers().iter().map(known).collect()
+    }
+}

@@ -1,0 +1,260 @@
+//! Carries out the operations of the core's sequences on the model.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::core::requests::{self, Caller, Change, Leader, Request, RequestSequence, Response};
+use autopilot::core::{
+    Conditions, Evidence, Gathered, Inputs, Mode, Operation, Outcome, Probe, Probing, Published, Purpose,
+    Round, RoundBuffers, Run, Sequence, Trigger,
+};
+use autopilot::ledger::Ledger;
+use autopilot::overrides::Actor;
+use autopilot::plan::{DryRunPlan, Plan};
+use autopilot::{
+    Capabilities, ClusterError, Config, LogIndex, Overrides, Promoter, Reason, RequestError, ServerId, State,
+    Time,
+};
+use promoter_plugins::Policies;
+
+use super::engine::Engine;
+use crate::cluster::Report;
+
+const UPDATE: Duration = Duration::from_secs(2);
+const RECONCILE: Duration = Duration::from_secs(10);
+
+/// What outlasts a leader.
+#[derive(Clone, Debug)]
+pub(super) struct World {
+    pub(super) engine: Engine,
+    pub(super) policies: Arc<Policies>,
+    pub(super) ledger: Option<(Arc<Ledger>, Time)>,
+    pub(super) ledger_readable_at: Time,
+}
+
+/// One leader's autopilot.
+#[derive(Clone, Debug)]
+pub(super) struct Task {
+    id: ServerId,
+    run: Run,
+    overrides: Overrides,
+    has_read_ledger: bool,
+    next_tick: Time,
+    observed: Option<Arc<(Inputs, Evidence)>>,
+    state: Arc<State>,
+    plan: Plan,
+}
+
+impl Task {
+    pub(super) fn start(id: ServerId, world: &mut World) -> Self {
+        let Engine { now, last, .. } = world.engine;
+        let mut task = Self {
+            id,
+            run: Run::new(last.term, now, UPDATE, RECONCILE).with_fast_repair(true),
+            overrides: Overrides::default(),
+            has_read_ledger: false,
+            next_tick: now + UPDATE,
+            observed: None,
+            state: Arc::default(),
+            plan: Plan::default(),
+        };
+        task.round(world, Mode::Watch, |_| ());
+        task
+    }
+
+    pub(super) fn leads(&self, world: &World) -> bool {
+        world.engine.leader.is_some() && world.engine.last.term == self.run.term()
+    }
+
+    pub(super) fn next_update(&self, now: Time) -> (Time, Trigger) {
+        let early = self.run.early_update(&self.state, &self.plan, &self.overrides, now);
+        let early = early.map(|(delay, trigger)| (now + delay, trigger));
+        early.filter(|(at, _)| *at < self.next_tick).unwrap_or((self.next_tick, Trigger::Interval))
+    }
+
+    pub(super) fn update(&mut self, world: &mut World, trigger: Trigger) {
+        let mut sequence = self.with_latest(world, |run, latest| Sequence::update(run, trigger, latest));
+        let mut outcome = Outcome::Done;
+        while self.leads(world)
+            && let Some(operation) =
+                self.with_latest(world, |run, latest| sequence.next(run, latest, &outcome))
+        {
+            outcome = Outcome::Done;
+            match operation {
+                Operation::Round(mode) => self.round(world, mode, |_| ()),
+                Operation::Probe(purpose) => outcome = Outcome::Probed(self.probe(world, purpose)),
+                Operation::Perform(it) => {
+                    if let Err(error) =
+                        self.perform(world, &Change::Step(it.step), &it.reason, &Actor::AUTOPILOT)
+                    {
+                        outcome = Outcome::Failed(Reason::EngineRefused { error: error.to_string() });
+                    }
+                }
+                Operation::StoreLedger => drop(self.store(world)),
+                // No disk hangs here, and nobody listens.
+                _ => {}
+            }
+        }
+        if trigger == Trigger::Interval && self.leads(world) {
+            self.next_tick = world.engine.now + UPDATE;
+            for server in self.run.next_calls(&world.engine.configuration, &self.overrides, world.engine.now)
+            {
+                if world.engine.responds(&server.id, &server.address) {
+                    let _ = self.request(world, Request::Readmit(server), Caller::new(Actor::AUTOPILOT));
+                }
+            }
+        }
+    }
+
+    fn with_latest<T>(&mut self, world: &World, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
+        let conditions = Conditions::default();
+        decide(
+            &mut self.run,
+            Published::new(world.engine.now, &self.state, &self.plan, &self.overrides, &conditions),
+        )
+    }
+
+    pub(super) fn request(
+        &mut self,
+        world: &mut World,
+        request: Request,
+        caller: Caller,
+    ) -> Result<Response, RequestError> {
+        use requests::{Operation, Outcome};
+        self.overrides.expire(world.engine.now);
+        let mut sequence = RequestSequence::new(request, caller, world.engine.view(&self.id));
+        let mut outcome = Outcome::Done;
+        loop {
+            let Self { run, overrides, observed, state, plan, .. } = self;
+            let (inputs, evidence) = &*observed.clone().expect("a task starts with a round");
+            let (now, conditions) = (world.engine.now, &Conditions::default());
+            let operation = sequence.next(
+                &mut Leader { now, run, overrides, conditions, inputs, evidence, state, plan },
+                outcome,
+            );
+            outcome = match operation.filter(|_| self.leads(world)) {
+                None => return sequence.response(),
+                Some(Operation::Round(mode)) => {
+                    self.round(world, mode, RequestSequence::prepare);
+                    Outcome::Done
+                }
+                Some(Operation::Ask(question)) => {
+                    Outcome::Advised(question.ask(inputs, evidence, &self.state, Some(&*world.policies)))
+                }
+                Some(Operation::Probe(purpose)) => Outcome::Probed(self.probe(world, purpose)),
+                Some(Operation::Perform(change, reason)) => self
+                    .perform(world, &change, &reason, &sequence.caller().by)
+                    .map_or_else(Outcome::Failed, Outcome::Performed),
+                Some(Operation::StoreLedger { .. }) => {
+                    self.store(world).err().map_or(Outcome::Done, Outcome::NotStored)
+                }
+                Some(Operation::Report { .. } | Operation::AuditTransfer(..) | Operation::Defer(_)) => {
+                    Outcome::Done
+                }
+            };
+        }
+    }
+
+    pub(super) fn dry_run(mut self, world: &World) -> Option<DryRunPlan> {
+        let (inputs, evidence) = self.gather(world, Mode::Reconcile);
+        self.has_read_ledger.then(|| DryRunPlan::decide(&inputs, &evidence, &*world.policies))
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let kept_out = self.run.memory.tombstones.values().filter(|it| !it.is_reversible());
+        Report {
+            tolerance: self.state.failure_tolerance,
+            findings: Vec::new(),
+            ledger: self
+                .has_read_ledger
+                .then(|| (self.overrides.clone(), kept_out.map(|it| it.id.clone()).collect())),
+        }
+    }
+
+    fn gather(&mut self, world: &World, mode: Mode) -> (Inputs, Evidence) {
+        let now = world.engine.now;
+        self.overrides.expire(now);
+        self.run.record_responses(now, Some(Some(Config::default())), Ok(world.engine.known_servers()));
+        let gathered = Gathered {
+            view: world.engine.view(&self.id),
+            capabilities: Capabilities { atomic: true, ..Capabilities::default() },
+            fetched: None,
+            witnesses: BTreeMap::new(),
+            hand: self.overrides.clone(),
+            reconciliation_enabled: true,
+        };
+        let (mut inputs, mut evidence) = self.run.observe(now, mode, gathered);
+        if !self.has_read_ledger && now >= world.ledger_readable_at {
+            self.has_read_ledger = true;
+            if let Some((ledger, at)) = &world.ledger
+                && self
+                    .run
+                    .import(ledger, now.since(*at)..=now.since(*at), &mut inputs, &mut evidence)
+                    .is_ok()
+            {
+                self.overrides.clone_from(inputs.overrides());
+            }
+        }
+        inputs.orders_unread = (!self.has_read_ledger).then(|| "it is slow".to_owned());
+        (inputs, evidence)
+    }
+
+    fn round(&mut self, world: &World, mode: Mode, prepare: fn(&mut Inputs)) {
+        let (mut inputs, evidence) = self.gather(world, mode);
+        prepare(&mut inputs);
+        let mut round = Round::decide(&inputs, &evidence, &*world.policies, &mut RoundBuffers::default());
+        self.run.track(&inputs, &evidence, &round, &world.policies.requirements());
+        self.run.decided(&mut round);
+        if !self.run.end_holds(&mut self.overrides, &round.state).is_empty() {
+            self.run.reconcile_soon(inputs.now);
+        }
+        (self.state, self.plan) = (Arc::new(round.state), round.plan);
+        self.observed = Some(Arc::new((inputs, evidence)));
+    }
+
+    fn probe(&mut self, World { engine, .. }: &mut World, purpose: Purpose) -> Probe {
+        let mut probing = Probing::begin(engine.now, &engine.view(&self.id), &Config::default(), purpose)
+            .expect("it is not periodic");
+        engine.append();
+        loop {
+            engine.advance(probing.next_pause());
+            probing.probe.observe(engine.now, &engine.view(&self.id));
+            if probing.is_over(&self.state, &self.overrides, engine.now) {
+                self.run.probed(&probing.probe);
+                self.run.was_busy(engine.now.since(probing.probe.began()));
+                return probing.probe;
+            }
+        }
+    }
+
+    fn perform(
+        &mut self,
+        World { engine, .. }: &mut World,
+        change: &Change,
+        why: &Reason,
+        by: &Actor,
+    ) -> Result<Option<LogIndex>, ClusterError> {
+        let result = engine.perform(change);
+        match (&result, change) {
+            (Ok(index), _) => {
+                self.run.completed(change, (by, why), *index, &mut self.overrides, engine.now);
+            }
+            (Err(error), Change::Step(step)) => self.run.failed(engine.now, step, error),
+            (Err(_), _) => {}
+        }
+        result
+    }
+
+    fn store(&mut self, world: &mut World) -> Result<(), String> {
+        if !self.has_read_ledger || !world.engine.commits() {
+            return Err("no ledger or no quorum".to_owned());
+        }
+        let now = world.engine.now;
+        world.ledger =
+            Some((Arc::new(self.run.export(&self.state, &self.overrides, &Config::default(), now)), now));
+        world.engine.append();
+        self.run.stored(now);
+        Ok(())
+    }
+}
