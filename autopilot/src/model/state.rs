@@ -224,11 +224,6 @@ impl ServerState {
         self.is_voter() && !self.health.healthy && self.health.failed_checks().all(HealthReason::is_unready)
     }
 
-    /// Whether it is unhealthy, and does not respond to the leader.
-    pub(crate) fn is_down(&self) -> bool {
-        !self.health.healthy && self.health.failed_checks().any(HealthReason::is_unresponsive)
-    }
-
     /// Whether the application reports that it has left.
     pub(crate) fn has_left(&self) -> bool {
         self.known && self.node_status == NodeStatus::Left

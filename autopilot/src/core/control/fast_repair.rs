@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use raft_types::Time;
 
-use crate::model::{Action, HealthReason, History, Overrides, Plan, Reason, ServerState, State};
-
-/// The shortest time without contact after which a voter counts as down. A one-second pause stays well below it.
-const DOWN_AFTER_MIN: Duration = Duration::from_secs(2);
+use crate::core::input::contact::{Contact, REPLACED_AFTER};
+use crate::model::{Action, History, Overrides, Plan, Reason, ServerState, State};
 
 /// Schedules the extra updates.
 #[derive(Clone, Debug)]
@@ -93,7 +91,7 @@ impl FastRepair {
     /// Returns the earliest time at which another measurement can show that an unresponsive voter is down.
     fn next_check_at(&self, Latest { state, history, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
         let health = &voter.health;
-        let is_unresponsive = health.failed_checks().any(HealthReason::is_unresponsive);
+        let is_unresponsive = voter.contact() >= Contact::Late;
         let time_since_contact = self.time_since_contact(voter, state.at);
         let down_at = state.at + self.down_after().saturating_sub(time_since_contact);
         if !health.healthy {
@@ -107,13 +105,10 @@ impl FastRepair {
     }
 
     fn time_since_contact(&self, server: &ServerState, now: Time) -> Duration {
-        match (server.stats.last_contact, server.stats_at) {
-            (Some(contact), Some(measured)) => contact.saturating_add(now.since(measured)),
-            _ => now.since(self.started),
-        }
+        server.silent_for(now).unwrap_or(now.since(self.started))
     }
 
     fn down_after(&self) -> Duration {
-        self.update_interval.max(DOWN_AFTER_MIN)
+        self.update_interval.max(REPLACED_AFTER)
     }
 }

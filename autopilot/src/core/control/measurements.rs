@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
+use crate::core::input::contact::may_be_running;
 use crate::core::input::evidence::{Evidence, NOTICEABLE, Reports, witnesses};
 use crate::core::input::inputs::KnownServers;
 use crate::core::safety::probe::Probe;
@@ -88,8 +89,8 @@ impl Measurements {
 
     /// If such a server stops persisting but stays in contact, it fails the check for a stall.
     fn progressing(&mut self, view: &ClusterView, known: &KnownServers) -> BTreeSet<ServerId> {
-        self.durable.retain(|id, _| view.stats.get(id).is_some_and(Probe::is_in_contact));
-        for (id, stats) in view.stats.iter().filter(|(_, stats)| Probe::is_in_contact(stats)) {
+        self.durable.retain(|id, _| view.stats.get(id).is_some_and(may_be_running));
+        for (id, stats) in view.stats.iter().filter(|(_, stats)| may_be_running(stats)) {
             let (index, has_advanced) = self.durable.entry(id.clone()).or_insert((stats.last_index, false));
             *has_advanced = *has_advanced || stats.last_index > *index;
             *index = stats.last_index;
@@ -227,5 +228,5 @@ fn of_quorum(view: &ClusterView, times: impl Iterator<Item = Duration>) -> Optio
 }
 
 fn responds(view: &ClusterView, id: &ServerId) -> bool {
-    *id == view.id || view.stats.get(id).is_some_and(Probe::is_in_contact)
+    *id == view.id || view.stats.get(id).is_some_and(may_be_running)
 }

@@ -14,6 +14,7 @@ use super::fast_repair::{FastRepair, Latest};
 use super::measurements::Measurements;
 use super::round::Round;
 use super::stop_holds::StopHolds;
+use crate::core::input::contact::may_be_running;
 use crate::core::input::evidence::{Evidence, witnesses};
 use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use crate::core::reconcile::faulty_leader;
@@ -507,7 +508,7 @@ impl Run {
                 evidence.reports.iter().filter(|(from, _)| **from != view.id).map(|(_, report)| report);
             testimony.entry(id.clone()).or_insert_with(|| witnesses(others, id));
         }
-        let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
+        let responds = |id: &ServerId| view.stats.get(id).is_some_and(may_be_running);
         self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none_or(responds));
         let inputs = Inputs {
             now: requested_at,

@@ -93,9 +93,7 @@ impl Conditions {
             findings.push(Finding::new(notes::HEALTH_UNKNOWN, text));
         }
         let slow = self.slow.iter().filter_map(|id| state.server(id));
-        for server in
-            slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_unresponsive()))
-        {
+        for server in slow.filter(|server| !server.is_down()) {
             let name = server.label();
             let limit = short(Probe::SLOW);
             let text =

@@ -2,7 +2,7 @@
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
-use super::removal::time_since_contact;
+use crate::core::input::contact;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::checks::Safety;
@@ -94,9 +94,8 @@ pub fn check_evictions(
     for id in evicted {
         let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };
-        let last_contact = time_since_contact(inputs, server);
-        if is_automatic && last_contact <= config.contact_limit(server.latency()) {
-            return Err(refused(Reason::StillAnswers { last_contact }));
+        if is_automatic && contact::responds(inputs, &config, server) {
+            return Err(refused(Reason::StillAnswers { last_contact: contact::silence(inputs, server) }));
         }
         safety.check_and_apply_eviction(server).map_err(refused)?;
     }

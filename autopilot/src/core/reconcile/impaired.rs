@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::plan::Candidate;
 use super::successor::Succession;
 use super::{removal, what_if};
+use crate::core::input::contact::Contact;
 use crate::core::input::evidence::NOTICEABLE;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
@@ -81,10 +82,8 @@ impl ImpairedRules<'_, '_> {
 
     fn is_hung(&self, voter: &ServerState) -> bool {
         let health = &voter.health;
-        health
-            .reasons
-            .iter()
-            .any(|reason| reason.is_stall() || reason.is_unresponsive() || reason.is_unready())
+        let cannot_serve = health.reasons.iter().any(|reason| reason.is_unready());
+        (cannot_serve || matches!(voter.contact(), Contact::Stalled | Contact::Down))
             && voter.node_status == NodeStatus::Alive
             && !voter.is_leader()
             && self.input.now.since(health.stable_since) >= HUNG_AFTER

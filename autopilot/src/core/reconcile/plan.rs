@@ -4,7 +4,8 @@ use raft_types::ServerId;
 
 use crate::core::input::inputs::{CoolDown, Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
-use crate::core::safety::limits;
+use crate::core::safety::checklist::{Check, Origin};
+use crate::core::safety::{guarantee, limits};
 use crate::model::{Action, Config, Decision, Plan, PlannedStep, Reason, State, Step, Verdict};
 
 /// One considered step.
@@ -33,52 +34,154 @@ pub(crate) fn plan(
     suspended: Option<&Reason>,
     promoter: &GuardedPromoter<'_>,
 ) -> Plan {
-    let mut plan = Plan {
+    let blockers = Blockers::new(inputs, config, suspended);
+    let assess = |Candidate { server, action, result }| (server, action, blockers.assess(state, result));
+    let assessed: Vec<_> = candidates.into_iter().map(assess).collect();
+    let statuses = || assessed.iter().map(|(_, _, status)| status).enumerate();
+
+    let first_ready = statuses().find_map(|(at, status)| Some((at, status.ready()?.clone())));
+    // A cool-down only serves to give other steps a turn. If there is none, it must not delay a replacement.
+    let is_degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
+    let retry = || {
+        let mut waiting = statuses().filter_map(|(at, status)| Some((at, status.cooling_down()?.clone())));
+        waiting.rfind(|(_, planned)| is_degraded && limits::is_replacement(state, &planned.step))
+    };
+    let (first, chosen) = (first_ready.clone(), first_ready.or_else(retry));
+
+    let decide = |(at, (server, action, status)): (usize, (ServerId, Action, Status))| {
+        let (verdict, reason) = match (status, &first, &chosen) {
+            (_, _, Some((chosen, planned))) if at == *chosen => (Verdict::Chosen, planned.reason.clone()),
+            (Status::Refused(reason), ..) => (Verdict::Refused, reason),
+            (Status::Blocked(reason), ..) => (Verdict::Deferred, reason),
+            (_, Some((first, planned)), _) if at > *first => {
+                (Verdict::Deferred, Reason::OneStepAtATime { first: planned.step.id().clone() })
+            }
+            (Status::CoolingDown(_, reason), ..) => (Verdict::Deferred, reason),
+            (Status::Ready(_), ..) => unreachable!("the first step that is ready is chosen"),
+        };
+        Decision { server, action, verdict, reason }
+    };
+    // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
+    let fault = promoter.fault().zip(state.leader.clone());
+    let fault = fault.map(|(reason, server)| Decision {
+        server,
+        action: Action::Promote,
+        verdict: Verdict::Refused,
+        reason,
+    });
+    let decisions = fault.into_iter().chain(assessed.into_iter().enumerate().map(decide)).collect();
+
+    let step = chosen.map(|(_, planned)| planned);
+    if let Some(planned) = &step {
+        guarantee::assert_kept(origin(inputs, state, planned), &planned.step, inputs, state);
+    }
+    Plan {
         at: inputs.now,
         term: inputs.term,
         configuration_index: state.configuration_index,
-        step: None,
-        decisions: Vec::new(),
-    };
-    if let (Some(reason), Some(leader)) = (promoter.fault(), &state.leader) {
-        // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
-        let server = leader.clone();
-        let action = Action::Promote;
-        plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
+        step,
+        decisions,
     }
-    let disabled = (!inputs.reconciliation_enabled).then_some(Reason::ReconciliationDisabled);
-    // A faulty leader is replaced despite a pause, as a crashed one would be.
-    let faulty_leader = blocking_reason(inputs, None).or_else(|| disabled.clone());
-    let blocking_reason = blocking_reason(inputs, inputs.overrides_load_error());
-    let automatic = blocking_reason.clone().or(disabled).or_else(|| pause_reason(inputs));
-    let rate = limits::rate_limit_reason(inputs, config);
-    let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
-    let mut retry = None;
-    for candidate in candidates {
-        let replacement =
-            candidate.result.as_ref().ok().filter(|(step, _)| limits::is_replacement(state, step)).cloned();
-        let blocking_reason = match (inputs.mode, candidate.action) {
-            // A requested cleanup of dead servers is not subject to the limits on automatic changes.
-            (Mode::Prune, Action::Remove) => blocking_reason.as_ref(),
-            _ if matches!(candidate.result, Ok((_, Reason::LeaderUnhealthy { .. }))) => {
-                faulty_leader.as_ref().or(not_due.as_ref())
-            }
-            _ => automatic.as_ref().or(rate.as_ref().filter(|_| replacement.is_none())).or(not_due.as_ref()),
+}
+
+/// Where a candidate stands, whatever the others do.
+enum Status {
+    Refused(Reason),
+    /// It has to wait.
+    Blocked(Reason),
+    /// It has failed recently.
+    CoolingDown(PlannedStep, Reason),
+    Ready(PlannedStep),
+}
+
+impl Status {
+    const fn ready(&self) -> Option<&PlannedStep> {
+        if let Self::Ready(planned) = self { Some(planned) } else { None }
+    }
+
+    const fn cooling_down(&self) -> Option<&PlannedStep> {
+        if let Self::CoolingDown(planned, _) = self { Some(planned) } else { None }
+    }
+}
+
+/// Returns the row of the checklist that applies to the step.
+fn origin(inputs: &Inputs, state: &State, PlannedStep { step, reason }: &PlannedStep) -> Origin {
+    match (step, reason) {
+        (Step::Remove { .. }, _) if inputs.mode == Mode::Prune => Origin::Cleanup,
+        (_, Reason::LeaderUnhealthy { .. }) => Origin::FaultyLeader,
+        _ if limits::is_replacement(state, step) => Origin::Replacement,
+        _ => Origin::Automatic,
+    }
+}
+
+/// What holds back steps that their own rules allow.
+struct Blockers<'a> {
+    inputs: &'a Inputs,
+    /// A pause, or a maintenance window of the whole cluster.
+    pause: Option<Reason>,
+    rate_limit: Option<Reason>,
+    suspension: Option<&'a Reason>,
+}
+
+impl<'a> Blockers<'a> {
+    fn new(inputs: &'a Inputs, config: &Config, suspension: Option<&'a Reason>) -> Self {
+        let overrides = inputs.overrides();
+        let pause =
+            overrides.pause_reason(inputs.now).or_else(|| overrides.maintenance_reason(None, inputs.now));
+        Self { inputs, pause, rate_limit: limits::rate_limit_reason(inputs, config), suspension }
+    }
+
+    fn assess(&self, state: &State, result: Result<(Step, Reason), Reason>) -> Status {
+        let Inputs { now, cool_downs, .. } = self.inputs;
+        let planned = match result {
+            Ok((step, reason)) => PlannedStep { step, reason },
+            // These obstacles go away by themselves.
+            Err(reason) if reason.left().is_some() => return Status::Blocked(reason),
+            Err(reason @ Reason::OneStepAtATime { .. }) => return Status::Blocked(reason),
+            Err(reason) => return Status::Refused(reason),
         };
-        let at = plan.decisions.len();
-        consider(inputs, &mut plan, candidate, blocking_reason, suspended);
-        if matches!(plan.decisions[at].reason, Reason::CoolDown { .. }) {
-            retry = replacement.map(|replacement| (at, replacement)).or(retry);
+        if let Err(reason) = self.check(origin(self.inputs, state, &planned), &planned.step) {
+            return Status::Blocked(reason);
+        }
+        match cool_downs.iter().find(|it| it.step == planned.step && it.until > *now) {
+            Some(CoolDown { until, error, .. }) => Status::CoolingDown(
+                planned,
+                Reason::CoolDown { left: until.since(*now), error: error.clone() },
+            ),
+            None => Status::Ready(planned),
         }
     }
-    // The cool-down after a failure only serves to give other steps a turn, so it does not delay a replacement.
-    let degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
-    if let Some((at, (step, reason))) = retry.filter(|_| degraded && plan.step.is_none()) {
-        plan.decisions[at].verdict = Verdict::Chosen;
-        plan.decisions[at].reason = reason.clone();
-        plan.step = Some(PlannedStep { step, reason });
+
+    /// Returns the first blocker: the state of the leader, then what operators have set, then timing.
+    fn check(&self, origin: Origin, step: &Step) -> Result<(), Reason> {
+        let (inputs, view) = (self.inputs, &self.inputs.view);
+        let is_requested = origin == Origin::Cleanup;
+        if !view.is_leader || view.term != inputs.term {
+            return Err(Reason::NotLeader);
+        }
+        if let Some(error) = inputs.overrides_load_error().filter(|_| origin.requires(Check::Ledger)) {
+            return Err(Reason::OrdersUnread { error: error.clone() });
+        }
+        if inputs.config.is_none() {
+            return Err(Reason::NoConfig);
+        }
+        if !view.ready {
+            return Err(Reason::LeaderNotReady);
+        }
+        if !view.configuration_committed || view.configuration.is_joint() {
+            return Err(Reason::ChangeInProgress { index: view.configuration_index });
+        }
+        if !is_requested && !inputs.reconciliation_enabled {
+            return Err(Reason::ReconciliationDisabled);
+        }
+        origin.check(Check::Pause, || self.pause.clone().map_or(Ok(()), Err))?;
+        origin.check(Check::RateLimits, || self.rate_limit.clone().map_or(Ok(()), Err))?;
+        if !is_requested && inputs.mode != Mode::Reconcile {
+            return Err(Reason::NextRound);
+        }
+        // A leader that may itself be faulty cannot tell who has failed, even on request.
+        self.suspension.filter(|_| step.demoted_or_removed().is_some()).cloned().map_or(Ok(()), Err)
     }
-    plan
 }
 
 impl Plan {
@@ -94,72 +197,4 @@ impl Plan {
             _ => None,
         }
     }
-}
-
-/// Returns the reason if an override blocks automatic changes.
-fn pause_reason(inputs: &Inputs) -> Option<Reason> {
-    let overrides = inputs.overrides();
-    let now = inputs.now;
-    overrides.pause_reason(now).or_else(|| overrides.maintenance_reason(None, now))
-}
-
-/// Returns the reason if all changes are blocked, including requested ones.
-fn blocking_reason(inputs: &Inputs, load_error: Option<&String>) -> Option<Reason> {
-    let view = &inputs.view;
-    if !view.is_leader || view.term != inputs.term {
-        return Some(Reason::NotLeader);
-    }
-    if let Some(error) = load_error {
-        return Some(Reason::OrdersUnread { error: error.clone() });
-    }
-    if inputs.config.is_none() {
-        return Some(Reason::NoConfig);
-    }
-    if !view.ready {
-        return Some(Reason::LeaderNotReady);
-    }
-    if !view.configuration_committed || view.configuration.is_joint() {
-        return Some(Reason::ChangeInProgress { index: view.configuration_index });
-    }
-    None
-}
-
-fn consider(
-    inputs: &Inputs,
-    plan: &mut Plan,
-    candidate: Candidate,
-    blocking_reason: Option<&Reason>,
-    suspended: Option<&Reason>,
-) {
-    let Candidate { server, action, result } = candidate;
-    let (verdict, reason) = match result {
-        // The reason has a remaining time (`left`), so the blocking condition is temporary.
-        Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
-        Err(reason @ Reason::OneStepAtATime { .. }) => (Verdict::Deferred, reason),
-        Err(reason) => (Verdict::Refused, reason),
-        Ok((step, reason)) => {
-            let blocking_reason =
-                blocking_reason.or(suspended.filter(|_| step.demoted_or_removed().is_some()));
-            let active_cool_down = inputs
-                .cool_downs
-                .iter()
-                .find(|cool_down| cool_down.step == step && cool_down.until > inputs.now);
-            match (blocking_reason, &plan.step, active_cool_down) {
-                (Some(blocking_reason), _, _) => (Verdict::Deferred, blocking_reason.clone()),
-                (None, Some(first), _) => {
-                    (Verdict::Deferred, Reason::OneStepAtATime { first: first.step.id().clone() })
-                }
-                (None, None, Some(cool_down)) => (Verdict::Deferred, cool_down_reason(inputs, cool_down)),
-                (None, None, None) => {
-                    plan.step = Some(PlannedStep { step, reason: reason.clone() });
-                    (Verdict::Chosen, reason)
-                }
-            }
-        }
-    };
-    plan.decisions.push(Decision { server, action, verdict, reason });
-}
-
-fn cool_down_reason(inputs: &Inputs, cool_down: &CoolDown) -> Reason {
-    Reason::CoolDown { left: cool_down.until.since(inputs.now), error: cool_down.error.clone() }
 }

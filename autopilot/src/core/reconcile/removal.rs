@@ -7,14 +7,15 @@ use std::time::Duration;
 use raft_types::ServerId;
 
 use super::plan::Candidate;
+use crate::core::input::contact::{self, Contact};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits;
 use crate::model::{
-    Action, Config, DeadClass, HealthReason, NodeStatus, Reason, ServerHistory, ServerState, State, Step,
-    Witnesses,
+    Action, Config, DeadClass, NodeStatus, Reason, ServerHistory, ServerState, State, Step, Witnesses,
 };
 use crate::promoter::{DeadServers, PromoterInput};
 
@@ -53,28 +54,32 @@ pub(crate) fn removals(
 ) -> Vec<Removal> {
     let state = input.state;
     let dead = dead(state, safety.evidence);
-    let context = RemovalContext {
+    let rules = Rules {
+        inputs,
+        input,
+        safety,
         list_error: server_list_error(inputs, state),
-        cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
         vetoes: promoter.keep_failed(input, &dead),
     };
     let mut removals = Vec::new();
     for (class, ids) in &dead {
         for server in ids.iter().filter_map(|id| state.server(id)) {
-            removals.push(evaluate(inputs, input, safety, promoter, &context, server, *class));
+            removals.push(rules.evaluate(server, *class, promoter));
         }
     }
     for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-        let failure = context.list_error.clone().filter(|_| inputs.known.error.is_some());
+        let failure = rules.list_error.clone().filter(|_| inputs.known.error.is_some());
         removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
     let unreported = state.servers.values().filter(|it| {
-        let is_silent = it.health.failed_checks().any(HealthReason::is_unresponsive);
-        inputs.mode == Mode::Prune && it.node_status == NodeStatus::Alive && is_silent && !is_dead(&it.id)
+        inputs.mode == Mode::Prune
+            && it.node_status == NodeStatus::Alive
+            && it.contact() >= Contact::Late
+            && !is_dead(&it.id)
     });
     removals.extend(unreported.map(|server| refused(&server.id, Reason::ReportedAlive)));
-    for id in context.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
+    for id in rules.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
         removals.push(refused(
             id,
             promoter.fault_reason("keep_failed returned a server that is not a dead member"),
@@ -87,62 +92,123 @@ fn refused(server: &ServerId, reason: Reason) -> Removal {
     Removal { candidate: Candidate::refused(server, Action::Remove, reason), replaceable: None }
 }
 
-/// The conditions shared by all removal candidates.
-struct RemovalContext {
+/// The rules for the dead servers of one round.
+struct Rules<'a> {
+    inputs: &'a Inputs,
+    input: &'a PromoterInput<'a>,
+    safety: &'a Safety<'a>,
     /// Why the application's server list cannot be trusted, if it cannot.
     list_error: Option<Reason>,
-    cleanup_disabled: bool,
     /// The servers whose removal the promoter vetoes; `None` if it failed.
     vetoes: Option<BTreeMap<ServerId, String>>,
 }
 
-fn evaluate(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    promoter: &mut GuardedPromoter<'_>,
-    context: &RemovalContext,
-    server: &ServerState,
-    class: DeadClass,
-) -> Removal {
-    let is_requested = inputs.mode == Mode::Prune;
-    // A requested removal or a graceful leave needs no grace period. A test write later confirms that the server no
-    // longer replicates.
-    let skips_grace = is_requested || server.has_left();
-    // A hold protects membership, not the vote.
-    let hold = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).filter(|_| !server.has_left());
-    let is_demotion = hold.is_some() && server.is_voter() && inputs.capabilities.demotion && !is_requested;
-    let may_remove = may_remove(inputs, context, server, promoter)
-        .and(hold.filter(|_| !is_demotion).map_or(Ok(()), |left| Err(Reason::Leaving { left })))
-        .and_then(|()| check_not_replicating(inputs, server));
-    let count_check = safety.check_removal(server).and_then(|()| match skips_grace || !server.is_voter() {
-        true => Ok(()),
-        false => limits::check_voter_floor(input.config, input.state),
-    });
-    let confirmed_dead = match skips_grace {
-        true => Ok(()),
-        false => check_not_joining(inputs, server)
-            .and_then(|()| require_witness_confirmation(inputs, input.config, server))
-            .and_then(|()| check_grace_period(inputs, input, safety.evidence, server, promoter)),
-    };
-    let is_replaced = !server.is_voter() && safety.evidence.is_replaced(&server.id);
-    let timing_check = confirmed_dead.clone().and_then(|()| match is_requested || is_replaced {
-        true => Ok(()),
-        false => limits::check_removal_rate(inputs, input.config, input.state, server),
-    });
-    let cause = match inputs.known.servers.get(&server.id) {
-        Some(known) => Reason::Failed { status: known.node_status },
-        None => Reason::Stale,
-    };
-    let replaceable = (server.is_voter() && may_remove.is_ok() && confirmed_dead.is_ok())
-        .then(|| ((!is_demotion).then_some(class), cause.clone()));
-    let (action, step) = match is_demotion {
-        true => (Action::Demote, Step::Demote { id: server.id.clone() }),
-        false => (Action::Remove, Step::Remove { id: server.id.clone(), class }),
-    };
-    let result = may_remove.and(count_check).and(timing_check).map(|()| (step, cause));
-    let candidate = Candidate { server: server.id.clone(), action, result };
-    Removal { candidate, replaceable }
+impl Rules<'_> {
+    fn evaluate(
+        &self,
+        server: &ServerState,
+        class: DeadClass,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Removal {
+        let id = server.id.clone();
+        // The checklist says from which checks the first two are exempt, and why.
+        let origin = match self.inputs.mode {
+            Mode::Prune => Origin::Cleanup,
+            _ if server.has_left() => Origin::ReportedLeft,
+            _ => Origin::Automatic,
+        };
+        let allowed_by_hold = self.check_hold(server, origin);
+        let action = allowed_by_hold.clone().unwrap_or(Action::Remove);
+        let permitted = self.check_permitted(server, origin, promoter).and(allowed_by_hold);
+        if let Err(reason) = permitted.and_then(|_| check_not_replicating(self.inputs, server)) {
+            return Removal { candidate: Candidate::refused(&id, action, reason), replaceable: None };
+        }
+        let known = self.inputs.known.servers.get(&id);
+        let cause = known.map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status });
+        // A swap keeps the number of voters, so neither the floor nor a rate limit applies to it.
+        let is_replaceable = server.is_voter() && self.check_dead(server, origin, promoter).is_ok();
+        let replaceable =
+            is_replaceable.then(|| ((action == Action::Remove).then_some(class), cause.clone()));
+        let step = if action == Action::Remove { Step::Remove { id, class } } else { Step::Demote { id } };
+        let result = self.check_due(server, origin, promoter).map(|()| (step, cause));
+        Removal { candidate: Candidate { server: server.id.clone(), action, result }, replaceable }
+    }
+
+    /// Checks that nothing forbids the removal, however dead the server is.
+    fn check_permitted(
+        &self,
+        server: &ServerState,
+        origin: Origin,
+        promoter: &GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        if server.is_leader() {
+            return Err(Reason::IsLeader);
+        }
+        if let Some(reason) = &self.list_error {
+            return Err(reason.clone());
+        }
+        if origin != Origin::Cleanup && !self.input.config.cleanup_dead_servers {
+            return Err(Reason::CleanupDisabled);
+        }
+        let Some(vetoes) = &self.vetoes else {
+            return Err(promoter.fault_reason("keep_failed returned no result"));
+        };
+        if let Some(text) = vetoes.get(&server.id) {
+            return Err(Reason::KeptByPolicy { promoter: promoter.name().clone(), text: text.clone() });
+        }
+        // Downtime is expected during maintenance.
+        self.inputs.overrides().maintenance_reason(Some(&server.id), self.inputs.now).map_or(Ok(()), Err)
+    }
+
+    /// Returns what may be done to the server. A hold protects its membership, but not its vote.
+    fn check_hold(&self, server: &ServerState, origin: Origin) -> Result<Action, Reason> {
+        match self.inputs.overrides().stop_hold_remaining(&server.id, self.inputs.now) {
+            None => Ok(Action::Remove),
+            // It has said that it will not return.
+            Some(_) if server.has_left() => Ok(Action::Remove),
+            // The caller of a cleanup asked only for removals.
+            Some(_)
+                if server.is_voter() && self.inputs.capabilities.demotion && origin != Origin::Cleanup =>
+            {
+                Ok(Action::Demote)
+            }
+            Some(left) => Err(Reason::Leaving { left }),
+        }
+    }
+
+    /// Checks that the server may go now, without a replacement.
+    fn check_due(
+        &self,
+        server: &ServerState,
+        origin: Origin,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        let PromoterInput { config, state, .. } = *self.input;
+        self.safety.check_removal(server)?;
+        if server.is_voter() {
+            origin.check(Check::Floor, || limits::check_voter_floor(config, state))?;
+        }
+        self.check_dead(server, origin, promoter)?;
+        // The limits keep a wrong failure detector from shrinking the cluster, and this removal does not shrink it.
+        if !server.is_voter() && self.safety.evidence.is_replaced(&server.id) {
+            return Ok(());
+        }
+        origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
+    }
+
+    /// Checks the application's report of a failure. In any case, the gate later refuses a server that still replicates.
+    fn check_dead(
+        &self,
+        server: &ServerState,
+        origin: Origin,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        origin.check(Check::GracePeriod, || {
+            check_not_joining(self.inputs, server)?;
+            require_witness_confirmation(self.inputs, self.input.config, server)?;
+            check_grace_period(self.inputs, self.input, self.safety, server, promoter)
+        })
+    }
 }
 
 /// Checks a demotion that the promoter requests. Demoting an unhealthy voter that has no replacement shrinks the
@@ -168,35 +234,10 @@ pub(crate) fn check_witnesses(inputs: &Inputs, config: &Config, server: &ServerS
     }
 }
 
-fn may_remove(
-    inputs: &Inputs,
-    context: &RemovalContext,
-    server: &ServerState,
-    promoter: &GuardedPromoter<'_>,
-) -> Result<(), Reason> {
-    if server.is_leader() {
-        return Err(Reason::IsLeader);
-    }
-    if let Some(reason) = &context.list_error {
-        return Err(reason.clone());
-    }
-    if context.cleanup_disabled {
-        return Err(Reason::CleanupDisabled);
-    }
-    let Some(vetoes) = &context.vetoes else {
-        return Err(promoter.fault_reason("keep_failed returned no result"));
-    };
-    if let Some(text) = vetoes.get(&server.id) {
-        return Err(Reason::KeptByPolicy { promoter: promoter.name().clone(), text: text.clone() });
-    }
-    // Downtime is expected during maintenance.
-    inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
-}
-
 /// Checks that no test write has shown the server to replicate.
 fn check_not_replicating(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     match inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
-        true => Err(Reason::StillAnswers { last_contact: time_since_contact(inputs, server) }),
+        true => Err(Reason::StillAnswers { last_contact: contact::silence(inputs, server) }),
         false => Ok(()),
     }
 }
@@ -226,7 +267,7 @@ fn require_witness_confirmation(
 fn check_grace_period(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
-    evidence: &Evidence,
+    safety: &Safety<'_>,
     server: &ServerState,
     promoter: &mut GuardedPromoter<'_>,
 ) -> Result<(), Reason> {
@@ -237,13 +278,11 @@ fn check_grace_period(
         false => removal.nonvoter_after,
     };
     let mut required = after.unwrap_or_else(|| input.stabilization());
-    if evidence.voted.contains(&server.id) {
+    if safety.evidence.voted.contains(&server.id) {
         required = required.max(removal.voter_after.unwrap_or_else(|| input.stabilization()));
     }
-    let time_since_contact = time_since_contact(inputs, server);
-    if server.node_status == NodeStatus::Alive
-        || time_since_contact <= input.config.contact_limit(server.latency())
-    {
+    let time_since_contact = contact::silence(inputs, server);
+    if server.node_status == NodeStatus::Alive || contact::responds(inputs, input.config, server) {
         return Err(Reason::StillAnswers { last_contact: time_since_contact });
     }
     let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);
@@ -252,16 +291,6 @@ fn check_grace_period(
         Duration::ZERO => Ok(()),
         left => Err(Reason::Grace { left, required }),
     }
-}
-
-/// Returns the time since the server last responded to the leader, the shorter of the Raft engine's value and the
-/// measured one; `Duration::MAX` if it never did.
-pub(crate) fn time_since_contact(inputs: &Inputs, server: &ServerState) -> Duration {
-    let engine = inputs.view.stats.get(&server.id).and_then(|stats| stats.last_contact);
-    let age = |at| inputs.now.since(at);
-    let measured =
-        server.stats.last_contact.zip(server.stats_at.map(age)).map(|(c, age)| c.saturating_add(age));
-    engine.into_iter().chain(measured).min().unwrap_or(Duration::MAX)
 }
 
 /// Returns why the application's server list is too unreliable for removals, if it is: the call failed, or the list

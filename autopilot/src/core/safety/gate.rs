@@ -10,6 +10,7 @@
 use raft_types::{ServerId, Time};
 
 use super::probe::Probe;
+use crate::core::input::contact::{Contact, may_be_running};
 use crate::model::{NodeStatus, Overrides, Reason, ServerState, State, Step};
 
 /// The question that a probe answers.
@@ -33,7 +34,7 @@ impl Purpose {
     #[must_use]
     pub fn needs_probe(&self, state: &State) -> bool {
         let absent = self.presumed_absent(state).and_then(|id| state.server(id));
-        absent.is_some_and(|server| Probe::is_in_contact(&server.stats))
+        absent.is_some_and(|server| may_be_running(&server.stats))
             || match self {
                 Self::Periodic | Self::Stop(_) => true,
                 Self::Step(step) => Probe::is_required(step),
@@ -126,7 +127,5 @@ fn quorum_without(
 
 /// Returns whether the server responds, and the application does not report it as failed.
 fn appears_alive(server: &ServerState) -> bool {
-    let mut problems = server.health.failed_checks();
-    server.node_status != NodeStatus::Failed
-        && !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
+    server.node_status != NodeStatus::Failed && server.contact() == Contact::Responding
 }

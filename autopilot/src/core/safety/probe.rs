@@ -12,6 +12,7 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::safe_to_stop::{dependable_voters, safe_to_stop};
+use crate::core::input::contact::{Contact, may_be_running};
 use crate::model::{ClusterView, Overrides, Reason, ServerState, ServerStats, State, Step, StopResponse};
 
 /// A probe: a no-op entry that shows which servers can persist. Any entry that was appended after the probe began
@@ -121,14 +122,9 @@ impl Probe {
         self.lost_leadership
     }
 
-    /// Returns whether a server has responded so recently that it may still be running.
-    pub(crate) fn is_in_contact(stats: &ServerStats) -> bool {
-        stats.last_contact.is_some_and(|contact| contact <= Self::SLOW)
-    }
-
     /// Returns the time since the server's last response, if it is in contact.
     pub(crate) fn contact(&self, id: &ServerId) -> Option<Duration> {
-        self.observed.get(id).filter(|(_, stats)| Self::is_in_contact(stats))?.1.last_contact
+        self.observed.get(id).filter(|(_, stats)| may_be_running(stats))?.1.last_contact
     }
 
     /// Returns whether the server has received entries or part of a snapshot during the probe.
@@ -148,10 +144,7 @@ impl Probe {
     /// to be stalled has persisted the entry, or leadership is lost.
     #[must_use]
     pub fn is_complete(&self, state: &State) -> bool {
-        let is_expected = |server: &&ServerState| {
-            let mut problems = server.health.reasons.iter();
-            !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
-        };
+        let is_expected = |it: &&ServerState| matches!(it.contact(), Contact::Responding | Contact::Late);
         self.lost_leadership
             || state.servers.values().filter(is_expected).all(|server| self.has_persisted(&server.id))
     }

@@ -6,7 +6,7 @@
 use raft_types::Time;
 
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, HealthReason, Reason, ServerState, State, Suspension, SuspensionCause};
+use crate::model::{Config, Reason, ServerState, State, Suspension, SuspensionCause};
 
 /// The suspension that holds from now on, if any.
 pub(crate) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Option<Suspension> {
@@ -52,7 +52,7 @@ fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
 fn lost_contact_recently(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
-    recently && health.reasons.iter().any(HealthReason::is_unresponsive) && server.id != inputs.view.id
+    recently && server.is_down() && server.id != inputs.view.id
 }
 
 pub(crate) fn reason(suspended: Option<Suspension>, now: Time) -> Option<Reason> {
