@@ -214,11 +214,13 @@ pub mod capacity {
     pub use crate::model::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
 }
 
-/// The nested settings of [`Config`], and the intervals of the control loop.
+/// The nested settings of [`Config`], the modes, and the intervals of the control loop.
 pub mod config {
     #[cfg(feature = "tokio")]
     pub use crate::driver::Intervals;
-    pub use crate::model::{ChangePolicy, ConfigError, HealthPolicy, RemovalPolicy};
+    pub use crate::model::{
+        ChangePolicy, ConfigError, HealthPolicy, HealthRules, Modes, RemovalPolicy, VoterFloor,
+    };
     /// *Requires feature `tokio`.*
     #[cfg(feature = "tokio")]
     pub use raft_types::Clock;

@@ -1,5 +1,7 @@
 //! Values that stand in for a variant or a field that earlier releases lack.
 
+use std::fmt::Display;
+
 use crate::model::{ClusterError, Reason};
 
 /// Marks a cool-down that was started because the server still replicates, and not by an error. `CoolDown` cannot gain
@@ -13,8 +15,8 @@ pub(crate) fn storable(reason: &Reason) -> Reason {
 
 /// Returns a refusal in the variant that released programs expect of a transfer. It has no field for the code, so the
 /// text ends with that.
-pub(crate) fn refusal(reason: &Reason, details: &str) -> ClusterError {
-    ClusterError::Refused { reason: format!("{reason}{details} [{}]", reason.code()) }
+pub(crate) fn refusal(reason: &Reason, text: impl Display) -> ClusterError {
+    ClusterError::Refused { reason: format!("{text} [{}]", reason.code()) }
 }
 
 /// Returns the code in the text of a [`refusal`].

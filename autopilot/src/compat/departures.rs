@@ -5,6 +5,7 @@ use raft_types::{ServerAddress, ServerId};
 
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
+use crate::core::input::settings::Settings;
 use crate::core::reconcile::departure::{Departure, next_step};
 use crate::core::reconcile::leave::{may_vote, obstacle};
 use crate::core::safety::checks::Safety;
@@ -40,7 +41,7 @@ pub fn make_room(
     server: &ServerId,
     departure: Departure,
 ) -> Option<PlannedStep> {
-    let config = inputs.config.clone().unwrap_or_default();
+    let config = Settings::of(inputs, evidence);
     let mut standbys: Vec<_> = state.servers.values().filter(|it| may_vote(inputs, it)).collect();
     standbys.sort_by(|a, b| candidate_order(a, b));
     let standbys: Vec<_> = standbys.into_iter().map(|it| it.id.clone()).collect();
@@ -60,7 +61,7 @@ pub fn plan_leave(inputs: &Inputs, evidence: &Evidence, state: &State, server: &
     if let Some(Step::Promote { id, address }) = room {
         return Leave::Replace { id, address };
     }
-    let config = inputs.config.clone().unwrap_or_default();
+    let config = Settings::of(inputs, evidence);
     match obstacle(inputs, state, &Safety::new(inputs, evidence, &config, state), leaving) {
         None => Leave::Free,
         Some(LeaveResponse::Needed { reason, soon }) => Leave::Needed { reason, soon },

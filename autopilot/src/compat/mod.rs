@@ -1,6 +1,6 @@
 //! The names, functions and data forms of earlier releases. No other module knows how those forms are encoded.
 //!
-//! * `codes`, `keys`, `refusal` and `ledger` translate plain values. The model and the core call them where they read or
+//! * `codes`, `keys`, `modes`, `refusal` and `ledger` translate plain values. The model and the core call them where they read or
 //!   write such a value.
 //! * `departures`, `evidence`, `functions` and `deprecated` wrap the current API. The core never calls them.
 
@@ -11,4 +11,5 @@ mod evidence;
 pub(crate) mod functions;
 pub(crate) mod keys;
 pub(crate) mod ledger;
+pub(crate) mod modes;
 mod refusal;

@@ -17,7 +17,8 @@ use super::serve::launch;
 use super::state::context::Context;
 use super::state::publisher::{Published, Subscriptions};
 use super::task::Task;
-use crate::model::Actor;
+use crate::compat::modes as implied;
+use crate::model::{Actor, ChosenModes, HealthRules, VoterFloor};
 use crate::ports::{ApplicationIntegration, Cluster};
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -34,8 +35,8 @@ pub struct Builder {
     promoter: Arc<dyn Promoter>,
     intervals: Intervals,
     reconciliation: bool,
-    /// Whether the caller set the reconcile interval.
-    custom_reconcile: bool,
+    is_reconcile_set_alone: bool,
+    modes: ChosenModes,
     fast_repair: Option<bool>,
     /// Whether `supervise` starts a new run for each term.
     pub(super) is_supervised: bool,
@@ -78,7 +79,8 @@ impl Builder {
             promoter: Arc::new(StablePromoter),
             intervals: Intervals::default(),
             reconciliation: true,
-            custom_reconcile: false,
+            is_reconcile_set_alone: false,
+            modes: ChosenModes::default(),
             fast_repair: None,
             is_supervised: false,
             clock: Clock::system(),
@@ -108,7 +110,7 @@ impl Builder {
     #[must_use]
     pub fn reconcile_interval(mut self, interval: Duration) -> Self {
         self.intervals.reconcile = interval;
-        self.custom_reconcile = true;
+        self.is_reconcile_set_alone = true;
         self
     }
 
@@ -116,7 +118,7 @@ impl Builder {
     /// [`Builder::fast_repair`] by default.
     #[must_use]
     pub fn intervals(mut self, intervals: Intervals) -> Self {
-        self.custom_reconcile = intervals.reconcile != Intervals::default().reconcile;
+        self.is_reconcile_set_alone = false;
         self.intervals = intervals;
         self
     }
@@ -131,6 +133,27 @@ impl Builder {
     #[must_use]
     pub fn fast_repair(mut self, enabled: bool) -> Self {
         self.fast_repair = Some(enabled);
+        self
+    }
+
+    /// Chooses the health rules. See [`Modes`](crate::config::Modes) for the default.
+    #[must_use]
+    pub const fn health_rules(mut self, mode: HealthRules) -> Self {
+        self.modes.health_rules = Some(mode);
+        self
+    }
+
+    /// Chooses the floor for automatic removals. See [`Modes`](crate::config::Modes) for the default.
+    #[must_use]
+    pub const fn voter_floor(mut self, mode: VoterFloor) -> Self {
+        self.modes.voter_floor = Some(mode);
+        self
+    }
+
+    /// Chooses whether optional transfers are limited. See [`Modes`](crate::config::Modes) for the default.
+    #[must_use]
+    pub const fn transfer_limit(mut self, mode: bool) -> Self {
+        self.modes.transfer_limit = Some(mode);
         self
     }
 
@@ -193,6 +216,7 @@ impl Builder {
             findings,
             capacity,
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
+            modes: parking_lot::Mutex::default(),
             inherited_audit: parking_lot::Mutex::default(),
         });
         let external = ExternalCalls {
@@ -200,7 +224,10 @@ impl Builder {
             application: self.application.clone(),
             promoter: self.promoter.clone(),
             intervals: self.intervals.within_bounds(),
-            fast_repair: self.fast_repair.unwrap_or(!self.custom_reconcile),
+            fast_repair: self
+                .fast_repair
+                .unwrap_or(implied::fast_repair(self.intervals.reconcile, self.is_reconcile_set_alone)),
+            modes: self.modes,
             slots: self.slots.clone(),
             faults: Faults::default(),
         };

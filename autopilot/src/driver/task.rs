@@ -173,7 +173,10 @@ impl Task {
         for RoundEvent { what, server, reason } in round.events {
             self.cx.publisher.emit(what, server, reason);
         }
-        self.cx.config = inputs.config.clone().unwrap_or_default();
+        let modes = self.cx.run.modes();
+        if self.cx.shared.modes.lock().replace(modes) != Some(modes) {
+            tracing::info!(?modes, "autopilot's modes");
+        }
         let (step, settings) = (round.plan.step.clone(), self.promoter.settings.clone());
         let member_findings = evidence.findings(&round.state);
         // Reuse the allocations of an evicted record's history.

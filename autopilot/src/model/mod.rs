@@ -39,7 +39,10 @@ pub use capacity::{Capacity, Machine, MissingServer, TerminableServer, Terminati
 pub use change::Change;
 pub use cluster::{Capabilities, ClusterView};
 pub use cluster_error::ClusterError;
-pub use config::{ChangePolicy, Config, ConfigError, HealthPolicy, RemovalPolicy};
+pub(crate) use config::ChosenModes;
+pub use config::{
+    ChangePolicy, Config, ConfigError, HealthPolicy, HealthRules, Modes, RemovalPolicy, VoterFloor,
+};
 pub use copy_on_write::CopyOnWrite;
 pub use decision::{Action, DeadClass, Decision, Plan, PlannedStep, Step, Verdict};
 pub use finding::Finding;

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use autopilot::core::requests::{Request, Response};
-use autopilot::error::AddServerError;
 use autopilot::membership::Configuration;
 use autopilot::overrides::{LeaveResponse, OverrideRequest};
-use autopilot::{Overrides, RequestError, ServerId};
+use autopilot::{Overrides, Reason, ServerId};
 
 use crate::cluster::{Reply, Report, Shape};
 
@@ -143,6 +142,9 @@ impl Judge {
     pub(crate) fn responded(&mut self, request: &Request, reply: &Reply) {
         use OverrideRequest::{Cordon, Drain, Schedule, Uncordon, Undrain, Unschedule};
         let outcome = Outcome::of(reply);
+        if let (Request::AddServer { id, .. }, Outcome::Done | Outcome::Partial) = (request, outcome) {
+            self.removed.remove(id);
+        }
         let (lifted, id): (&[Bar], _) = match (request, outcome) {
             (
                 Request::AddServer { id, .. } | Request::Admit { id, .. },
@@ -153,7 +155,6 @@ impl Judge {
             }
             (_, Outcome::Refused) => return,
             (Request::AddServer { id, .. }, _) if self.configuration.server(id).is_none() => {
-                self.removed.remove(id);
                 self.told.remove(id);
                 (&[Bar::Hold], id)
             }
@@ -249,34 +250,27 @@ pub(crate) enum Outcome {
     Refused,
 }
 
+/// Returns the reason code of a refusal.
+fn code(reply: &Reply) -> Option<&'static str> {
+    match &reply.result {
+        Err(error) => error.code(),
+        Ok(Response::Addition(Err(error))) => error.code(),
+        Ok(Response::Removal(Err(error))) => error.code(),
+        Ok(Response::Plan(Err(error))) => error.code(),
+        Ok(Response::Leave(LeaveResponse::Needed { reason, .. })) => Some(reason.code()),
+        Ok(Response::Stop(response)) => response.reasons.first().map(Reason::code),
+        Ok(_) => None,
+    }
+}
+
 impl Outcome {
     pub(crate) fn of(reply: &Reply) -> Self {
-        use autopilot::error::RemoveServerError::Refused;
-        let refusal = |reason: &autopilot::Reason| {
-            if reason.code() == "partly-done" { Self::Partial } else { Self::Refused }
-        };
-        match &reply.result {
-            Err(RequestError::Cluster(error)) if error.may_have_changed() => Self::Partial,
-            Err(RequestError::Stopped | RequestError::NotStored { .. })
-            | Ok(
-                Response::Addition(Err(AddServerError::PartlyDone { .. }))
-                | Response::Leave(LeaveResponse::Leads),
-            ) => Self::Partial,
-            Ok(
-                Response::Addition(Err(AddServerError::AddressTaken { reason, .. }))
-                | Response::Removal(Err(Refused { reason, .. }))
-                | Response::Leave(LeaveResponse::Needed { reason, .. }),
-            ) => refusal(reason),
-            Ok(Response::Stop(response)) => response.reasons.first().map_or(Self::Done, refusal),
-            Err(_)
-            | Ok(
-                Response::Addition(Err(_))
-                | Response::Removal(Err(_))
-                | Response::Overrides(Err(_))
-                | Response::Plan(Err(_))
-                | Response::Leave(LeaveResponse::Last),
-            ) => Self::Refused,
-            Ok(_) => Self::Done,
+        match (&reply.result, code(reply)) {
+            (_, Some("partly-done")) | (Err(_) | Ok(Response::Leave(LeaveResponse::Leads)), None) => {
+                Self::Partial
+            }
+            (_, Some(_)) | (Ok(Response::Leave(LeaveResponse::Last)), _) => Self::Refused,
+            (Ok(_), None) => Self::Done,
         }
     }
 }

@@ -206,6 +206,10 @@ impl<C: Cluster> Player<C> {
         let (before, report_before) = (self.script.judge.clone(), self.cluster.report());
         let reply = self.cluster.request(request.clone());
         self.trace(|| format!("{:?}", reply.result));
+        // A bar holds from its acknowledgement, not during the wait for it.
+        if reply.was_concurrent && matches!(reply.result, Ok(Response::Overrides(_) | Response::Stop(_))) {
+            self.observe()?;
+        }
         self.script.judge.responded(request, &reply);
         self.await_leader()?;
         let (judge, report, outcome) = (&self.script.judge, self.cluster.report(), Outcome::of(&reply));

@@ -167,6 +167,10 @@ impl Branch<'_> {
         let promise = broken.split(':').next().unwrap_or_default();
         let (count, tests) = summary.failures.entry(promise.to_owned()).or_default();
         *count += 1;
+        // A long search should not keep its first results to itself.
+        if count.is_power_of_two() {
+            eprintln!("{promise}: {shape:?}, {path:?}");
+        }
         tests.push(test);
         tests.sort_by_key(String::len);
         tests.truncate(SHOWN_MAX);

@@ -9,6 +9,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::backup::BackupSection;
 use super::gossip::GossipSection;
+use super::modes::ModesSection;
 use super::security::{SecuritySections, TlsArgs};
 
 /// The arguments of `autopilot agent` that [`AgentArgs`](super::AgentArgs) does not have.
@@ -64,10 +65,13 @@ pub(super) struct TopLevelKeys {
     #[cfg_attr(feature = "cli", command(flatten))]
     #[serde(default)]
     pub(super) backup: BackupSection,
+    #[cfg_attr(feature = "cli", arg(skip))]
+    #[serde(default)]
+    pub(super) modes: ModesSection,
 }
 
 impl TopLevelKeys {
-    const KEYS: [&str; 8] = [
+    const KEYS: [&str; 9] = [
         "log_json",
         "cluster_name",
         "shutdown_wait",
@@ -76,6 +80,7 @@ impl TopLevelKeys {
         "check_interval",
         "memory_budget_mib",
         "backup",
+        "modes",
     ];
 
     fn overridden_by(self, higher: Self) -> Self {
@@ -88,6 +93,7 @@ impl TopLevelKeys {
             check_interval: higher.check_interval.or(self.check_interval),
             memory_budget_mib: higher.memory_budget_mib.or(self.memory_budget_mib),
             backup: self.backup.overridden_by(higher.backup),
+            modes: self.modes.overridden_by(higher.modes),
         }
     }
 }

@@ -16,6 +16,7 @@ mod gossip;
 #[cfg(feature = "cli")]
 mod help;
 mod layers;
+mod modes;
 mod name;
 mod security;
 mod server;
@@ -33,6 +34,7 @@ pub use error::redact_usage_error;
 pub(crate) use layers::Layer;
 #[cfg(feature = "cli")]
 pub(crate) use layers::SetupArgs;
+pub(crate) use modes::Mode;
 pub(crate) use security::SecurityConfig;
 pub(crate) use server::ServerConfig;
 pub use settings::{AgentArgs, AutopilotSection, LogLevel, RaftSection, Settings};

@@ -9,6 +9,7 @@ use super::agent::AgentConfig;
 use super::backup::BackupConfig;
 use super::error::ConfigError;
 use super::extra::ExtraFile;
+use super::modes::ModesConfig;
 use super::name::check_name;
 use super::security::SecurityConfig;
 use crate::compat::config as compat;
@@ -35,6 +36,7 @@ pub(crate) struct ServerConfig {
     /// Whether damaged data is replaced at the start; `None` leaves it to the program.
     pub(crate) repair_at_start: Option<bool>,
     pub(crate) backup: Option<BackupConfig>,
+    pub(crate) modes: ModesConfig,
     pub(super) fast_repair: Option<bool>,
     pub(super) check_interval: Option<Duration>,
     pub(super) memory_budget_mib: Option<usize>,
@@ -73,6 +75,7 @@ impl ServerConfig {
             check_interval,
             memory_budget_mib: file.keys.memory_budget_mib,
             backup: file.keys.backup.validate()?,
+            modes: file.keys.modes.validate()?,
             below_meta: file.below_meta,
         })
     }

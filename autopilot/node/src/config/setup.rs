@@ -135,6 +135,7 @@ impl AgentConfig {
             ("fast_repair", loaded.fast_repair.is_some()),
             ("check_interval", loaded.check_interval.is_some()),
             ("memory_budget_mib", loaded.memory_budget_mib.is_some()),
+            ("modes", loaded.modes != Default::default()),
             ("backup", loaded.backup.is_some()),
             ("cluster_name", loaded.cluster_name.is_some()),
             ("tls", loaded.security.tls.is_some() || loaded.security.tokens.is_enabled()),

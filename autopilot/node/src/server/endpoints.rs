@@ -18,6 +18,7 @@ use crate::cluster::membership::endpoints::agent::to_api_member;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::replica::Replica;
 use crate::compat::cluster::reports as compat;
+use crate::config::Mode;
 use crate::maintenance::backup::endpoints::Backups;
 
 impl Server {
@@ -95,8 +96,23 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     body.config.extra.clone_from(&application.description);
     body.member = members.member(id.as_str()).map(|member| to_api_member(&server.membership, &member));
     body.stats = stats(&server);
+    body.stats.insert("modes", modes(&server));
     body.meta = config.meta.clone();
     Ok(Reply::json(&call, &body))
+}
+
+/// Returns the modes in effect. Those of autopilot are known only where it runs.
+fn modes(server: &Server) -> BTreeMap<&'static str, String> {
+    let mut modes = BTreeMap::from([("snapshot_schedule", server.cluster.raft.snapshot_schedule().name())]);
+    if let Some(it) = server.membership.supervisor.current().and_then(|autopilot| autopilot.modes()) {
+        modes.extend([
+            ("health_rules", it.health_rules.name()),
+            ("voter_floor", it.voter_floor.name()),
+            ("transfer_limit", it.transfer_limit.to_string()),
+            ("fast_repair", it.fast_repair.to_string()),
+        ]);
+    }
+    modes
 }
 
 /// Returns statistics in groups, under the names that hashicorp/raft uses.

@@ -58,6 +58,7 @@ impl Reloader {
             ("cluster_name", new.cluster_name != self.started.cluster_name),
             ("memory_budget_mib", new.memory_budget() != self.started.memory_budget()),
             ("log_json", new.log_json != self.started.log_json),
+            ("modes", new.modes != self.started.modes),
             ("fast_repair", new.fast_repair() != self.started.fast_repair()),
             ("check_interval", new.check_interval() != self.started.check_interval()),
         ];

@@ -161,7 +161,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     for setting in settings.implied() {
         tracing::info!("reconcile_interval implies {setting}; set that key to choose another value");
     }
-    let supervisor = start_autopilot(&replica, settings.fast_repair(), own_promoter.clone(), &ledger_arrival);
+    let supervisor = start_autopilot(&replica, &settings, own_promoter.clone(), &ledger_arrival);
     let formats = Formats::new(Arc::clone(&replica), initial_state);
     let membership =
         Arc::new(Membership::new(&replica, formats, supervisor, settings.policy.clone(), address_provider));
@@ -238,6 +238,7 @@ async fn start_replica(
     let start = RaftStart {
         config: config.clone(),
         memory_budget: settings.memory_budget(),
+        snapshot_schedule: settings.modes.snapshot_schedule,
         cluster_name: settings.cluster_name.clone(),
         id,
         transport: Arc::clone(&transport),
@@ -388,7 +389,7 @@ async fn start_gossip(
 
 fn start_autopilot(
     Replica { config, raft, control, cluster, .. }: &Replica,
-    fast_repair: bool,
+    settings: &ServerConfig,
     promoter: Option<Arc<dyn Promoter>>,
     ledger_arrival: &Arc<LedgerArrival>,
 ) -> Supervisor {
@@ -410,6 +411,11 @@ fn start_autopilot(
         query: (config.update_interval / 2).max(Intervals::default().query),
         ..Intervals::default()
     };
-    let builder = Autopilot::builder(raft.clone(), integration).intervals(intervals).fast_repair(fast_repair);
+    let builder = Autopilot::builder(raft.clone(), integration)
+        .intervals(intervals)
+        .fast_repair(settings.fast_repair());
+    let builder = settings.modes.health_rules.into_iter().fold(builder, autopilot::Builder::health_rules);
+    let builder = settings.modes.voter_floor.into_iter().fold(builder, autopilot::Builder::voter_floor);
+    let builder = settings.modes.transfer_limit.into_iter().fold(builder, autopilot::Builder::transfer_limit);
     autopilot::supervise(raft.leadership(), builder)
 }

@@ -32,6 +32,7 @@ pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
     pub(super) cluster_name: Option<String>,
     pub(super) memory_budget: usize,
+    pub(super) snapshot_schedule: Option<raft::SnapshotSchedule>,
     pub(super) id: ServerId,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) partition: Arc<Partition>,
@@ -114,6 +115,9 @@ impl RaftStart {
         let mut builder = Raft::builder(self.id.clone(), machine);
         if let Some((cluster, successor)) = compat::stored_fence(&self.config.data_dir) {
             builder = builder.superseded(cluster, successor);
+        }
+        if let Some(schedule) = self.snapshot_schedule {
+            builder = builder.snapshot_schedule(schedule);
         }
         Ok(builder
             .config(crate::system::memory::fit_raft(self.config.raft.clone(), self.memory_budget))

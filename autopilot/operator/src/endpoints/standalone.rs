@@ -50,11 +50,6 @@ pub(crate) async fn transfer_leader(context: Arc<Context>, request: Arc<Call>) -
     let autopilot = context.autopilot_for_write(&request)?;
     let requested = request.params.get("id").filter(|id| !id.is_empty());
     let to = requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose()?;
-    if let Some(id) = &to
-        && let Some(reason) = autopilot.overrides().await?.blocked_by(id, autopilot.now())
-    {
-        return Err(ApiError::Conflict(format!("server {id} must not lead: {reason}")));
-    }
     autopilot.transfer_leadership(to).await?;
     Ok(Reply::json(&request, &Transferred { success: true }))
 }

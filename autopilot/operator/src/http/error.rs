@@ -160,6 +160,9 @@ impl From<RequestError> for ApiError {
                 | ClusterError::ConfigurationMoved { .. },
             ) => Self::Unavailable(error.to_string()),
             RequestError::Cluster(ClusterError::Unsupported { .. }) => Self::Conflict(error.to_string()),
+            _ if matches!(error.code(), Some("cordoned" | "drained" | "maintenance" | "leaving")) => {
+                Self::Conflict(format!("{error}; retry after that override is lifted or expires"))
+            }
             RequestError::Stopped
             | RequestError::NotStored { .. }
             | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => {

@@ -11,6 +11,7 @@ use super::round::Round;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::reuse::RoundBuffers;
+use crate::core::input::settings::Settings;
 use crate::core::update::progress;
 use crate::model::{
     Actor, ClusterView, HealthReason, Performed, PlannedStep, ServerStats, State, Step, duration_text,
@@ -194,7 +195,7 @@ impl DryRunPlan {
 
 /// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
 fn advance_clock(simulated: &mut Inputs, evidence: &Evidence, wake: Time) {
-    let config = simulated.config.clone().unwrap_or_default();
+    let config = Settings::of(simulated, evidence);
     let elapsed = wake.since(simulated.now);
     simulated.now = wake;
     let limit = |id: &ServerId| config.contact_limit(evidence.latency(id));

@@ -9,6 +9,7 @@ use raft_types::{LogIndex, ServerId, Time};
 use crate::core::input::contact::may_be_running;
 use crate::core::input::evidence::{Evidence, NOTICEABLE, Reports, witnesses};
 use crate::core::input::inputs::KnownServers;
+use crate::core::input::settings::Settings;
 use crate::core::safety::probe::Probe;
 use crate::model::duration_text::short;
 use crate::model::{ClusterView, Config, Latency, LatencyStats, NodeStatus};
@@ -44,7 +45,7 @@ impl Measurements {
     pub(super) fn evidence(
         &mut self,
         now: Time,
-        config: &Config,
+        config: &Settings,
         view: &ClusterView,
         known: &KnownServers,
     ) -> Evidence {
@@ -54,7 +55,7 @@ impl Measurements {
         if !view.is_leader {
             return evidence;
         }
-        if let Some(timeout) = config.stall_timeout() {
+        if let Some(timeout) = config.stall_limit() {
             evidence.broken_links = self.broken_links(now, view, timeout);
             evidence.progressing = self.progressing(view, known);
         }

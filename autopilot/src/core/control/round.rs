@@ -9,11 +9,12 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::RoundBuffers;
+use crate::core::input::settings::Settings;
 use crate::core::reconcile::impaired::ImpairedRules;
 use crate::core::reconcile::{drain, faulty_leader, plan, proposed_changes, removal, swap};
 use crate::core::safety::checks::Safety;
 use crate::core::update::{flap_exemption, state, suspension};
-use crate::model::{Config, History, Plan, State};
+use crate::model::{History, Plan, State};
 use crate::promoter::Promoter;
 
 /// The result of a round. A round is one iteration of the control loop: it computes the cluster state, and plans at
@@ -46,7 +47,7 @@ impl Round {
         buffers: &mut RoundBuffers,
     ) -> Self {
         let mut promoter = GuardedPromoter::new(inputs, promoter);
-        let config = inputs.config.clone().unwrap_or_default();
+        let config = Settings::of(inputs, evidence);
         let (mut state, mut history) = update(inputs, evidence, &config, &mut promoter, buffers);
         let plan = reconcile(inputs, evidence, &config, &state, &history, &mut promoter);
         let promotion_at =
@@ -59,7 +60,7 @@ impl Round {
 
     /// Returns the state as the promoter sees it, before any decision.
     pub(crate) fn promoter_view(inputs: &Inputs, evidence: &Evidence, promoter: &dyn Promoter) -> State {
-        let config = inputs.config.clone().unwrap_or_default();
+        let config = Settings::of(inputs, evidence);
         let mut promoter = GuardedPromoter::new(inputs, promoter);
         update(inputs, evidence, &config, &mut promoter, &mut RoundBuffers::default()).0
     }
@@ -79,7 +80,7 @@ impl Round {
 fn update(
     inputs: &Inputs,
     evidence: &Evidence,
-    config: &Config,
+    config: &Settings,
     promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
@@ -103,7 +104,7 @@ fn update(
 fn reconcile(
     inputs: &Inputs,
     evidence: &Evidence,
-    config: &Config,
+    config: &Settings,
     state: &State,
     history: &History,
     promoter: &mut GuardedPromoter<'_>,

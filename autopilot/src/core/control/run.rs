@@ -17,14 +17,15 @@ use super::stop_holds::StopHolds;
 use crate::core::input::contact::may_be_running;
 use crate::core::input::evidence::{Evidence, witnesses};
 use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
+use crate::core::input::settings::Settings;
 use crate::core::reconcile::faulty_leader;
 use crate::core::safety::limits;
 use crate::core::safety::probe::Probe;
 use crate::core::update::{progress, returning};
 use crate::model::{
-    Action, Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency,
-    Ledger, LedgerError, MemberReport, MemoryEntries, NodeStatus, Overrides, Performed, Phase, Plan,
-    PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step, Tombstone, Witnesses,
+    Action, Capabilities, ChosenModes, ClusterError, ClusterView, Config, HealthReason, History, KnownServer,
+    Latency, Ledger, LedgerError, MemberReport, MemoryEntries, Modes, NodeStatus, Overrides, Performed,
+    Phase, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step, Tombstone, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -71,6 +72,7 @@ pub struct Run {
     update_interval: Duration,
     reconcile_interval: Duration,
     config: Option<Config>,
+    pub(crate) chosen_modes: ChosenModes,
     /// The application's latest list of servers.
     known: KnownServers,
     known_at: Time,
@@ -139,6 +141,7 @@ impl Run {
             update_interval: update,
             reconcile_interval: reconcile,
             config: None,
+            chosen_modes: ChosenModes::default(),
             known: KnownServers::default(),
             known_at: now,
             cool_downs: Vec::new(),
@@ -464,6 +467,17 @@ impl Run {
         self.config.as_ref()
     }
 
+    pub(crate) fn settings(&self) -> Settings {
+        Settings::new(self.config(), self.chosen_modes)
+    }
+
+    /// Returns the modes in effect.
+    #[must_use]
+    pub fn modes(&self) -> Modes {
+        let Settings { health_rules, voter_floor, transfer_limit, .. } = self.settings();
+        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.fast_repair.is_some() }
+    }
+
     /// Returns the latest server list from the application.
     #[must_use]
     pub const fn known(&self) -> &KnownServers {
@@ -490,9 +504,10 @@ impl Run {
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let known = self.known.clone();
-        let config = self.config.clone().unwrap_or_default();
+        let config = self.settings();
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);
         let mut evidence = Evidence {
+            modes: self.chosen_modes,
             transfers: self.transfers.clone(),
             promoter_memory: self.promoter_memory.clone(),
             ..evidence

@@ -8,7 +8,8 @@ use std::time::Duration;
 use raft_types::Time;
 
 use super::inputs::Inputs;
-use crate::model::{Config, HealthReason, ServerState, ServerStats};
+use super::settings::Settings;
+use crate::model::{HealthReason, ServerState, ServerStats};
 
 /// A server that has been silent for no longer may only have paused, so nothing may assume that it is gone.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -61,6 +62,6 @@ pub(crate) fn silence(inputs: &Inputs, server: &ServerState) -> Duration {
 }
 
 /// Returns whether that silence is within the limit of the health check.
-pub(crate) fn responds(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
+pub(crate) fn responds(inputs: &Inputs, config: &Settings, server: &ServerState) -> bool {
     silence(inputs, server) <= config.contact_limit(server.latency())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_types::{Configuration, ServerId, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
+use crate::model::{ChosenModes, Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
 
 /// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an
 /// idle cluster.
@@ -47,6 +47,8 @@ pub struct Evidence {
     pub(crate) lost: Option<ServerId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) voters_max: Option<usize>,
+    #[serde(skip_serializing_if = "ChosenModes::is_empty")]
+    pub(crate) modes: ChosenModes,
 }
 
 /// The members' latest reports.

@@ -7,3 +7,4 @@ pub(crate) mod hash;
 pub(crate) mod inputs;
 pub(crate) mod promoter;
 pub(crate) mod reuse;
+pub(crate) mod settings;

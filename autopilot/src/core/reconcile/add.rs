@@ -5,6 +5,7 @@ use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 use crate::core::input::contact;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
+use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
 use crate::model::{Reason, State};
 
@@ -89,7 +90,7 @@ pub fn check_evictions(
     evicted: &[ServerId],
     is_automatic: bool,
 ) -> Result<(), (ServerId, Reason)> {
-    let config = inputs.config.clone().unwrap_or_default();
+    let config = Settings::of(inputs, evidence);
     let mut safety = Safety::new(inputs, evidence, &config, state);
     for id in evicted {
         let refused = |reason| (id.clone(), reason);

@@ -32,9 +32,9 @@ pub(crate) struct ImpairedRules<'a, 'p> {
 impl ImpairedRules<'_, '_> {
     /// Returns the candidate steps. `proposed` holds the promoter's proposals, which take precedence.
     pub(crate) fn candidates(&mut self, proposed: &[Candidate]) -> Vec<Candidate> {
-        let PromoterInput { now, config, state, .. } = *self.input;
+        let PromoterInput { now, state, .. } = *self.input;
         let overrides = self.input.overrides();
-        if config.uses_hashicorp_health_rules() {
+        if self.safety.config.uses_hashicorp_health_rules() {
             return Vec::new();
         }
         // Voters that an operator has drained, put in maintenance or approved to stop are exempt.
@@ -187,13 +187,15 @@ impl ImpairedRules<'_, '_> {
             .filter_map(|(it, is_accepted)| Some((it, is_accepted, why(it).or(later_gain.cloned())?)))
             .collect();
         let refusal = match better.iter().find(|(_, is_accepted, _)| *is_accepted) {
-            Some((target, _, why)) => match limits::check_transfer_rate(self.input, self.safety.evidence) {
-                Ok(()) => {
-                    let reason = Reason::Outlier { leader: leader.id.clone(), why: why.clone() };
-                    return succession.transfer(Some(target), reason);
+            Some((target, _, why)) => {
+                match limits::check_transfer_rate(self.safety.config, self.safety.evidence, self.input.now) {
+                    Ok(()) => {
+                        let reason = Reason::Outlier { leader: leader.id.clone(), why: why.clone() };
+                        return succession.transfer(Some(target), reason);
+                    }
+                    Err(reason) => reason,
                 }
-                Err(reason) => reason,
-            },
+            }
             None if succession.best().is_none() => return succession.transfer(None, Reason::NoSuccessor),
             None if better.is_empty() => Reason::NoGain,
             None => Reason::KeptByPolicy {

@@ -30,7 +30,7 @@ pub(crate) fn candidates(
     let wanted = WantedVoters::new(input, safety, promoter, inputs.capabilities.demotion);
     let Changes { promotions, demotions, leader } = &wanted.changes;
     let promotions = check_changes(input.state, promoter, Action::Promote, promotions, |promoter, server| {
-        wanted.check_consistent(input, promoter, server)?;
+        wanted.check_consistent(safety, promoter, server)?;
         if !promoter.may_vote(server) {
             return Err(promoter.never_votes(server));
         }
@@ -42,7 +42,7 @@ pub(crate) fn candidates(
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
     let mut demotions =
         check_changes(input.state, promoter, Action::Demote, demotions, |promoter, server| {
-            wanted.check_consistent(input, promoter, server)?;
+            wanted.check_consistent(safety, promoter, server)?;
             inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
             wanted.check_floor(input.state, server)?;
             safety.check_demotion(server)?;
@@ -66,7 +66,7 @@ pub(crate) fn candidates(
             }
             if is_optional_transfer(input, promoter, server) {
                 safety.check_links(server)?;
-                limits::check_transfer_rate(input, safety.evidence)?;
+                limits::check_transfer_rate(safety.config, safety.evidence, input.now)?;
             }
             Ok(Step::Transfer { id: server.id.clone() })
         });
@@ -133,7 +133,7 @@ fn step_down(
     let text = match (demotion_of(&leader.id), leader.blocked_by.as_ref().map(|it| &it.reason)) {
         (Some(demotion), _) if is_demotable => demotion.reason.clone(),
         (_, Some(reason @ Reason::Ineligible { .. })) => {
-            match limits::check_transfer_rate(input, safety.evidence) {
+            match limits::check_transfer_rate(safety.config, safety.evidence, input.now) {
                 Ok(()) => format!("leader {} is {reason}", leader.label()),
                 Err(limit) => return vec![Candidate::refused(&leader.id, Action::Transfer, limit)],
             }

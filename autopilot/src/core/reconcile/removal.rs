@@ -183,7 +183,7 @@ impl Rules<'_> {
         origin: Origin,
         promoter: &mut GuardedPromoter<'_>,
     ) -> Result<(), Reason> {
-        let PromoterInput { config, state, .. } = *self.input;
+        let (config, state) = (self.safety.config, self.input.state);
         self.safety.check_removal(server)?;
         if server.is_voter() {
             origin.check(Check::Floor, || limits::check_voter_floor(config, state))?;
@@ -282,7 +282,7 @@ fn check_grace_period(
         required = required.max(removal.voter_after.unwrap_or_else(|| input.stabilization()));
     }
     let time_since_contact = contact::silence(inputs, server);
-    if server.node_status == NodeStatus::Alive || contact::responds(inputs, input.config, server) {
+    if server.node_status == NodeStatus::Alive || contact::responds(inputs, safety.config, server) {
         return Err(Reason::StillAnswers { last_contact: time_since_contact });
     }
     let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);

@@ -6,15 +6,16 @@ use super::departure::is_ready;
 use super::what_if;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
 use crate::core::update::state::{mark_blocked, summarise};
-use crate::model::{Config, ServerState, State};
+use crate::model::{ServerState, State};
 
 /// Returns the standbys that the promoter wants once the server is gone, best first.
 pub(crate) fn wanted_without(
     server: &ServerId,
     inputs: &Inputs,
-    config: &Config,
+    config: &Settings,
     mut state: State,
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,

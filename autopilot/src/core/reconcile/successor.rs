@@ -7,6 +7,7 @@ use super::what_if;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
 use crate::model::{Action, Reason, ServerState, State, Step, candidate_order};
 use crate::promoter::{Promoter, PromoterInput};
@@ -104,7 +105,7 @@ pub fn successors(
     state: &State,
     promoter: &dyn Promoter,
 ) -> Result<Vec<ServerId>, Vec<(ServerId, Reason)>> {
-    let config = inputs.config.clone().unwrap_or_default();
+    let config = Settings::of(inputs, evidence);
     let input = inputs.promoter_input(&config, state);
     let safety = Safety::new(inputs, evidence, &config, state);
     let Succession { eligible, ineligible, .. } =

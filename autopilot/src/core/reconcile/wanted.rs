@@ -54,7 +54,7 @@ impl WantedVoters {
         let wanted = voters_after(state, &this.changes);
         let demoted = || input.voters().filter(|voter| !wanted.contains(&voter.id));
         let obeys_empty_set =
-            input.config.uses_hashicorp_health_rules() && input.voters().all(|it| !it.never_votes());
+            safety.config.uses_hashicorp_health_rules() && input.voters().all(|it| !it.never_votes());
         if wanted.iter().all(|id| state.servers[*id].never_votes()) && !obeys_empty_set {
             this.limited = demoted().map(|voter| voter.id.clone()).collect();
             return this;
@@ -115,13 +115,13 @@ impl WantedVoters {
     /// Checks that the proposal does not both promote and demote the server. hashicorp/raft-autopilot allows that.
     pub(super) fn check_consistent(
         &self,
-        input: &PromoterInput<'_>,
+        safety: &Safety<'_>,
         promoter: &mut GuardedPromoter<'_>,
         server: &ServerState,
     ) -> Result<(), Reason> {
         let names = |changes: &[ProposedChange]| changes.iter().any(|it| it.server == server.id);
         let is_contradiction = names(&self.changes.demotions) && names(&self.changes.promotions);
-        match is_contradiction && !input.config.uses_hashicorp_health_rules() {
+        match is_contradiction && !safety.config.uses_hashicorp_health_rules() {
             true => Err(promoter.fail(format!("it both promotes and demotes {}", server.label()))),
             false => Ok(()),
         }
@@ -180,7 +180,7 @@ fn unrepaired_failure(
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,
 ) -> Option<ServerId> {
-    if input.config.uses_hashicorp_health_rules()
+    if safety.config.uses_hashicorp_health_rules()
         || promoter.required_voters().is_some_and(|voters| voters < VOTERS_KEPT)
     {
         return None;

@@ -11,14 +11,15 @@ use crate::core::control::run::Run;
 use crate::core::explain::conditions::Conditions;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
+use crate::core::input::settings::Settings;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
 use crate::core::safety::gate::Purpose;
 use crate::core::safety::probe::Probe;
 use crate::core::safety::{guarantee, limits};
 use crate::model::{
-    Actor, Change, ClusterError, ClusterView, Config, EventKind, Overrides, Plan, PlannedStep, Reason,
-    RequestError, ServerState, State,
+    Actor, Change, ClusterError, ClusterView, EventKind, Overrides, Plan, PlannedStep, Reason, RequestError,
+    ServerState, State,
 };
 
 /// What the leader keeps between rounds, and its latest round.
@@ -41,6 +42,8 @@ pub(super) struct Progress {
     pub(super) queue: VecDeque<Operation>,
     /// Whether the latest round ran for this request, and is recent enough to decide on.
     pub(super) is_observed: bool,
+    /// Whether the last probe since then has refused its change.
+    pub(super) is_refuted: bool,
     /// The promoter's answer since the last change.
     pub(super) advice: Option<Advice>,
     /// The finished probes, each with the index of the configuration for which it holds.
@@ -78,7 +81,7 @@ pub(super) struct Handler<'a, 'b> {
     pub(super) caller: &'a Caller,
     /// The engine's view when the request arrived.
     pub(super) view: &'a ClusterView,
-    pub(super) config: &'a Config,
+    pub(super) config: &'a Settings,
     pub(super) leader: &'a mut Leader<'b>,
     pub(super) progress: &'a mut Progress,
 }
@@ -118,7 +121,7 @@ impl<'a> Handler<'a, '_> {
     /// Runs the whole checklist. `removed` is the member that the request names for removal.
     pub(super) fn check(&self, origin: Origin, removed: Option<&ServerState>) -> Flow<()> {
         self.check_ledger(origin)?;
-        Ok(self.check_limits(origin, removed).map_err(|reason| codes::refusal(&reason, ""))?)
+        Ok(self.check_limits(origin, removed).map_err(|reason| codes::refusal(&reason, &reason))?)
     }
 
     /// The caller waits for the ledger by repeating the request, so this must precede every change.

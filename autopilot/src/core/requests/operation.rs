@@ -7,6 +7,7 @@ use raft_types::{LogIndex, ServerId};
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::input::settings::Settings;
 use crate::core::reconcile::standbys::wanted_without;
 use crate::core::reconcile::successor::successors;
 use crate::core::safety::checks::Safety;
@@ -74,7 +75,7 @@ impl Question {
             (Self::Successors, _) => successors(inputs, evidence, state, promoter.unwrap_or(&StablePromoter)),
             (Self::Standbys { .. }, None) => Ok(Vec::new()),
             (Self::Standbys { departing, except }, Some(promoter)) => {
-                let config = inputs.config.clone().unwrap_or_default();
+                let config = Settings::of(inputs, evidence);
                 let safety = Safety::new(inputs, evidence, &config, state);
                 let mut state = state.clone();
                 state.servers.retain(|id, it| it.is_voter() || !except.contains(id));

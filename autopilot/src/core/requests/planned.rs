@@ -97,7 +97,9 @@ impl Handler<'_, '_> {
             return Ok(failure.clone());
         }
         let reason = match self.check_limits(origin, None) {
-            _ if self.leader.run.is_outdated(plan, now) => Reason::Outdated { age: now.since(plan.at) },
+            _ if !self.progress.is_refuted && self.leader.run.is_outdated(plan, now) => {
+                Reason::Outdated { age: now.since(plan.at) }
+            }
             Err(reason) => reason,
             Ok(()) => self.take_step(origin, planned.clone())?,
         };

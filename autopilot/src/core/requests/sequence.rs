@@ -6,6 +6,7 @@ use super::handler::{Flow, Handler, Interrupt, Leader, Progress};
 use super::operation::{Operation, Outcome};
 use super::request::{Caller, Request, Response};
 use crate::core::input::inputs::{Inputs, Mode};
+use crate::core::input::settings::Settings;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::gate::Purpose;
 use crate::core::safety::probe::Probe;
@@ -88,7 +89,7 @@ impl RequestSequence {
 
     fn decide(&mut self, leader: &mut Leader<'_>) -> Flow<Response> {
         let (config, index) =
-            (&leader.inputs.config.clone().unwrap_or_default(), leader.state.configuration_index);
+            (&Settings::of(leader.inputs, leader.evidence), leader.state.configuration_index);
         let mut it =
             Handler { caller: &self.caller, view: &self.view, config, leader, progress: &mut self.progress };
         Ok(match &self.request {
@@ -122,15 +123,17 @@ impl RequestSequence {
             }
             _ if self.response.is_some() => {}
             (operation, Outcome::Failed(error)) => self.on_failed(leader, operation, error),
-            (Operation::Round(_), _) => self.progress.is_observed = true,
+            (Operation::Round(_), _) => (self.progress.is_observed, self.progress.is_refuted) = (true, false),
             (_, Outcome::Advised(advice)) => self.progress.advice = Some(advice),
             (Operation::Probe(purpose), outcome) => {
-                // If a slow disk has held the probe up, a new round must lead to the same decision.
+                let probe = if let Outcome::Probed(probe) = outcome { Some(probe) } else { None };
+                self.progress.is_refuted =
+                    purpose.check(leader.state, leader.overrides, probe.as_ref(), now).is_err();
+                // If a slow disk has held a confirmation up, a new round must lead to the same decision.
                 self.progress.is_observed = match purpose {
                     Purpose::Stop(_) => now.since(plan.at) <= Probe::SLOW,
-                    _ => !leader.run.is_outdated(plan, now),
+                    _ => self.progress.is_refuted || !leader.run.is_outdated(plan, now),
                 };
-                let probe = if let Outcome::Probed(probe) = outcome { Some(probe) } else { None };
                 self.progress.probes.push((purpose, index, probe));
             }
             (Operation::Perform(change, _), Outcome::Performed(new)) => {

@@ -20,11 +20,18 @@ impl Handler<'_, '_> {
         // A leader that has failed to read the ledger in time cannot serve either, and any successor is better.
         let cannot_serve = faulty_leader::cause(state).is_some() || (self.caller.has_waited && to.is_none());
         self.check_ledger(if cannot_serve { Origin::FaultyLeader } else { Origin::Transfer })?;
-        self.check_limits(Origin::Transfer, None).map_err(|reason| refusal(&reason, ""))?;
+        self.check_limits(Origin::Transfer, None).map_err(|reason| refusal(&reason, &reason))?;
+        let refuse = |reason: Reason| match to {
+            Some(id) => {
+                Err(refusal(&reason, format!("leadership was not transferred to {id}: {reason}")).into())
+            }
+            None => Err(refusal(&reason, &reason).into()),
+        };
         let targets = match to.map(|id| state.server(id)) {
             None => self.successors()?,
-            Some(None) => return Err(refusal(&Reason::NotMember, "").into()),
-            Some(Some(server)) if !server.is_voter() => return Err(refusal(&Reason::NotVoter, "").into()),
+            Some(None) => return refuse(Reason::NotMember),
+            Some(Some(server)) if server.is_leader() => return refuse(Reason::IsLeader),
+            Some(Some(server)) if !server.is_voter() => return refuse(Reason::NotVoter),
             Some(Some(server)) => vec![server.id.clone()],
         };
         let mut last = Reason::NoSuccessor;
@@ -38,7 +45,7 @@ impl Handler<'_, '_> {
                 break;
             }
         }
-        Err(refusal(&last, "").into())
+        refuse(last)
     }
 
     fn successors(&mut self) -> Flow<Vec<ServerId>> {
@@ -46,7 +53,7 @@ impl Handler<'_, '_> {
             let name = |id| self.leader.state.server(id).map_or("", |server| server.label());
             let details: String =
                 obstacles.iter().map(|(id, reason)| format!("; {}: {reason}", name(id))).collect();
-            refusal(&Reason::NoSuccessor, &details).into()
+            refusal(&Reason::NoSuccessor, format!("{}{details}", Reason::NoSuccessor)).into()
         })
     }
 }

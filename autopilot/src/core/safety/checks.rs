@@ -25,13 +25,14 @@ use super::limits;
 use super::tolerance::VoterSet;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
+use crate::core::input::settings::Settings;
 use crate::model::{Capabilities, Config, Overrides, RaftState, Reason, ServerState, State};
 
 /// Checks steps against one state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Safety<'a> {
     now: Time,
-    config: &'a Config,
+    pub(crate) config: &'a Settings,
     capabilities: Capabilities,
     overrides: &'a Overrides,
     pub(crate) evidence: &'a Evidence,
@@ -50,7 +51,7 @@ impl<'a> Safety<'a> {
     pub(crate) fn new(
         inputs: &'a Inputs,
         evidence: &'a Evidence,
-        config: &'a Config,
+        config: &'a Settings,
         state: &'a State,
     ) -> Self {
         let now = inputs.now;

@@ -14,8 +14,8 @@ use raft_types::Time;
 
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, Reason, ServerState, State, Step};
-use crate::promoter::PromoterInput;
+use crate::core::input::settings::Settings;
+use crate::model::{Config, Reason, ServerState, State, Step, VoterFloor};
 
 /// The fewest voters that tolerate a failure.
 pub(crate) const VOTERS_KEPT: usize = 3;
@@ -59,21 +59,17 @@ const fn voter_floor(stable_size: Option<usize>, voters: usize) -> usize {
 }
 
 /// Checks whether the number of voters allows the automatic removal of a dead voter.
-pub(crate) fn check_voter_floor(config: &Config, state: &State) -> Result<(), Reason> {
+pub(crate) fn check_voter_floor(config: &Settings, state: &State) -> Result<(), Reason> {
     let voters = state.voters.len();
     let size = voter_floor(state.stable_size, voters);
     let remaining = voters.saturating_sub(1);
-    if remaining >= size {
+    if remaining >= size || config.voter_floor == VoterFloor::MinQuorum {
         return Ok(());
     }
-    if config.removal.only_when_replaced {
-        return Err(Reason::NotReplaced { voters: remaining, size });
-    }
-    // A configured minimum overrides the observed size.
-    if config.removal.floor_from_size && config.min_quorum == 0 {
-        return Err(Reason::Floor { voters: remaining, size });
-    }
-    Ok(())
+    Err(match config.removal.only_when_replaced {
+        true => Reason::NotReplaced { voters: remaining, size },
+        false => Reason::Floor { voters: remaining, size },
+    })
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.
@@ -123,11 +119,10 @@ pub(crate) fn rate_limit_reason(inputs: &Inputs, config: &Config) -> Option<Reas
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
 }
 
-/// Checks the rate limit on optional leadership transfers. It is off if the limit on all steps is.
-pub(crate) fn check_transfer_rate(input: &PromoterInput<'_>, evidence: &Evidence) -> Result<(), Reason> {
+/// Checks the rate limit on optional leadership transfers.
+pub(crate) fn check_transfer_rate(config: &Settings, evidence: &Evidence, now: Time) -> Result<(), Reason> {
     let (max, window) = (TRANSFERS_MAX, TRANSFERS_WINDOW);
-    let left =
-        wait_time(&evidence.transfers, max, window, input.now).filter(|_| input.config.changes.max > 0);
+    let left = wait_time(&evidence.transfers, max, window, now).filter(|_| config.transfer_limit);
     left.map_or(Ok(()), |left| Err(Reason::RateLimit { left, max, window }))
 }
 

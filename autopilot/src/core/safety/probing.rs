@@ -6,7 +6,8 @@ use raft_types::Time;
 
 use super::gate::Purpose;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, Overrides, Reason, State};
+use crate::core::input::settings::Settings;
+use crate::model::{ChosenModes, ClusterView, Config, Overrides, Reason, State};
 
 /// The pause between two polls doubles from the first value to the second.
 const POLL_MIN: Duration = Duration::from_millis(5);
@@ -36,7 +37,16 @@ impl Probing {
     /// configuration has no stall detection.
     #[must_use]
     pub fn begin(now: Time, view: &ClusterView, config: &Config, purpose: Purpose) -> Option<Self> {
-        let detects_stalls = config.stall_timeout().is_some();
+        Self::with_settings(now, view, &Settings::new(Some(config), ChosenModes::default()), purpose)
+    }
+
+    pub(crate) fn with_settings(
+        now: Time,
+        view: &ClusterView,
+        config: &Settings,
+        purpose: Purpose,
+    ) -> Option<Self> {
+        let detects_stalls = config.stall_limit().is_some();
         let mut probe = Probe::begin(now, view);
         probe.trusts_leaves = config.uses_hashicorp_health_rules();
         (detects_stalls || purpose != Purpose::Periodic).then(|| Self {

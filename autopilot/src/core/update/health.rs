@@ -10,9 +10,9 @@ use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 use super::flaps;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
+use crate::core::input::settings::Settings;
 use crate::model::{
-    Config, HealthPolicy, HealthReason, MemberReport, NodeStatus, ServerHealth, ServerHistory, ServerStats,
-    Witnesses,
+    HealthPolicy, HealthReason, MemberReport, NodeStatus, ServerHealth, ServerHistory, ServerStats, Witnesses,
 };
 
 /// The newest measurement of a server, with its time.
@@ -58,7 +58,7 @@ impl Limits {
     }
 
     /// Returns the given percentage of the configured limits.
-    fn of(config: &Config, percent: u32) -> Self {
+    fn of(config: &Settings, percent: u32) -> Self {
         let behind = u128::from(config.max_trailing_logs) * u128::from(percent) / 100;
         Self {
             last_contact: config.last_contact_threshold.saturating_mul(percent) / 100,
@@ -68,7 +68,7 @@ impl Limits {
 }
 
 impl<'a> Thresholds<'a> {
-    pub(super) fn new(inputs: &'a Inputs, evidence: &'a Evidence, config: &'a Config) -> Self {
+    pub(super) fn new(inputs: &'a Inputs, evidence: &'a Evidence, config: &'a Settings) -> Self {
         let policy = &config.health;
         Self {
             inputs,
@@ -100,7 +100,7 @@ fn leader_log(inputs: &Inputs) -> Option<EntryId> {
 /// Combines the Raft engine's statistics of a server with the application's. The engine knows what is durable, whereas
 /// an application may report applied entries, or nothing in time.
 pub(super) fn combined(
-    config: &Config,
+    config: &Settings,
     engine: Option<&ServerStats>,
     fetched: Option<&ServerStats>,
 ) -> Option<ServerStats> {
@@ -114,7 +114,7 @@ pub(super) fn combined(
 /// Returns this round's measurement, or else the latest stored one. The leader uses its own log.
 pub(super) fn sample<'a>(
     &Thresholds { inputs, evidence, .. }: &Thresholds<'a>,
-    config: &Config,
+    config: &Settings,
     id: &ServerId,
     stats: Option<ServerStats>,
     previous: Option<&ServerHistory>,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use raft_types::{EntryId, LogIndex, ServerId, Time};
 
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, HealthReason, ServerHistory, ServerStats};
+use crate::core::input::settings::Settings;
+use crate::model::{HealthReason, ServerHistory, ServerStats};
 
 /// One measurement of how much of the leader's log a server has persisted.
 pub(crate) struct Progress {
@@ -44,11 +45,11 @@ impl Progress {
     /// Starts or restarts the timer, and returns the reason if it has expired.
     pub(crate) fn stall(
         &self,
-        config: &Config,
+        config: &Settings,
         measured_at: Option<Time>,
         history: &mut ServerHistory,
     ) -> Option<HealthReason> {
-        let limit = config.stall_timeout()?;
+        let limit = config.stall_limit()?;
         let at = measured_at?;
         if self.behind == 0 {
             return None;

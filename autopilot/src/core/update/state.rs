@@ -14,10 +14,11 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
+use crate::core::input::settings::Settings;
 use crate::core::safety::limits;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, ServerHistory,
+    BlockedBy, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, ServerHistory,
     ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
@@ -27,7 +28,7 @@ use crate::promoter::Description;
 pub(crate) fn build_state(
     inputs: &Inputs,
     evidence: &Evidence,
-    config: &Config,
+    config: &Settings,
     promoter: &mut GuardedPromoter<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, BTreeMap<ServerId, ServerHistory>) {
@@ -100,7 +101,7 @@ fn reset_details(evidence: &Evidence, servers: &mut BTreeMap<ServerId, ServerSta
 /// in another one can choose among the rest. Returns how many servers may vote.
 pub(crate) fn mark_blocked(
     inputs: &Inputs,
-    config: &Config,
+    config: &Settings,
     state: &mut State,
     promoter: &mut GuardedPromoter<'_>,
 ) -> usize {
@@ -128,7 +129,7 @@ pub(crate) fn mark_blocked(
 struct Sources<'a> {
     inputs: &'a Inputs,
     evidence: &'a Evidence,
-    config: &'a Config,
+    config: &'a Settings,
     first_state_at: Time,
     thresholds: Thresholds<'a>,
     /// What the application reports about each server.

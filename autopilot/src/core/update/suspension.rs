@@ -6,10 +6,11 @@
 use raft_types::Time;
 
 use crate::core::input::inputs::Inputs;
-use crate::model::{Config, Reason, ServerState, State, Suspension, SuspensionCause};
+use crate::core::input::settings::Settings;
+use crate::model::{Reason, ServerState, State, Suspension, SuspensionCause};
 
 /// The suspension that holds from now on, if any.
-pub(crate) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Option<Suspension> {
+pub(crate) fn evaluate(inputs: &Inputs, config: &Settings, state: &State) -> Option<Suspension> {
     let duration = config.health.suspension;
     if duration.is_zero() {
         return None;
@@ -35,7 +36,7 @@ fn has_time_gap(inputs: &Inputs) -> bool {
 }
 
 /// Returns whether the leader lacks contact with a quorum, or recently lost contact with most other members.
-fn is_partitioned(inputs: &Inputs, config: &Config, state: &State) -> bool {
+fn is_partitioned(inputs: &Inputs, config: &Settings, state: &State) -> bool {
     let servers = || state.servers.values();
     let reachable =
         servers().filter(|server| server.is_voter() && in_contact(inputs, config, server)).count();
@@ -43,13 +44,13 @@ fn is_partitioned(inputs: &Inputs, config: &Config, state: &State) -> bool {
     reachable < state.quorum || unresponsive * 2 > state.servers.len().saturating_sub(1)
 }
 
-fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
+fn in_contact(inputs: &Inputs, config: &Settings, server: &ServerState) -> bool {
     server.stats.last_contact.is_some_and(|contact| contact <= config.contact_limit(server.latency()))
         && server.stats_at.is_some_and(|at| inputs.now.since(at) <= inputs.stats_age_max)
 }
 
 /// Returns whether this is another server that became unresponsive within the suspension period.
-fn lost_contact_recently(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
+fn lost_contact_recently(inputs: &Inputs, config: &Settings, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
     recently && server.is_down() && server.id != inputs.view.id

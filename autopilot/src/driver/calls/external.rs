@@ -13,8 +13,8 @@ use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run};
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Machine,
-    MemberReport, NodeStatus, Overrides, ServerStats, State, Witnesses,
+    Capabilities, ChosenModes, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency,
+    Ledger, Machine, MemberReport, NodeStatus, Overrides, ServerStats, State, Witnesses,
 };
 use crate::notes;
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
@@ -29,6 +29,7 @@ pub(crate) struct ExternalCalls {
     pub(crate) intervals: Intervals,
     /// Whether a failed voter is replaced without waiting for the reconcile interval.
     pub(crate) fast_repair: bool,
+    pub(crate) modes: ChosenModes,
     pub(crate) slots: Arc<CallSlots>,
     /// The failing calls to the application, which are reported to the operator.
     pub(crate) faults: Faults,

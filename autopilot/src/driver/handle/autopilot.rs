@@ -18,8 +18,8 @@ use crate::core::requests::{Caller, Request, Response};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
     Actor, AddServerError, AddServerOutcome, ApplyError, ApplyReport, AuditEntry, Capacity, Event, Finding,
-    LeaveResponse, Overrides, Plan, PruneError, PruneReport, RemoveServerError, RequestError, ServerHealth,
-    State, Tombstone,
+    LeaveResponse, Modes, Overrides, Plan, PruneError, PruneReport, RemoveServerError, RequestError,
+    ServerHealth, State, Tombstone,
 };
 
 /// The pause between the attempts of a request that waits for the ledger.
@@ -68,7 +68,7 @@ pub enum Status {
 /// * **[Control the run](#control-the-run)**: [`stop`](Self::stop), [`status`](Self::status), [`term`](Self::term),
 ///   [`enable_reconciliation`](Self::enable_reconciliation),
 ///   [`disable_reconciliation`](Self::disable_reconciliation),
-///   [`is_reconciliation_enabled`](Self::is_reconciliation_enabled)
+///   [`is_reconciliation_enabled`](Self::is_reconciliation_enabled), [`modes`](Self::modes)
 /// * **[Preview changes](#preview-changes)**: [`last_plan`](Self::last_plan), [`plan`](Self::plan),
 ///   [`apply`](Self::apply), [`preview`](Self::preview)
 /// * **[Drive an autoscaler](#drive-an-autoscaler)**: [`capacity`](Self::capacity),
@@ -138,6 +138,7 @@ pub(crate) struct Shared {
     pub(crate) findings: watch::Receiver<Arc<[Finding]>>,
     pub(crate) capacity: watch::Receiver<Option<Arc<Capacity>>>,
     pub(crate) events: broadcast::Sender<Event>,
+    pub(crate) modes: Mutex<Option<Modes>>,
     pub(crate) inherited_audit: Mutex<Arc<[AuditEntry]>>,
 }
 
@@ -399,6 +400,12 @@ impl Autopilot {
         self.shared.reconciliation.store(false, Ordering::Relaxed);
     }
 
+    /// Returns the modes of the last round, whether they were chosen or implied; `None` before the first.
+    #[must_use]
+    pub fn modes(&self) -> Option<Modes> {
+        *self.shared.modes.lock()
+    }
+
     /// Returns whether automatic changes are enabled.
     #[must_use]
     pub fn is_reconciliation_enabled(&self) -> bool {
@@ -570,6 +577,7 @@ mod tests {
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
             ledger_wait: Duration::ZERO,
+            modes: Mutex::default(),
             term: AtomicU64::new(1),
             follows_terms: AtomicBool::new(false),
             is_supervised: false,

@@ -13,7 +13,7 @@ use crate::core::{Conditions, Run};
 use crate::driver::calls::external::ExternalCalls;
 use crate::driver::handle::autopilot::Shared;
 use crate::model::{
-    ClusterError, ClusterView, Config, EventKind, KnownServer, Overrides, Plan, Reason, State, Tombstone,
+    ClusterError, ClusterView, EventKind, KnownServer, Overrides, Plan, Reason, State, Tombstone,
 };
 
 pub(crate) struct Context {
@@ -23,8 +23,6 @@ pub(crate) struct Context {
     pub(crate) run: Run,
     pub(crate) overrides: Overrides,
     pub(crate) conditions: Conditions,
-    /// The configuration used in the last round.
-    pub(crate) config: Config,
     pub(crate) recent_rounds: RecentRounds,
 }
 
@@ -37,7 +35,6 @@ impl Context {
             shared,
             overrides: Overrides::default(),
             conditions: Conditions::default(),
-            config: Config::default(),
             recent_rounds: RecentRounds::default(),
         }
     }
@@ -153,6 +150,9 @@ impl Context {
 }
 
 fn new_run(external: &ExternalCalls, shared: &Shared) -> Run {
-    Run::new(shared.term(), shared.now(), external.intervals.update, external.intervals.reconcile)
-        .with_fast_repair(external.fast_repair)
+    let mut run =
+        Run::new(shared.term(), shared.now(), external.intervals.update, external.intervals.reconcile)
+            .with_fast_repair(external.fast_repair);
+    run.chosen_modes = external.modes;
+    run
 }

@@ -142,7 +142,7 @@ impl LedgerStore {
 
 pub(crate) fn export(cx: &Context) -> Ledger {
     let state = cx.state();
-    let ledger = cx.run.export(&state, &cx.overrides, &cx.config, cx.now());
+    let ledger = cx.run.export(&state, &cx.overrides, &cx.run.settings(), cx.now());
     Ledger { term: cx.shared.term(), ..ledger }.with_audit(cx.publisher.event_log.audit_log())
 }
 

@@ -21,7 +21,7 @@ impl Prober {
     async fn begin(&mut self, cx: &Context, purpose: Purpose) -> Option<RunningProbe> {
         let view = cx.external.view().await.ok();
         let view = view.as_ref().or(cx.recent_rounds.newest().map(|record| &record.inputs.view))?;
-        let mut probing = Probing::begin(cx.now(), view, &cx.config, purpose)?;
+        let mut probing = Probing::with_settings(cx.now(), view, &cx.run.settings(), purpose)?;
         self.periodic = None;
         let write = Some(AbortOnDropHandle::new(tokio::spawn(cx.external.write_noop(probing.timeout))));
         Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write })

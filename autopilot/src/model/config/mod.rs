@@ -3,6 +3,7 @@
 //! The top-level settings have Consul's names and defaults. The nested groups extend Consul's rules;
 //! [`Config::reference`] disables the extensions, which gives the behaviour of hashicorp/raft-autopilot.
 
+mod modes;
 mod policies;
 
 use std::fmt;
@@ -11,7 +12,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Latency, duration_text};
+use super::duration_text;
+pub(crate) use modes::ChosenModes;
+pub use modes::{HealthRules, Modes, VoterFloor};
 
 pub use policies::{ChangePolicy, HealthPolicy, RemovalPolicy};
 
@@ -27,18 +30,19 @@ pub struct Config {
     ///
     /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
     /// stabilization time. A much higher value delays failure detection. Each server's round trip (up to 400 ms) is added
-    /// to its threshold, except under [`HealthPolicy::reference`].
+    /// to its threshold, except under [`HealthRules::Hashicorp`].
     #[serde(with = "duration_text")]
     pub last_contact_threshold: Duration,
     /// A server whose log is further behind the leader's, in entries, is unhealthy. Default: 250.
     ///
     /// If this is very low, healthy servers look unhealthy in a burst of writes. If it is very high, a server is
     /// promoted long before it can help to commit entries. The entries in flight to each server are added to its limit,
-    /// except under [`HealthPolicy::reference`].
+    /// except under [`HealthRules::Hashicorp`].
     pub max_trailing_logs: u64,
-    /// No step reduces the number of voters below this, unless a caller names the server, as in `leave` and
-    /// `remove_server`. Default: 0 (unset), in which case removals must leave the stable size; see
-    /// [`RemovalPolicy::floor_from_size`].
+    /// No step reduces the number of voters below this, except for a server's departure. Default: 0.
+    ///
+    /// Any other value implies [`VoterFloor::MinQuorum`], so a low one allows more removals than 0. To keep the stable size
+    /// as well, choose [`VoterFloor::StableSize`].
     ///
     /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
@@ -82,39 +86,8 @@ impl Config {
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
     pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
 
-    /// Returns how long a server may be behind without persisting anything, which is also how long a probe waits:
-    /// [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
-    ///
-    /// Returns `None` under [`HealthPolicy::reference`], which has no stall detection.
-    #[must_use]
-    pub fn stall_timeout(&self) -> Option<Duration> {
-        (!self.uses_hashicorp_health_rules()).then(|| self.probe_timeout())
-    }
-
     pub(crate) fn probe_timeout(&self) -> Duration {
         self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60))
-    }
-
-    /// Returns whether health follows hashicorp/raft-autopilot exactly, apart from `witnesses`.
-    pub(crate) fn uses_hashicorp_health_rules(&self) -> bool {
-        self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
-    }
-
-    /// Returns the time that a server's network round trip adds to `last_contact_threshold`.
-    pub(crate) fn contact_allowance(&self, latency: Latency) -> Duration {
-        let round_trip =
-            latency.round_trip.or(latency.sync_time).filter(|_| !self.uses_hashicorp_health_rules());
-        round_trip.unwrap_or_default().min(Self::ROUND_TRIP_MAX)
-    }
-
-    /// Returns the time without contact after which a server with this latency is unresponsive.
-    pub(crate) fn contact_limit(&self, latency: Latency) -> Duration {
-        self.last_contact_threshold.saturating_add(self.contact_allowance(latency))
-    }
-
-    /// Returns what the entries in flight to a server add to `max_trailing_logs`.
-    pub(crate) fn trailing_allowance(&self, in_flight: u64) -> u64 {
-        if self.uses_hashicorp_health_rules() { 0 } else { in_flight }
     }
 
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, a voter is removed after being

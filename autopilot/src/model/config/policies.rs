@@ -51,8 +51,8 @@ pub struct HealthPolicy {
 
 impl HealthPolicy {
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension or
-    /// protection for joining members. Exactly these values also turn off the detection of stalled replication, and
-    /// the periodic probe. A step still waits for its own probe.
+    /// protection for joining members. Exactly these values also imply
+    /// [`HealthRules::Hashicorp`](crate::config::HealthRules::Hashicorp).
     #[must_use]
     pub const fn reference() -> Self {
         Self {

@@ -120,9 +120,6 @@ impl Engine {
         let (id, unknown) =
             (change.server(), ClusterError::OutcomeUnknown { reason: "no quorum".to_owned() });
         if change.is_transfer() {
-            if self.leader.as_ref() == Some(id) {
-                return Err(ClusterError::Refused { reason: "it is the leader".to_owned() });
-            }
             self.elect(id);
             return if self.leader.as_ref() == Some(id) { Ok(None) } else { Err(unknown) };
         }

@@ -13,8 +13,8 @@ use autopilot::ledger::Ledger;
 use autopilot::overrides::Actor;
 use autopilot::plan::{DryRunPlan, Plan};
 use autopilot::{
-    Capabilities, ClusterError, Config, LogIndex, Overrides, Promoter, Reason, RequestError, ServerId, State,
-    Time,
+    Capabilities, ClusterError, Config, LogIndex, NodeStatus, Overrides, Promoter, Reason, RequestError,
+    ServerId, ServerState, State, Time,
 };
 use promoter_plugins::Policies;
 
@@ -73,7 +73,36 @@ impl Task {
         early.filter(|(at, _)| *at < self.next_tick).unwrap_or((self.next_tick, Trigger::Interval))
     }
 
+    /// Whether the next update would neither reconcile nor see anything new. Most do not, so the model skips them.
+    fn is_idle(&self, engine: &Engine) -> bool {
+        let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
+            true => it.health.healthy && it.health.doubts.is_empty(),
+            false => it.node_status == NodeStatus::Failed && !self.overrides.leaving.contains_key(&it.id),
+        };
+        self.has_read_ledger
+            && self.run.mode(engine.now) == Mode::Watch
+            && self.state.servers.values().all(is_known)
+    }
+
     pub(super) fn update(&mut self, world: &mut World, trigger: Trigger) {
+        if trigger == Trigger::Interval && self.is_idle(&world.engine) {
+            // Otherwise the gap would look like a pause of the process.
+            self.run.memory.last_state_at = Some(world.engine.now);
+        } else {
+            self.run_loops(world, trigger);
+        }
+        if trigger == Trigger::Interval && self.leads(world) {
+            self.next_tick = world.engine.now + UPDATE;
+            for server in self.run.next_calls(&world.engine.configuration, &self.overrides, world.engine.now)
+            {
+                if world.engine.responds(&server.id, &server.address) {
+                    let _ = self.request(world, Request::Readmit(server), Caller::new(Actor::AUTOPILOT));
+                }
+            }
+        }
+    }
+
+    fn run_loops(&mut self, world: &mut World, trigger: Trigger) {
         let mut sequence = self.with_latest(world, |run, latest| Sequence::update(run, trigger, latest));
         let mut outcome = Outcome::Done;
         while self.leads(world)
@@ -94,15 +123,6 @@ impl Task {
                 Operation::StoreLedger => drop(self.store(world)),
                 // No disk hangs here, and nobody listens.
                 _ => {}
-            }
-        }
-        if trigger == Trigger::Interval && self.leads(world) {
-            self.next_tick = world.engine.now + UPDATE;
-            for server in self.run.next_calls(&world.engine.configuration, &self.overrides, world.engine.now)
-            {
-                if world.engine.responds(&server.id, &server.address) {
-                    let _ = self.request(world, Request::Readmit(server), Caller::new(Actor::AUTOPILOT));
-                }
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use autopilot::Autopilot;
+use autopilot::{Autopilot, RequestError};
 use raft::{Raft, TransferError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -17,6 +17,9 @@ pub(crate) async fn to_best_candidate(
     autopilot: Option<&Autopilot>,
 ) -> Result<(), TransferError> {
     if let Some(autopilot) = autopilot {
+        // A server that is stopping cannot wait for the ledger.
+        let is_unread = matches!(autopilot.overrides().await, Err(RequestError::LedgerUnread { .. }));
+        let autopilot = if is_unread { &autopilot.force() } else { autopilot };
         match autopilot.transfer_leadership(None).await {
             Ok(_) => return Ok(()),
             Err(error) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::error::RemoveServerError;
+use autopilot::{Reason, RequestError};
 use autopilot_operator::api::{RaftConfiguration, RaftServer, Transferred};
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
@@ -118,7 +119,7 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
     if server.id == membership.cluster.id
         && state.configuration.voters().any(|voter| voter.id != membership.cluster.id)
     {
-        // A leader that removed itself would stop before replicating that record.
+        // A leader that removed itself would cause an election.
         transfer::to_best_candidate(&membership.cluster.raft, Some(&autopilot)).await.map_err(|error| {
             // A transfer that missed its deadline may still succeed, or succeed at the next attempt.
 ApiError::Unavailable(format!(
@@ -139,6 +140,9 @@ ApiError::Unavailable(format!(
 fn removal_error(error: RemoveServerError) -> ApiError {
     match error {
         RemoveServerError::Request(error) => error.into(),
+        RemoveServerError::Refused { reason: Reason::PartlyDone { .. }, .. } => {
+            ApiError::Conflict(format!("{error} [partly-done]"))
+        }
         RemoveServerError::Refused { ref reason, .. } => ApiError::Conflict(format!(
             "{error} [{}]; nothing was changed. Bring the other voters back or remove the dead ones first, or use force",
             reason.code()
@@ -151,29 +155,14 @@ fn removal_error(error: RemoveServerError) -> ApiError {
 pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = membership.acting_for(&call)?;
     let target = call.params.get("id").filter(|id| !id.is_empty());
-    if let Some(id) = target {
-        let state = membership.cluster.raft.configuration();
-        let server = state.configuration.server(&ServerId::from(id)).ok_or_else(|| {
+    let id = target.unwrap_or_default();
+    let to_api_error = |error: RequestError| match error.code() {
+        Some("not-member") => {
             ApiError::NotFound(format!("id {id:?} was not found in the Raft configuration"))
-        })?;
-        if server.suffrage != Suffrage::Voter {
-            return Err(ApiError::Failed(format!(
-                "server {id:?} is a non-voter and cannot become leader; wait until it is promoted"
-            )));
         }
-        if server.id == membership.cluster.id {
-            return Err(ApiError::Failed(format!(
-                "server {id:?} is already the leader; choose another voter"
-            )));
-        }
-        if let Some(reason) = autopilot.overrides().await?.blocked_by(&server.id, autopilot.now()) {
-            return Err(ApiError::Conflict(format!(
-                "server {id:?} must not lead: {reason}; retry after that override is lifted or expires"
-            )));
-        }
-    }
-    // Go through autopilot, which records the actor.
-    match autopilot.transfer_leadership(target.map(ServerId::from)).await.map_err(ApiError::from) {
+        _ => error.into(),
+    };
+    match autopilot.transfer_leadership(target.map(ServerId::from)).await.map_err(to_api_error) {
         // A third server may report the new term before the target does.
         Err(ApiError::OutcomeUnknown(_)) if leadership_moved(&membership.cluster, target).await => {}
         transferred => drop(transferred?),

@@ -1,0 +1,57 @@
+//! The modes: choices between sets of rules, which are no field of the configuration.
+
+use serde::{Deserialize, Serialize};
+
+/// The modes in effect. Each is chosen with the method of `Builder` that has its name. Otherwise other settings imply it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Modes {
+    /// Implied: `Hashicorp` if the health settings equal [`HealthPolicy::reference`](super::HealthPolicy::reference), apart
+    /// from `witnesses`.
+    pub health_rules: HealthRules,
+    /// Implied: `StableSize` if `removal.floor_from_size` is set and `min_quorum` is 0. `removal.only_when_replaced` always
+    /// selects it.
+    pub voter_floor: VoterFloor,
+    /// Whether optional leadership transfers are limited to two in 20 minutes. Implied: unless `changes.max` is 0.
+    pub transfer_limit: bool,
+    /// Whether a standby replaces a failed voter ahead of the reconcile interval. Implied: unless that interval was set.
+    pub fast_repair: bool,
+}
+
+/// The rules that apply beyond the health settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum HealthRules {
+    /// Detects stalls and broken links, allows for distance, and replaces hung and slow voters. The promoter cannot demote
+    /// below three voters after a failure.
+    Full,
+    /// None of that, as in hashicorp/raft-autopilot. A server that is reported as having left is removed even if it runs.
+    Hashicorp,
+}
+
+/// How many voters the automatic removal of dead servers must leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum VoterFloor {
+    /// The stable size, and `min_quorum`. A dead voter stays until it is replaced.
+    StableSize,
+    /// Only `min_quorum`.
+    MinQuorum,
+}
+
+/// The explicit choices on which a round depends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ChosenModes {
+    pub(crate) health_rules: Option<HealthRules>,
+    pub(crate) voter_floor: Option<VoterFloor>,
+    pub(crate) transfer_limit: Option<bool>,
+}
+
+impl ChosenModes {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
