@@ -63,11 +63,17 @@ impl ApplicationIntegration for Minimal {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_unstored_override_is_a_finding() {
+async fn missing_ledger_is_a_finding_if_a_failover_could_lose_something() {
     let (cluster, application, builder) = fakes(3, 0);
+    let cleaning = autopilot_for(cluster.clone(), Minimal(application.clone())).start(TERM).await;
     let storing = builder.start(TERM).await;
-    let minimal = autopilot_for(cluster, Minimal(application)).start(TERM).await;
+    let minimal = autopilot_for(cluster, Minimal(application)).reconciliation(false).start(TERM).await;
     sleep_secs(30).await;
+    assert_eq!(
+        finding_codes(&cleaning),
+        ["ledger-not-stored"],
+        "an earlier leader may have removed a server"
+    );
     assert!(minimal.findings().is_empty());
     for autopilot in [&storing, &minimal] {
         autopilot.cordon("n2", "").await.unwrap();

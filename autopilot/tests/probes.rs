@@ -226,6 +226,25 @@ async fn alarm_makes_cluster_unhealthy_and_blocks_changes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stop_that_an_alarm_forbids_moves_no_vote() {
+    let (engine, _, autopilot) = start(2).await;
+    assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
+    engine.alarms.lock().push(Finding::new("no-space", "the quota is exhausted"));
+    assert!(!autopilot.prepare_stop("n2").await.unwrap().safe);
+    assert_eq!(engine.inner.performed(), []);
+    engine.alarms.lock().clear();
+    assert!(autopilot.prepare_stop("n2").await.unwrap().safe);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leave_passes_over_a_standby_whose_disk_hangs() {
+    let (engine, _, autopilot) = start(2).await;
+    engine.set_disk_latency("n4", HUNG);
+    assert_eq!(autopilot.leave("n3").await, Ok(LeaveResponse::Left));
+    assert_eq!(engine.inner.voters(), ["n1", "n2", "n5"].map(ServerId::from));
+}
+
+#[tokio::test(start_paused = true)]
 async fn abandoned_joint_configuration_is_reported_and_finished() {
     let (engine, _, autopilot) = start(0).await;
     autopilot.disable_reconciliation();

@@ -1,1 +1,62 @@
-//! Sequences on real servers.
+//! Sequences on real servers. Paste a failure of the search here.
+
+use sequences::Event::*;
+use sequences::Gap::*;
+use sequences::Shape::*;
+use sequences::{Model, Search, Servers, play};
+
+#[test]
+fn sample_of_the_pairs_keeps_the_promises() {
+    let summary = Search { length: 2, one_in: 200, only: Vec::new() }.run::<Servers>();
+    assert!(summary.has_passed(2), "{summary}");
+}
+
+#[test]
+fn removal_under_a_new_leader_respects_an_approved_stop() {
+    let events = [(AtOnce, SafeToStop("n3")), (AtOnce, SlowLedger), (AtOnce, RemoveServer("n1"))];
+    play::<Servers>(Three, &events);
+    play::<Model>(Three, &events);
+}
+
+#[test]
+fn standby_votes_before_a_voter_leaves_during_a_pause() {
+    play::<Servers>(Standby, &[(AtOnce, Pause), (AtOnce, Leave("n3"))]);
+}
+
+#[test]
+fn standby_votes_before_a_voter_is_evicted() {
+    play::<Servers>(Zones, &[(AtOnce, AddInPlaceOf("n3"))]);
+}
+
+#[test]
+fn removed_leader_stays_out() {
+    play::<Servers>(Five, &[(AtOnce, RemoveServer("n1"))]);
+}
+
+#[test]
+fn barred_server_is_not_made_leader() {
+    play::<Servers>(
+        Three,
+        &[
+            (AtOnce, Cordon("n2")),
+            (AtOnce, SafeToStop("n3")),
+            (AtOnce, TransferTo("n2")),
+            (AtOnce, TransferTo("n3")),
+        ],
+    );
+}
+
+#[test]
+fn leader_without_a_ledger_says_so() {
+    play::<Servers>(NoLedger, &[(AtOnce, LongReboot("n4")), (Settled, LeaderChange)]);
+}
+
+#[test]
+fn forgotten_server_is_reported() {
+    play::<Servers>(Forgetful, &[(AtOnce, LongReboot("n4"))]);
+}
+
+#[test]
+fn only_voter_hands_over_to_a_standby() {
+    play::<Servers>(Three, &[(AtOnce, LowerTarget), (Expired, Leave("n1"))]);
+}
