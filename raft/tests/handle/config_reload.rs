@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft::core::Request;
 use raft::storage::LogStore;
-use raft::{Config, LogIndex, ReloadError};
+use raft::{Config, LogIndex, ReloadError, SnapshotSchedule};
 
 use crate::support::{
     Cluster, CommandRecorder, HookedTransport, RaftExt as _, Stores, TestServer, memory_builder, voters,
@@ -83,6 +83,30 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
         "an election started too early"
     );
     cluster["b"].raft.wait_for("the election", |m| m.term > term && m.leader.is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn chosen_snapshot_schedule_outlasts_a_new_threshold() {
+    let mut snapshots = Vec::new();
+    for chosen in [None, Some(SnapshotSchedule::Adaptive)] {
+        let builder = memory_builder("a", CommandRecorder::default());
+        let raft =
+            chosen.into_iter().fold(builder, raft::RaftBuilder::snapshot_schedule).start().await.unwrap();
+        raft.bootstrap(voters(&["a"])).await.unwrap();
+        raft.wait_until_ready().await;
+        raft.propose("x".repeat(100_000)).await.unwrap();
+        raft.snapshot().await.unwrap();
+        let first = raft.stats().last_snapshot.index;
+        raft.reload_config(raft::ReloadableConfig { snapshot_threshold: 10, ..raft.reloadable_config() })
+            .await
+            .unwrap();
+        for _ in 0..20 {
+            raft.propose("x").await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        snapshots.push((raft.snapshot_schedule(), raft.stats().last_snapshot.index > first));
+    }
+    assert_eq!(snapshots, [(SnapshotSchedule::ExactEntries, true), (SnapshotSchedule::Adaptive, false)]);
 }
 
 /// The entry count is checked between one and two intervals after the last snapshot, at a different time on each

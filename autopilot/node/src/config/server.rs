@@ -142,6 +142,15 @@ mod tests {
     }
 
     #[test]
+    fn mode_is_one_of_its_names() {
+        let setup = |name| Setup::from_settings(&json!({ "modes": { "voter_floor": name } }));
+        let floor = setup("stable-size").expect("valid").resolve().modes.voter_floor;
+        assert_eq!(floor, Some(autopilot::config::VoterFloor::StableSize));
+        let error = setup("stable").expect_err("unknown").to_string();
+        assert!(error.contains("stable-size, min-quorum"), "{error}");
+    }
+
+    #[test]
     fn only_likely_mistakes_get_a_warning() {
         let warnings =
             |settings: Value| Setup::from_settings(&settings).expect("valid").warnings().join("\n");
