@@ -1,11 +1,14 @@
 //! What all requests have in common: the wait for the ledger, tombstones, and refusals. Time is paused.
 
+use std::time::Duration;
+
 use autopilot::error::RemoveServerError;
 use autopilot::overrides::LeaveResponse;
 use autopilot::testing::Behaviour;
-use autopilot::{Changes, ClusterError, Promoter, PromoterInput, RequestError};
+use autopilot::{Changes, ClusterError, Promoter, PromoterInput, RaftApplication, RequestError};
 
-use crate::support::fakes::{TERM, address, fail_over, fakes, kill};
+use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, kill};
+use crate::support::servers::Servers;
 use crate::support::{finding_codes, id, sleep_secs};
 
 /// Wants this many voters, and never n4.
@@ -137,6 +140,47 @@ async fn tombstone_of_a_failed_removal_does_not_pass_to_the_next_leader() {
     autopilot.remove_server("n5").await.unwrap_err();
     let next = fail_over(&cluster, &builder, &autopilot).await;
     assert!(next.records().await.unwrap().last().unwrap().inputs.history().tombstones.is_empty());
+}
+
+async fn servers_with_a_ledger(voters: usize) -> (Servers, autopilot::Autopilot) {
+    let servers = Servers::start(voters, 0).await;
+    let leader = &servers["n1"];
+    let application =
+        RaftApplication::new(&leader.raft, Duration::from_secs(5)).ledger(leader.ledger.clone());
+    let autopilot =
+        autopilot_for(leader.raft.clone(), application).start(leader.raft.current_metrics().term).await;
+    (servers, autopilot)
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_that_restores_the_quorum_does_not_wait_for_its_tombstone() {
+    for is_forced in [false, true] {
+        let (servers, autopilot) = servers_with_a_ledger(2).await;
+        servers["n2"].shutdown().await;
+        let autopilot = if is_forced { autopilot.force() } else { autopilot };
+        autopilot.remove_server("n2").await.unwrap();
+        servers["n1"].raft.propose("ping").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_is_checked_again_after_a_slow_store() {
+    let (servers, autopilot) = servers_with_a_ledger(3).await;
+    servers["n1"].delay(raft::Operation::Apply, Duration::from_secs(2));
+    let (removal, ()) = tokio::join!(autopilot.remove_server("n1"), async {
+        sleep_secs(1).await;
+        servers["n3"].shutdown().await;
+    });
+    assert_eq!(removal.unwrap_err().code(), Some("quorum-after"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cleanup_that_removes_nothing_needs_no_store() {
+    let (_, application, builder) = fakes(3, 0);
+    let autopilot = builder.start(TERM).await;
+    application.behave_on_store(Behaviour::Panic);
+    autopilot.cordon("n2", "").await.unwrap_err();
+    assert_eq!(autopilot.remove_dead_servers().await.unwrap().removed, []);
 }
 
 #[tokio::test(start_paused = true)]

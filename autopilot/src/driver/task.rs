@@ -19,7 +19,7 @@ use crate::core::{
     Evidence, Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run,
     Sequence, Trigger, UnresponsivePromoter,
 };
-use crate::model::{Actor, Change, ClusterError, EventKind, PlannedStep, Reason};
+use crate::model::{Actor, Change, ClusterError, EventKind, Modes, PlannedStep, Reason};
 use crate::promoter::StablePromoter;
 
 /// Everything that one run of autopilot owns.
@@ -175,7 +175,8 @@ impl Task {
         }
         let modes = self.cx.run.modes();
         if self.cx.shared.modes.lock().replace(modes) != Some(modes) {
-            tracing::info!(?modes, "autopilot's modes");
+            let Modes { health_rules, voter_floor, transfer_limit, fast_repair } = modes;
+            tracing::info!(?health_rules, ?voter_floor, transfer_limit, fast_repair, "autopilot's modes");
         }
         let (step, settings) = (round.plan.step.clone(), self.promoter.settings.clone());
         let member_findings = evidence.findings(&round.state);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use autopilot::error::{AddServerError, OverrideError, RemoveServerError};
+use autopilot::error::{AddServerError, OverrideError};
 use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
@@ -90,8 +90,7 @@ async fn tombstone_created_before_ledger_load_is_kept() {
     let error = next.admit("n9", "n9.test:8300", None).await.unwrap_err();
     assert!(matches!(error, AddServerError::Request(_)), "the server may have a tombstone: {error}");
     assert_eq!(next.remove_server("n4").await.unwrap_err().code(), Some("orders-unread"));
-    let forced = next.force().remove_server("n4").await;
-    assert!(matches!(forced, Err(RemoveServerError::Request(RequestError::NotStored { .. }))), "{forced:?}");
+    next.force().remove_server("n4").await.expect("an operator may still remove servers");
     application.behave_on_load(Behaviour::Answer);
     sleep_secs(5).await;
     assert_eq!(next.last_overrides().cordoned.len(), 1);

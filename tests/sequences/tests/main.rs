@@ -60,3 +60,11 @@ fn forgotten_server_is_reported() {
 fn only_voter_hands_over_to_a_standby() {
     play::<Servers>(Three, &[(AtOnce, LowerTarget), (Expired, Leave("n1"))]);
 }
+
+#[test]
+fn hold_outlasts_a_join() {
+    play::<Servers>(
+        Zones,
+        &[(AtOnce, AdmitInPlaceOf("n6")), (Settled, SafeToStop("n7")), (AtOnce, Admit("n7"))],
+    );
+}

@@ -163,6 +163,9 @@ impl From<RequestError> for ApiError {
             _ if matches!(error.code(), Some("cordoned" | "drained" | "maintenance" | "leaving")) => {
                 Self::Conflict(format!("{error}; retry after that override is lifted or expires"))
             }
+            RequestError::Cluster(ClusterError::Invalid(_)) => {
+                Self::Failed(format!("{error} [invalid-request]"))
+            }
             RequestError::Stopped
             | RequestError::NotStored { .. }
             | RequestError::Cluster(ClusterError::OutcomeUnknown { .. }) => {

@@ -54,6 +54,8 @@ pub(super) struct Progress {
     pub(super) passed_over: BTreeSet<ServerId>,
     /// Why no further step is taken.
     pub(super) stopped: Option<Reason>,
+    /// Whether the tombstone of the next removal is stored, once that has been tried.
+    pub(super) is_tombstone_stored: Option<bool>,
     /// Whether the response promises something that the next leader must know.
     pub(super) must_store: bool,
 }
@@ -188,7 +190,6 @@ impl<'a> Handler<'a, '_> {
     }
 
     pub(super) fn perform<T>(&mut self, _: &Permit, change: Change, reason: Reason) -> Flow<T> {
-        let Leader { now, inputs, .. } = *self.leader;
         // An engine that reports success without showing the change would cause an endless loop.
         if let Some((_, index)) = self.progress.changes.last().filter(|(done, _)| *done == change) {
             return Err(ClusterError::ChangeInProgress { index: *index }.into());
@@ -196,21 +197,33 @@ impl<'a> Handler<'a, '_> {
         if change.is_transfer() {
             // This server cannot write afterwards.
             self.progress.queue.push_back(Operation::AuditTransfer(change.server().clone(), reason.clone()));
-            if inputs.reconciliation_enabled || self.leader.run.has_unstored_promise {
+            if self.leader.inputs.reconciliation_enabled || self.leader.run.has_unstored_promise {
                 self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
             }
             return self.wait(Operation::Perform(change, reason));
         }
         self.check_committed()?;
         if let (Change::Remove { id, .. }, Reason::Requested | Reason::Forced) = (&change, &reason) {
-            // The tombstone goes first, so that no failover separates it from the removal. If that fails, it is stored
-            // afterwards, because this removal may be what lets the cluster commit again. A leader has no afterwards.
-            let run = &mut *self.leader.run;
-            run.next_tombstone = Some(run.details(Some(id), &self.caller.by, &reason, now).tombstone(id));
-            let is_required = *id == inputs.view.id && !self.caller.is_forced;
-            self.progress.queue.push_back(Operation::StoreLedger { is_required });
+            self.store_tombstone_first(id, &reason)?;
         }
         self.wait(Operation::Perform(change, reason))
+    }
+
+    /// Stores the tombstone of a removal, so that no failover can separate the two. Otherwise it is stored afterwards, which
+    /// a leader that removes itself cannot do.
+    fn store_tombstone_first(&mut self, id: &ServerId, reason: &Reason) -> Flow<()> {
+        let Leader { now, inputs, state, .. } = *self.leader;
+        let is_leader = *id == inputs.view.id;
+        let probe = self.progress.probes.last().and_then(|(_, _, probe)| probe.as_ref());
+        let confirmed = state.voters.iter().filter(|id| probe.is_some_and(|it| it.has_persisted(id))).count();
+        // The removal may be what lets the cluster commit again, and the leader would step down while it waits.
+        let may_restore_quorum = !is_leader && state.voters.contains(id) && confirmed < state.quorum;
+        if may_restore_quorum || self.progress.is_tombstone_stored.is_some() {
+            return Ok(());
+        }
+        let run = &mut *self.leader.run;
+        run.next_tombstone = Some(run.details(Some(id), &self.caller.by, reason, now).tombstone(id));
+        self.wait(Operation::StoreLedger { is_required: is_leader && !self.caller.is_forced })
     }
 
     /// Takes a step that a rule has chosen, or returns why the gate refuses it.

@@ -39,7 +39,12 @@ impl Handler<'_, '_> {
             }
             kept.push(KeptServer { id, reason });
         }
-        self.promise(!removed.is_empty());
+        if !removed.is_empty() {
+            self.promise(true);
+        } else if self.leader.run.has_unstored_promise {
+            // This may be the retry of a cleanup whose tombstones were not stored.
+            self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
+        }
         Ok(PruneReport { removed, kept })
     }
 

@@ -24,8 +24,6 @@ pub struct RequestSequence {
     progress: Progress,
     /// The operation that the driver is carrying out.
     current: Option<Operation>,
-    /// Whether the tombstone of the next removal could not be stored ahead of it.
-    lacks_tombstone: bool,
     /// Once it is known. Operations may still follow.
     response: Option<Result<Response, RequestError>>,
 }
@@ -34,15 +32,7 @@ impl RequestSequence {
     /// Begins a request, with a fresh view from the engine.
     #[must_use]
     pub fn new(request: Request, caller: Caller, view: ClusterView) -> Self {
-        Self {
-            request,
-            caller,
-            view,
-            progress: Progress::default(),
-            current: None,
-            lacks_tombstone: false,
-            response: None,
-        }
+        Self { request, caller, view, progress: Progress::default(), current: None, response: None }
     }
 
     #[must_use]
@@ -136,7 +126,13 @@ impl RequestSequence {
                 };
                 self.progress.probes.push((purpose, index, probe));
             }
-            (Operation::Perform(change, _), Outcome::Performed(new)) => {
+            (Operation::Perform(change, reason), Outcome::Performed(new)) => {
+                let is_stored = self.progress.is_tombstone_stored.take() == Some(true);
+                // A forced removal must succeed even if the ledger is broken.
+                if matches!((&change, reason), (Change::Remove { .. }, Reason::Requested)) && !is_stored {
+                    leader.run.has_unstored_promise = true;
+                    self.progress.must_store = true;
+                }
                 self.on_performed(leader, change, new.unwrap_or(index));
             }
             _ => {}
@@ -145,14 +141,20 @@ impl RequestSequence {
 
     fn on_stored(&mut self, leader: &mut Leader<'_>, is_required: bool, failure: Option<String>) {
         match (leader.run.next_tombstone.take(), failure) {
-            (_, None) => self.progress.must_store = false,
             (Some(tombstone), Some(error)) if is_required => {
-                self.progress.queue.clear();
                 let refusal =
                     RemoveServerError::Refused { id: tombstone.id, reason: Reason::NotStored { error } };
                 self.respond(leader, Ok(Response::Removal(Err(refusal))));
             }
-            (Some(_), Some(_)) => self.lacks_tombstone = true,
+            (Some(_), failure) => {
+                self.progress.is_tombstone_stored = Some(failure.is_none());
+                // A server may have failed during a slow store.
+                if leader.run.is_outdated(leader.plan, leader.now) {
+                    self.progress.is_observed = false;
+                    self.progress.probes.clear();
+                }
+            }
+            (None, None) => self.progress.must_store = false,
             (None, Some(why)) if is_required => self.response = Some(Err(RequestError::NotStored { why })),
             (None, Some(_)) => {}
         }
@@ -175,10 +177,6 @@ impl RequestSequence {
     }
 
     fn on_performed(&mut self, leader: &mut Leader<'_>, change: Change, index: LogIndex) {
-        if std::mem::take(&mut self.lacks_tombstone) {
-            leader.run.has_unstored_promise = true;
-            self.progress.must_store = true;
-        }
         let removed = self.evicted();
         let response = match (&self.request, &change) {
             (Request::RemoveServer(_), Change::Remove { .. }) => Some(Response::Removal(Ok(index))),

@@ -336,7 +336,8 @@ impl Autopilot {
 
     /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
     /// quorum needs or that still replicates, change the address of a member that still responds, and make a cordoned
-    /// server the leader. Removals and transfers do not wait for the ledger. The engine's own checks remain.
+    /// server the leader. Removals and transfers succeed even if the ledger cannot be read or stored. The engine's own
+    /// checks remain.
     ///
     /// An engine that resolves addresses by itself may already reach a member at its new address. Use this to record
     /// that address in the configuration.

@@ -89,6 +89,7 @@ impl Cluster for Model {
 
     fn set_policies(&mut self, policies: Policies) {
         self.world.policies = Arc::new(policies);
+        self.task.iter_mut().for_each(|task| task.rests_until = Time::ZERO);
     }
 
     fn request(&mut self, request: Request) -> Reply {

@@ -23,6 +23,8 @@ use crate::cluster::Report;
 
 const UPDATE: Duration = Duration::from_secs(2);
 const RECONCILE: Duration = Duration::from_secs(10);
+/// Short enough to keep the ledger recent.
+const REST_MAX: Duration = Duration::from_secs(50);
 
 /// What outlasts a leader.
 #[derive(Clone, Debug)]
@@ -41,6 +43,8 @@ pub(super) struct Task {
     overrides: Overrides,
     has_read_ledger: bool,
     next_tick: Time,
+    /// Until when a reconciliation would repeat the last one, unless something happens.
+    pub(super) rests_until: Time,
     observed: Option<Arc<(Inputs, Evidence)>>,
     state: Arc<State>,
     plan: Plan,
@@ -55,6 +59,7 @@ impl Task {
             overrides: Overrides::default(),
             has_read_ledger: false,
             next_tick: now + UPDATE,
+            rests_until: now,
             observed: None,
             state: Arc::default(),
             plan: Plan::default(),
@@ -73,14 +78,17 @@ impl Task {
         early.filter(|(at, _)| *at < self.next_tick).unwrap_or((self.next_tick, Trigger::Interval))
     }
 
-    /// Whether the next update would neither reconcile nor see anything new. Most do not, so the model skips them.
+    /// Whether the next update could neither see nor decide anything new. Most cannot, so the model skips them.
     fn is_idle(&self, engine: &Engine) -> bool {
         let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
             true => it.health.healthy && it.health.doubts.is_empty(),
             false => it.node_status == NodeStatus::Failed && !self.overrides.leaving.contains_key(&it.id),
         };
+        let mut unexpired = self.overrides.clone();
+        unexpired.expire(engine.now);
+        let rests = engine.now < self.rests_until && unexpired == self.overrides;
         self.has_read_ledger
-            && self.run.mode(engine.now) == Mode::Watch
+            && (rests || self.run.mode(engine.now) == Mode::Watch)
             && self.state.servers.values().all(is_known)
     }
 
@@ -88,6 +96,9 @@ impl Task {
         if trigger == Trigger::Interval && self.is_idle(&world.engine) {
             // Otherwise the gap would look like a pause of the process.
             self.run.memory.last_state_at = Some(world.engine.now);
+            if self.run.mode(world.engine.now) == Mode::Reconcile {
+                self.run.reconciled(world.engine.now);
+            }
         } else {
             self.run_loops(world, trigger);
         }
@@ -143,6 +154,7 @@ impl Task {
     ) -> Result<Response, RequestError> {
         use requests::{Operation, Outcome};
         self.overrides.expire(world.engine.now);
+        self.rests_until = Time::ZERO;
         let mut sequence = RequestSequence::new(request, caller, world.engine.view(&self.id));
         let mut outcome = Outcome::Done;
         loop {
@@ -226,8 +238,13 @@ impl Task {
         let mut round = Round::decide(&inputs, &evidence, &*world.policies, &mut RoundBuffers::default());
         self.run.track(&inputs, &evidence, &round, &world.policies.requirements());
         self.run.decided(&mut round);
+        self.rests_until = match (mode, &round.plan.step) {
+            (Mode::Reconcile, None) => round.next_wake.unwrap_or(Time::NEVER).min(inputs.now + REST_MAX),
+            _ => Time::ZERO,
+        };
         if !self.run.end_holds(&mut self.overrides, &round.state).is_empty() {
             self.run.reconcile_soon(inputs.now);
+            self.rests_until = Time::ZERO;
         }
         (self.state, self.plan) = (Arc::new(round.state), round.plan);
         self.observed = Some(Arc::new((inputs, evidence)));
@@ -241,7 +258,6 @@ impl Task {
             engine.advance(probing.next_pause());
             probing.probe.observe(engine.now, &engine.view(&self.id));
             if probing.is_over(&self.state, &self.overrides, engine.now) {
-                self.run.probed(&probing.probe);
                 self.run.was_busy(engine.now.since(probing.probe.began()));
                 return probing.probe;
             }

@@ -33,7 +33,10 @@ impl Run {
                 EventKind::Removed
             }
             Change::Add { id, is_member, .. } => {
-                overrides.release_stop_hold(id);
+                // It has restarted at another address, or the hold dates from its leave. Any other stop is still to come.
+                if *is_member || self.history().tombstones.get(id).is_some_and(|it| !it.is_reversible()) {
+                    overrides.release_stop_hold(id);
+                }
                 match self.history_mut().readmitted(id) && !is_member {
                     true => EventKind::Readmitted,
                     false => EventKind::Added,
