@@ -292,8 +292,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Stores the ledger where the next leader can load it, for example in the replicated state machine, and
     /// returns once it is stored.
     ///
-    /// Called after every reconciliation, when a non-voter becomes stable, and before autopilot acknowledges an
-    /// operator override, a positive safe-to-stop check or a requested removal.
+    /// Called after every reconciliation, when a non-voter becomes stable or a voter goes down, and before autopilot
+    /// acknowledges an operator override, a positive safe-to-stop check or a requested removal.
     ///
     /// Calls are made one at a time. A cancelled call that completes
     /// late must not overwrite a later one. The default stores nothing, so overrides, removed servers and the

@@ -197,3 +197,14 @@ async fn two_voters_are_a_finding() {
         assert_eq!(finding_codes(&autopilot), ["few-voters"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_knows_that_an_approved_server_is_down() {
+    let (cluster, _, builder) = fakes(3, 0);
+    cluster.atomic(true);
+    let autopilot = builder.start(TERM).await;
+    assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
+    cluster.silent("n3", Duration::from_secs(1));
+    sleep_secs(9).await;
+    assert_eq!(fail_over(&cluster, &builder, &autopilot).await.state().failure_tolerance, 0);
+}

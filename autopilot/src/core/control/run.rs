@@ -304,12 +304,18 @@ impl Run {
         self.has_unstored_promise = false;
     }
 
-    /// Returns whether a standby has become stable, or a server silent, since the ledger was stored.
+    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent since
+    /// the ledger was stored.
     pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
         let stored_at = self.ledger_stored_at;
         let has_new_silence =
             self.roster.0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
-        self.may_write && (has_new_silence || self.has_new_standby(state, stored_at))
+        // The next leader would count that voter as healthy until it has missed two checks.
+        let has_new_failure = state
+            .servers
+            .values()
+            .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
+        self.may_write && (has_new_silence || has_new_failure || self.has_new_standby(state, stored_at))
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
