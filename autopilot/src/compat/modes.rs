@@ -9,7 +9,7 @@ pub(crate) fn health_rules(config: &Config) -> HealthRules {
     if config.health == reference { HealthRules::Hashicorp } else { HealthRules::Full }
 }
 
-pub(crate) const fn voter_floor(config: &Config) -> VoterFloor {
+pub(crate) fn voter_floor(config: &Config) -> VoterFloor {
     if config.removal.floor_from_size && config.min_quorum == 0 {
         VoterFloor::StableSize
     } else {
