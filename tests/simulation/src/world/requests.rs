@@ -170,9 +170,9 @@ impl World {
     }
 
     fn end_request(&mut self, node: usize, task_id: u64) {
-        let Some(request) = self.fleet.tasks.get_mut(&node).and_then(|task| task.request.take()) else {
-            return;
-        };
+        let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
+        let Some(request) = task.request.take() else { return };
+        task.stage = Stage::Idle;
         let response = request.response();
         self.trace(|| format!("{} responds: {response:?}", self.servers[node].id()));
         match &response {
