@@ -68,3 +68,8 @@ fn hold_outlasts_a_join() {
         &[(AtOnce, AdmitInPlaceOf("n6")), (Settled, SafeToStop("n7")), (AtOnce, Admit("n7"))],
     );
 }
+
+#[test]
+fn standby_votes_before_one_of_two_drained_voters_leaves() {
+    play::<Model>(Standby, &[(AtOnce, Drain("n3")), (AtOnce, Drain("n1")), (AtOnce, Leave("n1"))]);
+}

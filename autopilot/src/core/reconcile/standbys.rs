@@ -9,7 +9,7 @@ use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
 use crate::core::update::state::{mark_blocked, summarise};
-use crate::model::{ServerState, State};
+use crate::model::{Overrides, ServerState, State};
 
 /// Returns the standbys that the promoter wants once the server is gone, best first.
 pub(crate) fn wanted_without(
@@ -28,15 +28,18 @@ pub(crate) fn wanted_without(
     }
     let is_departing = |it: &ServerState| it.id == *server;
     let is_held = |it: &ServerState| inputs.overrides().stop_hold_remaining(&it.id, inputs.now).is_some();
-    let absences: [&dyn Fn(&ServerState) -> bool; 3] = [
-        &is_departing,
+    let without_overrides = Inputs { hand: Overrides::default(), ..inputs.clone() };
+    let questions: [(_, &dyn Fn(&ServerState) -> bool); 4] = [
+        (inputs, &is_departing),
         // The voters that are down or about to stop may have to be made up for too.
-        &|it| is_departing(it) || is_held(it) || !it.is_undoubted_voter(),
+        (inputs, &|it| is_departing(it) || is_held(it) || !it.is_undoubted_voter()),
         // A promoter that keeps the number odd wants no second voter. It may have wanted the same server as a third.
-        &|_| false,
+        (inputs, &|_| false),
+        // It does not count a drained voter either, which votes until it has a successor.
+        (&without_overrides, &is_departing),
     ];
     let mut wanted = Vec::new();
-    for is_absent in absences {
+    for (inputs, is_absent) in questions {
         let mut state = state.clone();
         state.servers.retain(|_, it| !(it.is_voter() && is_absent(it)));
         state.leader.take_if(|id| !state.servers.contains_key(id));
