@@ -11,6 +11,8 @@ use crate::core::safety::checks::Safety;
 use crate::core::update::state::{mark_blocked, summarise};
 use crate::model::{Overrides, ServerState, State};
 
+type Selection<'a> = &'a dyn Fn(&ServerState) -> bool;
+
 /// Returns the standbys that the promoter wants once the server is gone, best first.
 pub(crate) fn wanted_without(
     server: &ServerId,
@@ -29,7 +31,7 @@ pub(crate) fn wanted_without(
     let is_departing = |it: &ServerState| it.id == *server;
     let is_held = |it: &ServerState| inputs.overrides().stop_hold_remaining(&it.id, inputs.now).is_some();
     let without_overrides = Inputs { hand: Overrides::default(), ..inputs.clone() };
-    let questions: [(_, &dyn Fn(&ServerState) -> bool); 4] = [
+    let questions: [(_, Selection<'_>); 4] = [
         (inputs, &is_departing),
         // The voters that are down or about to stop may have to be made up for too.
         (inputs, &|it| is_departing(it) || is_held(it) || !it.is_undoubted_voter()),
