@@ -211,7 +211,9 @@ pub use raft_types::{input, redact};
 
 /// The machines that a cluster needs, for an autoscaler.
 pub mod capacity {
-    pub use crate::model::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
+    pub use crate::model::{
+        Capacity, CapacityConfig, Machine, MissingServer, TerminableServer, TerminationCause,
+    };
 }
 
 /// The nested settings of [`Config`], the modes, and the intervals of the control loop.

@@ -14,9 +14,25 @@ pub(crate) const FEW_VOTERS: &str = "few-voters";
 /// Ineligible servers keep their votes, because too few others can take them.
 /// Remedy: add eligible servers, relax the rule, or `drain` these voters.
 pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";
-/// A server was removed for silence, and the engine cannot readmit it, or it responds and the application does not.
+/// A server was removed for silence, and the engine cannot readmit it, or it responds and the application does not. Or it
+/// was reported as having left, and is alive again.
 /// Remedy: if it returns, add it again; otherwise replace it.
 pub(crate) const NOT_READMITTED: &str = "not-readmitted";
+/// A server may hold writes that the cluster lacks, because a recovery dropped it or a member reported so. It is never terminable.
+/// Remedy: let it rejoin; or, once its data is saved or lost, run `force-leave`, which is `remove_server` in the library.
+pub(crate) const UNIQUE_WRITES: &str = "unique-writes";
+/// An approved stop lasts, after the cluster has grown. That may be a refresh or a slow reboot, so no machine is asked for or listed.
+/// Remedy: `set-config --wanted-servers N`, which is `CapacityConfig::wanted_servers` in the library.
+pub(crate) const SIZE_NOT_STATED: &str = "size-not-stated";
+/// The stated size is below the voter target or `min_quorum`, so those decide.
+/// Remedy: raise the size, or lower them.
+pub(crate) const SIZE_TOO_SMALL: &str = "size-too-small";
+/// More servers vote than are wanted, and the promoter keeps them.
+/// Remedy: run `leave` on the named server, or raise the number.
+pub(crate) const SURPLUS_VOTERS: &str = "surplus-voters";
+/// More servers run than the stated size, and none is known to be spare.
+/// Remedy: finish the upgrade or refresh; otherwise run `leave` on one, or raise the size.
+pub(crate) const SURPLUS_SERVERS: &str = "surplus-servers";
 /// This server is a follower, and does not measure health.
 /// Remedy: ask the leader.
 pub(crate) const HEALTH_UNKNOWN: &str = "health-unknown";

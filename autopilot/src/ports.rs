@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId};
 
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency, Ledger, Links,
-    MemberReport, NodeStatus, ServerStats, State, Witnesses,
+    Capabilities, CapacityConfig, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency,
+    Ledger, Links, MemberReport, NodeStatus, ServerStats, State, Witnesses,
 };
 use crate::promoter::Promoter;
 
@@ -205,6 +205,13 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// succeeded once.
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
         None
+    }
+
+    /// Returns the settings for [`Autopilot::capacity`](crate::Autopilot::capacity). Called in each round, and should give
+    /// the same result on every server. While the call fails or its result is invalid, the capacity is unknown. Default: no
+    /// stated size.
+    async fn capacity_config(&self) -> CapacityConfig {
+        CapacityConfig::default()
     }
 
     /// Returns every server that the application knows, including dead servers and non-members.
@@ -445,6 +452,10 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
         (**self).promoter().await
+    }
+
+    async fn capacity_config(&self) -> CapacityConfig {
+        (**self).capacity_config().await
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {

@@ -1,13 +1,16 @@
 //! Exporting the ledger, and importing it on the next leader.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use autopilot::core::History;
+use autopilot::core::{Evidence, History, Inputs, Round, RoundBuffers, Run};
 use autopilot::ledger::{Ledger, LedgerError};
+use autopilot::promoter::Requirements;
 use autopilot::testing::Situation;
 use autopilot::{Config, LogIndex, NodeStatus, StablePromoter, Step, Term, Time};
 
 use crate::support::id;
+use crate::support::promoters::Requiring;
 use crate::support::rounds::{INTERVAL, observe, three_with_standby};
 
 fn exported(situation: &Situation) -> Ledger {
@@ -204,4 +207,44 @@ fn timed_overrides_expire_by_ledger_age() {
         Some(LedgerError::TooOld { age: unknown }),
         "the health history should be rejected"
     );
+}
+
+/// Returns the first inputs of the next leader.
+fn take_over(situation: &Situation, ledger: &Ledger, age: RangeInclusive<Duration>) -> (Inputs, Evidence) {
+    let mut inputs = Inputs { now: situation.inputs.now, ..next_leader(situation).inputs };
+    let mut evidence = Evidence::default();
+    let ledger = Ledger::decode(&ledger.encode()).unwrap();
+    Run::new(inputs.term, inputs.now, INTERVAL, INTERVAL)
+        .import(&ledger, age, &mut inputs, &mut evidence)
+        .unwrap();
+    (inputs, evidence)
+}
+
+#[test]
+fn time_of_an_override_includes_an_outage_of_all_servers() {
+    let (situation, outage) = (three_with_standby().cordoned("n2"), Duration::from_secs(600));
+    let (inputs, _) = take_over(&situation, &exported(&situation), Duration::ZERO..=outage);
+    let given = |it: &Inputs| it.overrides().cordoned[&id("n2")].at;
+    assert_eq!(given(&inputs) + outage, given(&situation.inputs));
+}
+
+#[test]
+fn election_does_not_restart_a_replacement_that_cannot_be_undone() {
+    let promoter = Requiring(Requirements::default().with_voters(3));
+    let like_etcd = |it: Situation| {
+        it.failed("n3")
+            .with(|inputs| (inputs.capabilities.atomic, inputs.capabilities.demotion) = (false, false))
+    };
+    let before = like_etcd(three_with_standby());
+    let (mut round, inputs) = (before.round(&promoter), &before.inputs);
+    let mut run = Run::new(inputs.term, inputs.now, INTERVAL, INTERVAL);
+    run.track(inputs, &Evidence::default(), &round, &promoter.0);
+    run.decided(&mut round);
+    let ledger = run.export(&round.state, inputs.overrides(), &Config::default(), inputs.now);
+    let after = like_etcd(Situation::new("n1").voter("n2").voter("n3").voter("n4"));
+    for (age, is_removed) in [(INTERVAL, true), (Ledger::AGE_MAX * 2, false)] {
+        let (inputs, evidence) = take_over(&after, &ledger, age..=age);
+        let plan = Round::decide(&inputs, &evidence, &promoter, &mut RoundBuffers::default()).plan;
+        assert_eq!(plan.step.is_some(), is_removed, "{plan:?}");
+    }
 }

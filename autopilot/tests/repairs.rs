@@ -103,7 +103,7 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
             four.clone().status("n4", NodeStatus::Alive).with(|inputs| inputs.capabilities.demotion = false),
             "repair, drain or stop it",
         ),
-        (four, "set min_quorum"),
+        (four.with(|inputs| inputs.capabilities.demotion = false), "set min_quorum"),
     ] {
         let finding = findings(&situation, &StablePromoter).remove(0);
         assert!(finding.code == "low-tolerance" && finding.text.contains(remedy), "{finding}");

@@ -97,7 +97,7 @@ impl Promoter for Policies {
 
     fn requirements(&self) -> Requirements {
         let mut required = Requirements::default();
-        required.voters = self.target.map(|target| target | 1);
+        required.voters = self.target.filter(|target| *target > 0).map(|target| target | 1);
         required.tags.extend(self.zones.as_ref().map(|zones| zones.tag.clone()));
         required.tags.extend(self.spread.as_ref().and_then(|spread| spread.levels.first().cloned()));
         required.tags.extend(self.read_replicas.then(|| ReadReplicas::META_KEY.to_owned()));

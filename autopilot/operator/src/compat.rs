@@ -16,6 +16,8 @@ use crate::settings::Policy;
 const UPGRADE_EXTENSION: &str = "upgrade settings=";
 /// The prefix of the `Leader.Avoided` entry that stores [`Policy::promoter`], in the same way.
 const PROMOTER_EXTENSION: &str = "promoter settings=";
+/// Likewise for [`Policy::wanted_servers`] and [`Policy::missing_after`], as a JSON array.
+const CAPACITY_EXTENSION: &str = "capacity settings=";
 /// The value of `Upgrade.Canary` that earlier versions read while [`UPGRADE_EXTENSION`] is in use. It stalls
 /// upgrades under their leaders, which would otherwise undo a rollback.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -42,6 +44,10 @@ impl Policy {
             let settings = Value::Object(std::mem::take(&mut stored.promoter));
             stored.leader.avoided.push(format!("{PROMOTER_EXTENSION}{settings}"));
         }
+        let capacity = (stored.wanted_servers.take(), stored.missing_after.take());
+        if capacity != (None, None) {
+            stored.leader.avoided.push(format!("{CAPACITY_EXTENSION}{}", serde_json::json!(capacity)));
+        }
         serde_json::to_vec(&stored).expect("a policy serializes to JSON")
     }
 
@@ -51,6 +57,11 @@ impl Policy {
             let settings =
                 entry.strip_prefix(PROMOTER_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
             settings.map(|settings| self.promoter = settings).is_none()
+        });
+        self.leader.avoided.retain(|entry| {
+            let settings =
+                entry.strip_prefix(CAPACITY_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+            settings.map(|settings| (self.wanted_servers, self.missing_after) = settings).is_none()
         });
         let upgrade = &mut self.upgrade;
         self.leader.avoided.retain(|entry| {
@@ -93,12 +104,12 @@ mod tests {
     fn stored_form_is_readable_by_earlier_versions() {
         let upgrade = json!({"Canary": "1h", "TargetVersion": "1.3", "HaltedVersion": "1.4"});
         let policy = Policy::deserialize(
-            json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}, "Promoter": {"voters": 5}}),
+            json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}, "Promoter": {"voters": 5}, "WantedServers": 4}),
         )
         .expect("a policy");
         let stored: Value = serde_json::from_slice(&policy.json()).expect("JSON");
         assert_eq!(stored["Upgrade"], json!({"Mode": null, "Canary": "876000h0m0s", "Tolerance": 0}));
-        assert_eq!(stored.get("Promoter"), None);
+        assert_eq!((stored.get("Promoter"), stored.get("WantedServers")), (None, None));
         assert_eq!(Policy::deserialize(stored).expect("a policy").unpacked(), policy);
     }
 }

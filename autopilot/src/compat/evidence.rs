@@ -18,6 +18,13 @@ use crate::model::{InputsHash, LatencyStats};
 const KEY: &str = "autopilot.latency.evidence";
 
 impl Evidence {
+    #[doc(hidden)]
+    #[deprecated = "the number of servers does not limit the voters, so this is always `None`"]
+    #[must_use]
+    pub const fn voters_max(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns the evidence that the inputs hold.
     pub(crate) fn embedded_in(inputs: &Inputs) -> Self {
         let servers = || inputs.known.servers.values().filter(|server| !server.meta.is_empty());

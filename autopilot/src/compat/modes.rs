@@ -9,11 +9,11 @@ pub(crate) fn health_rules(config: &Config) -> HealthRules {
     if config.health == reference { HealthRules::Hashicorp } else { HealthRules::Full }
 }
 
-pub(crate) fn voter_floor(config: &Config) -> VoterFloor {
+pub(crate) fn voter_floor(config: &Config, fallback: Option<VoterFloor>) -> VoterFloor {
     if config.removal.floor_from_size && config.min_quorum == 0 {
         VoterFloor::StableSize
     } else {
-        VoterFloor::MinQuorum
+        fallback.filter(|_| config.min_quorum == 0).unwrap_or(VoterFloor::MinQuorum)
     }
 }
 

@@ -150,6 +150,14 @@ impl Builder {
         self
     }
 
+    /// Chooses the floor for a configuration that has neither `removal.floor_from_size` nor a `min_quorum`. By default,
+    /// that has no floor.
+    #[must_use]
+    pub const fn fallback_voter_floor(mut self, mode: VoterFloor) -> Self {
+        self.modes.fallback_voter_floor = Some(mode);
+        self
+    }
+
     /// Chooses whether optional transfers are limited. See [`Modes`](crate::config::Modes) for the default.
     #[must_use]
     pub const fn transfer_limit(mut self, mode: bool) -> Self {

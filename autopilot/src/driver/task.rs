@@ -186,6 +186,7 @@ impl Task {
         self.cx.conditions.apply(&mut round.state);
         let mut findings = self.cx.conditions.findings(&round.state, &round.plan);
         findings.extend(member_findings);
+        findings.extend_from_slice(self.cx.run.findings());
         findings.extend(self.readmission.findings(&self.cx.run, round.state.at));
         self.cx.publisher.cluster_findings = findings;
         self.cx.publish_findings();

@@ -46,6 +46,9 @@ pub(crate) struct StoredHistory {
     pub(crate) promoter: MemoryEntries,
     #[serde(default, skip_serializing_if = "Roster::is_empty")]
     pub(crate) roster: Roster,
+    /// The cluster id, if a recovery has produced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovered_as: Option<u64>,
     /// The incarnation of each server under a stop hold, at the time of its approval.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) held: BTreeMap<ServerId, u64>,

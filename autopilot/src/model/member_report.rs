@@ -1,6 +1,6 @@
 //! What a member reports about itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_types::ServerId;
@@ -42,6 +42,10 @@ pub struct MemberReport {
     /// Its other problems. Autopilot publishes them among its findings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+    /// The servers that it knows to hold writes which the cluster may lack, such as itself after a log conflict. Autopilot
+    /// never lists them for termination, until each is healthy and reports a set without itself. `None` changes nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_writes: Option<BTreeSet<ServerId>>,
     /// Identifies its executable. Autopilot only records it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<u32>,

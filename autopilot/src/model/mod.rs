@@ -35,7 +35,7 @@ mod tolerance;
 mod tombstone;
 
 pub use audit::AuditEntry;
-pub use capacity::{Capacity, Machine, MissingServer, TerminableServer, TerminationCause};
+pub use capacity::{Capacity, CapacityConfig, Machine, MissingServer, TerminableServer, TerminationCause};
 pub use change::Change;
 pub use cluster::{Capabilities, ClusterView};
 pub use cluster_error::ClusterError;
@@ -67,7 +67,7 @@ pub use report::{
 pub use request_error::{
     AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError,
 };
-pub(crate) use roster::{Phase, Roster, RosterEntry, Slot};
+pub(crate) use roster::{Phase, Roster, RosterEntry, Slot, UniqueWrites};
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};
 pub(crate) use state::candidate_order;
 pub use state::{ServerState, State, server_order};

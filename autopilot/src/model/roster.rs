@@ -1,6 +1,6 @@
 //! The life cycle of a server, and the leader's record of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 
 use raft_types::{ServerId, Time};
@@ -18,13 +18,18 @@ impl Roster {
         self.0.is_empty()
     }
 
+    /// Returns what the next leader must know at once, and could not find out for itself.
+    pub(crate) fn marks(&self) -> Vec<(ServerId, Option<UniqueWrites>, bool)> {
+        let marked = self.0.iter().filter(|(_, it)| it.unique_writes.is_some() || it.is_succeeded);
+        marked.map(|(id, it)| (id.clone(), it.unique_writes, it.is_succeeded)).collect()
+    }
+
     pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Time> {
-        self.0
-            .values_mut()
-            .flat_map(|it| [&mut it.since].into_iter().chain(&mut it.returned_at).chain(&mut it.grew_at))
+        self.0.values_mut().flat_map(|it| [&mut it.since].into_iter().chain(&mut it.absent_since))
     }
 }
 
+/// Release 0.1.3 ignores unknown fields here, but rejects unknown variants of [`Phase`] and [`Slot`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RosterEntry {
     pub(crate) machine: Machine,
@@ -32,7 +37,7 @@ pub(crate) struct RosterEntry {
     /// When the phase began.
     pub(crate) since: Time,
     pub(crate) slot: Slot,
-    /// The metadata that a replacement must share.
+    /// The metadata that a replacement should share.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tags: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Not::not")]
@@ -40,15 +45,42 @@ pub(crate) struct RosterEntry {
     /// Whether it votes, or has been down, drained or held ever since it lost its vote.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) voted: bool,
-    /// When it last stopped being missing, unless a replacement has arrived since.
+    /// When it began to be failing, silent or removed, if it has been neither healthy nor held since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) returned_at: Option<Time>,
-    /// When it raised the wanted size, unless it has turned out to be a replacement.
+    pub(crate) absent_since: Option<Time>,
+    /// Whether that has lasted for so long that it is no longer expected back.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) is_overdue: bool,
+    /// With a slot: whether a machine was asked for in its place, and none has come. Without: whether that cost it the slot.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) was_missing: bool,
+    /// Whether its stop was approved, and it has not returned since.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) is_stop_approved: bool,
+    /// By how many servers the cluster has grown since it got its slot. Each may have come to refresh it.
+    #[serde(default)]
+    pub(crate) growth: usize,
+    /// While it has no slot: the servers that have been down ever since it joined.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) may_replace: BTreeSet<ServerId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) grew_at: Option<Time>,
+    pub(crate) unique_writes: Option<UniqueWrites>,
+    /// Whether it is a dead voter in whose place a promotion was decided that cannot be undone.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) is_succeeded: bool,
     /// Whether autopilot may have removed it without learning the outcome, which leaves no tombstone.
     #[serde(skip)]
     pub(crate) may_be_removed: bool,
+}
+
+/// How the leader knows that a server may hold writes which the cluster lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum UniqueWrites {
+    /// A member has reported it.
+    Reported,
+    /// A recovery from quorum loss went on without it.
+    Dropped,
 }
 
 /// Where a server is in its life cycle. Whether it votes is independent of that.
@@ -75,7 +107,7 @@ pub(crate) enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Slot {
-    /// The server is new, and is assigned a slot once it is stable or replaces another.
+    /// The server is new, and has neither replaced another nor raised the size yet.
     Pending,
     Assigned,
     /// The cluster has the wanted size without this server.

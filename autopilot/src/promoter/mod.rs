@@ -263,9 +263,10 @@ impl<'a> PromoterInput<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Requirements {
-    /// The number of voters, if it does not depend on the servers.
+    /// The number of voters, if it does not depend on the servers. A dead voter beyond it, and beyond three, needs no
+    /// replacement.
     pub voters: Option<usize>,
-    /// The metadata keys, such as that of a zone, in which a replacement must equal the server that it replaces.
+    /// The metadata keys, such as that of a zone, in which a replacement should equal the server that it replaces.
     pub tags: BTreeSet<String>,
 }
 

@@ -98,6 +98,13 @@ impl SnapshotHeader for Replica {
 }
 
 impl ReplicatedLedger {
+    /// Returns whether a log entry, as from [`Raft::entry`], holds a ledger or tags. The wrapped state machine never sees
+    /// those, so a program that reads its commands from the log skips them.
+    #[must_use]
+    pub fn is_record(entry: &Entry) -> bool {
+        entry.extensions == MARKER
+    }
+
     /// Replaces a server's replicated tags, which become its [`meta`](crate::KnownServer::meta). Call it on the leader,
     /// and before [adding the server](crate::Autopilot::add_server), so that the promoter never sees it without them.
     /// The tags of 512 servers are kept: the members, and those that were removed last.
@@ -192,8 +199,10 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let mut responses = Vec::with_capacity(commands.len());
-        for run in commands.chunk_by(|a, b| a.extensions != MARKER && b.extensions != MARKER) {
-            if run[0].extensions == MARKER {
+        for run in
+            commands.chunk_by(|a, b| !ReplicatedLedger::is_record(a) && !ReplicatedLedger::is_record(b))
+        {
+            if ReplicatedLedger::is_record(&run[0]) {
                 self.replica.apply(&run[0]);
                 self.changed_since_checkpoint = true;
                 responses.push(Bytes::new());

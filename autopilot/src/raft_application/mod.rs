@@ -15,7 +15,7 @@ use raft::{Raft, Role, WeakRaft};
 use raft_types::{Server, ServerId, Term, Time};
 
 pub use self::ledger::{LedgerStateMachine, ReplicatedLedger, SetTagsError};
-use crate::model::{Config, KnownServer, Ledger, MemberReport, NodeStatus};
+use crate::model::{CapacityConfig, Config, KnownServer, Ledger, MemberReport, NodeStatus};
 use crate::ports::{ApplicationError, ApplicationIntegration, StoredLedger};
 use crate::promoter::Promoter;
 
@@ -125,6 +125,7 @@ pub struct RaftApplication {
     raft: WeakRaft,
     dead_after: Duration,
     config: Source<Config>,
+    capacity: Source<CapacityConfig>,
     promoter: Option<Source<Arc<dyn Promoter>>>,
     reports: Source<BTreeMap<ServerId, MemberReport>>,
     tags: Box<Tags>,
@@ -142,6 +143,7 @@ impl RaftApplication {
             raft: raft.downgrade(),
             dead_after,
             config: Box::new(Config::default),
+            capacity: Box::new(CapacityConfig::default),
             promoter: None,
             reports: Box::new(BTreeMap::new),
             tags: Box::new(|_| BTreeMap::new()),
@@ -161,6 +163,18 @@ impl RaftApplication {
     #[must_use]
     pub fn config_from(self, config: impl Fn() -> Config + Send + Sync + 'static) -> Self {
         Self { config: Box::new(config), ..self }
+    }
+
+    /// States how many servers there should be, and when one is missing.
+    #[must_use]
+    pub fn capacity(self, capacity: CapacityConfig) -> Self {
+        self.capacity_from(move || capacity)
+    }
+
+    /// Like [`RaftApplication::config_from`], for [`RaftApplication::capacity`].
+    #[must_use]
+    pub fn capacity_from(self, capacity: impl Fn() -> CapacityConfig + Send + Sync + 'static) -> Self {
+        Self { capacity: Box::new(capacity), ..self }
     }
 
     /// Like [`RaftApplication::config_from`], for the promoter. It takes the place of the builder's.
@@ -221,6 +235,10 @@ impl RaftApplication {
 impl ApplicationIntegration for RaftApplication {
     async fn config(&self) -> Option<Config> {
         Some((self.config)())
+    }
+
+    async fn capacity_config(&self) -> CapacityConfig {
+        (self.capacity)()
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {

@@ -11,8 +11,8 @@ use raft_types::{
 };
 
 use crate::model::{
-    Capabilities, ClusterError, ClusterView, Config, Event, KnownServer, Ledger, NodeStatus, ServerStats,
-    State, Witnesses,
+    Capabilities, CapacityConfig, ClusterError, ClusterView, Config, Event, KnownServer, Ledger,
+    MemberReport, NodeStatus, ServerStats, State, Witnesses,
 };
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 
@@ -281,6 +281,8 @@ pub struct FakeApplication {
 #[derive(Debug)]
 struct ApplicationState {
     config: Option<Config>,
+    capacity: CapacityConfig,
+    reports: BTreeMap<ServerId, MemberReport>,
     known: BTreeMap<ServerId, KnownServer>,
     behaviour: Behaviour,
     error: Option<String>,
@@ -297,6 +299,8 @@ impl Default for ApplicationState {
     fn default() -> Self {
         Self {
             config: Some(Config::default()),
+            capacity: CapacityConfig::default(),
+            reports: BTreeMap::new(),
             known: BTreeMap::new(),
             behaviour: Behaviour::Answer,
             error: None,
@@ -344,6 +348,16 @@ impl FakeApplication {
     /// Sets the autopilot configuration.
     pub fn set_config(&self, config: Option<Config>) {
         self.inner.lock().config = config;
+    }
+
+    /// Sets the settings for the capacity.
+    pub fn set_capacity(&self, capacity: CapacityConfig) {
+        self.inner.lock().capacity = capacity;
+    }
+
+    /// Sets what a member reports.
+    pub fn report(&self, id: &str, report: MemberReport) {
+        self.inner.lock().reports.insert(id.into(), report);
     }
 
     /// Sets how the application responds to calls.
@@ -411,6 +425,14 @@ impl ApplicationIntegration for FakeApplication {
     async fn config(&self) -> Option<Config> {
         self.behaviour().await;
         self.inner.lock().config.clone()
+    }
+
+    async fn capacity_config(&self) -> CapacityConfig {
+        self.inner.lock().capacity
+    }
+
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        self.inner.lock().reports.clone()
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {

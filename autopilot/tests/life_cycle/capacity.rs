@@ -1,16 +1,45 @@
 //! Which machines the cluster asks for.
 
+use std::time::Duration;
+
+use autopilot::capacity::CapacityConfig;
 use autopilot::promoter::Requirements;
-use autopilot::{Changes, KnownServer, Promoter, PromoterInput, StablePromoter};
+use autopilot::{KnownServer, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::{address, alive};
-use crate::support::promoters::take;
+use crate::support::promoters::{Requiring, take};
 use crate::support::sleep_secs;
 
 impl Fleet {
+    /// A server is then missing as soon as it is silent.
+    pub(super) fn without_delay(self) -> Self {
+        self.application.set_capacity(CapacityConfig::default().with_missing_after(Duration::ZERO));
+        self
+    }
+
+    async fn state_size(&self, servers: usize) {
+        self.application.set_capacity(CapacityConfig::default().with_wanted_servers(servers));
+        sleep_secs(3).await;
+    }
+
+    async fn stop_with_approval(&self, server: &str, seconds: u64) {
+        assert!(self.autopilot.safe_to_stop(server).await.unwrap().safe);
+        self.kill(server, seconds).await;
+    }
+
+    /// The text of the first finding with this code, or an empty one.
+    pub(super) fn finding(&self, code: &str) -> String {
+        self.autopilot
+            .findings()
+            .iter()
+            .find(|it| it.code == code)
+            .map(ToString::to_string)
+            .unwrap_or_default()
+    }
+
     /// The wanted size, `+ID` for a server to start in place of that one, and `-ID` for one to terminate.
-    fn capacity(&self) -> String {
+    pub(super) fn capacity(&self) -> String {
         let capacity = self.autopilot.capacity().expect("a leader with a quorum");
         let missing = capacity
             .missing
@@ -24,7 +53,7 @@ impl Fleet {
 
 #[tokio::test(start_paused = true)]
 async fn server_that_returns_after_its_replacement_is_surplus() {
-    let mut fleet = Fleet::start(3, 0, take(3)).await;
+    let mut fleet = Fleet::start(3, 0, take(3)).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.fail_over().await;
     assert_eq!(fleet.capacity(), "3 +n3");
@@ -42,30 +71,93 @@ async fn server_that_returns_after_its_replacement_is_surplus() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_replacement_does_not_raise_the_wanted_size_but_a_further_server_does() {
-    let fleet = Fleet::start(3, 0, take(3)).await;
-    fleet.kill("n3", 10).await;
-    fleet.revive("n3", 60).await;
-    fleet.add("n4", 20).await;
-    assert_eq!(fleet.capacity(), "3 -n4:surplus");
-    fleet.add("n5", 20).await;
-    assert_eq!(fleet.capacity(), "4 -n4:surplus");
+async fn server_is_missing_after_two_minutes_across_a_failover() {
+    let mut fleet = Fleet::start(3, 1, take(3)).await;
+    fleet.kill("n3", 60).await;
+    assert!(fleet.votes("n4") && !fleet.has("n3"));
+    fleet.fail_over().await;
+    sleep_secs(55).await;
+    assert_eq!(fleet.capacity(), "4");
+    sleep_secs(25).await;
+    assert_eq!(fleet.capacity(), "4 +n3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_joins_during_an_outage_replaces_only_one_that_becomes_missing() {
+    for (returns, expected) in [(true, "4"), (false, "3 -n3:replaced")] {
+        let fleet = Fleet::start(3, 0, take(3)).await;
+        fleet.kill("n3", 4).await;
+        fleet.add("n4", 60).await;
+        assert_eq!(fleet.capacity(), "3");
+        if returns {
+            fleet.revive("n3", 0).await;
+        }
+        sleep_secs(70).await;
+        assert_eq!(fleet.capacity(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_replacement_is_surplus_only_under_a_stated_size() {
+    for (is_stated, expected) in [(true, "3 -n4:surplus"), (false, "4")] {
+        let fleet = Fleet::start(3, 0, take(3)).await;
+        if is_stated {
+            fleet.state_size(3).await;
+        }
+        fleet.kill("n3", 130).await;
+        fleet.revive("n3", 600).await;
+        fleet.add("n4", 20).await;
+        assert_eq!(fleet.capacity(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stated_size_outlasts_joins_and_departures() {
+    let fleet = Fleet::start(3, 2, take(3)).await;
+    fleet.state_size(4).await;
+    assert_eq!(fleet.capacity(), "4 -n5:surplus");
+    for server in ["n4", "n5"] {
+        fleet.autopilot.leave(server).await.unwrap();
+    }
+    sleep_secs(3).await;
+    assert_eq!(fleet.capacity(), "4 +");
+    fleet.add("n6", 20).await;
+    fleet.add("n7", 600).await;
+    assert_eq!(fleet.capacity(), "4", "a refresh may be waiting for n7");
+    assert!(fleet.finding("surplus-servers").contains("--wanted-servers 5"));
+    fleet.stop_with_approval("n3", 200).await;
+    assert_eq!(fleet.capacity(), "4 -n3:replaced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stated_size_moves_no_vote_and_lowers_no_floor() {
+    let fleet = Fleet::start(5, 0, StablePromoter).await;
+    fleet.state_size(1).await;
+    fleet.kill("n5", 300).await;
+    assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("1", 5));
+    fleet.set_min_quorum(5);
+    sleep_secs(3).await;
+    assert!(fleet.finding("size-too-small").contains("needs 5 servers"));
+    fleet.state_size(0).await;
+    assert_eq!(fleet.autopilot.capacity(), None);
+    assert!(fleet.finding("application-error").contains("from 1 to 1024"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn surplus_voter_needs_no_replacement() {
-    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.add("n4", 60).await;
     fleet.revive("n3", 40).await;
     assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("3", 4));
+    assert!(fleet.finding("surplus-voters").contains("`autopilot leave` on n3"));
     fleet.kill("n2", 50).await;
     assert_eq!((fleet.capacity().as_str(), fleet.cluster.ids().len()), ("3 -n2:replaced", 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn joining_server_counts_for_a_bounded_time() {
-    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.application.know(alive("n4"));
     fleet.autopilot.add_server("n4", address("n4")).await.unwrap();
@@ -77,27 +169,31 @@ async fn joining_server_counts_for_a_bounded_time() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_without_a_quorum_has_no_capacity() {
-    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.kill("n3", 0).await;
     fleet.kill("n2", 2).await;
     assert_eq!(fleet.autopilot.capacity(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn early_replacement_does_not_raise_the_wanted_size() {
-    let fleet = Fleet::start(3, 0, take(3)).await;
-    fleet.add("n4", 6).await;
-    fleet.kill("n3", 60).await;
-    assert_eq!(fleet.capacity(), "3 -n3:replaced");
-    fleet.add("n5", 60).await;
-    assert!(fleet.autopilot.safe_to_stop("n2").await.unwrap().safe);
-    fleet.kill("n2", 80).await;
-    assert_eq!(fleet.capacity(), "3 -n2:replaced -n3:replaced");
+async fn refresh_without_a_stated_size_gets_no_advice_and_keeps_three_voters() {
+    for pause in [20, 200] {
+        let fleet = Fleet::start(3, 0, StablePromoter).await;
+        for (new, old) in [("n4", "n2"), ("n5", "n3"), ("n6", "n4")] {
+            fleet.add(new, 40).await;
+            fleet.stop_with_approval(old, pause).await;
+        }
+        sleep_secs(600).await;
+        assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("4", 3), "{pause}");
+        assert!(fleet.finding("size-not-stated").contains("--wanted-servers"));
+        fleet.state_size(3).await;
+        assert_eq!(fleet.capacity(), "3 -n2:replaced -n3:replaced -n4:replaced");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_of_an_evicted_server_is_not_surplus_after_a_reboot() {
-    let fleet = Fleet::start(3, 1, take(3)).await;
+    let fleet = Fleet::start(3, 1, take(3)).await.without_delay();
     fleet.kill("n4", 4).await;
     fleet.revive("n4", 20).await;
     fleet.kill("n3", 4).await;
@@ -108,7 +204,7 @@ async fn replacement_of_an_evicted_server_is_not_surplus_after_a_reboot() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_server_keeps_its_name() {
-    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
     fleet.application.know(KnownServer { name: "original".into(), ..alive("n3") });
     sleep_secs(2).await;
     fleet.application.know(KnownServer { name: "copy".into(), ..alive("n3") });
@@ -117,30 +213,16 @@ async fn dead_server_keeps_its_name() {
     assert_eq!(&*capacity.missing[0].replaces.as_ref().unwrap().name, "original");
 }
 
-struct Requiring(Requirements);
-
-impl Promoter for Requiring {
-    fn name(&self) -> &str {
-        "requiring"
-    }
-
-    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        StablePromoter.changes(input)
-    }
-
-    fn requirements(&self) -> Requirements {
-        self.0.clone()
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn promoter_sets_the_size_and_the_tags() {
-    let fleet = Fleet::start(3, 0, Requiring(Requirements::default().with_voters(5).with_tag("zone"))).await;
+    let fleet = Fleet::start(3, 0, Requiring(Requirements::default().with_voters(5).with_tag("zone")))
+        .await
+        .without_delay();
     fleet.set_zone("n3", "c");
     fleet.kill("n3", 4).await;
     assert_eq!(fleet.capacity(), "5 +n3 + +");
     assert_eq!(fleet.autopilot.capacity().unwrap().missing[0].tags["zone"], "c");
-    for (server, zone, expected) in [("n4", "a", "5 +n3 +"), ("n5", "c", "5 +")] {
+    for (server, zone, expected) in [("n4", "a", "5 + +"), ("n5", "c", "5 +")] {
         fleet.add(server, 0).await;
         fleet.set_zone(server, zone);
         sleep_secs(6).await;

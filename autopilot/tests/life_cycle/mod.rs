@@ -3,6 +3,7 @@
 mod capacity;
 mod departures;
 mod silence;
+mod unique_writes;
 
 use std::collections::BTreeMap;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use autopilot::config::VoterFloor;
 use autopilot::error::AddServerError;
 use autopilot::testing::Conformance;
-use autopilot::{Cluster, NodeStatus, Promoter, Reason, StablePromoter};
+use autopilot::{Cluster, Config, NodeStatus, Promoter, Reason, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::address;
@@ -142,5 +143,42 @@ async fn one_or_two_voters_by_choice_are_reported() {
         let state = fleet.autopilot.state();
         assert_eq!((state.voters.len(), state.optimistic_failure_tolerance), (voters, 0));
         assert_eq!(finding_codes(&fleet.autopilot)[0], "low-tolerance");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_is_alive_after_it_was_reported_as_left_has_a_finding() {
+    let fleet = Fleet::start(3, 1, take(3)).await;
+    fleet.kill("n4", 0).await;
+    fleet.application.status("n4", NodeStatus::Left);
+    sleep_secs(30).await;
+    fleet.revive("n4", 4).await;
+    assert!(fleet.finding("not-readmitted").contains("add_server"));
+    fleet.add("n4", 4).await;
+    assert_eq!(fleet.finding("not-readmitted"), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn tombstone_of_a_replaced_voter_says_that_it_failed() {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.kill("n3", 40).await;
+    fleet.add("n4", 40).await;
+    assert_eq!(
+        fleet.autopilot.tombstones().await.unwrap()[0].why,
+        Reason::Failed { status: NodeStatus::Failed }
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn fallback_floor_keeps_three_voters_unless_min_quorum_is_set() {
+    for (voters, min_quorum, stays) in [(5, 0, false), (3, 0, true), (3, 1, false), (4, 4, true)] {
+        let mut fleet = Fleet::start(voters, 0, StablePromoter).await;
+        let mut config = Config { min_quorum, ..Config::default() };
+        config.removal.floor_from_size = false;
+        fleet.application.set_config(Some(config));
+        fleet.builder = fleet.builder.fallback_voter_floor(VoterFloor::Three);
+        fleet.fail_over().await;
+        fleet.kill("n3", 60).await;
+        assert_eq!(fleet.has("n3"), stays, "{voters} voters, min_quorum {min_quorum}");
     }
 }

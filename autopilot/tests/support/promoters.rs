@@ -1,6 +1,7 @@
 //! Promoters that several tests use.
 
 use autopilot::promoter::PromoterMemory;
+use autopilot::promoter::Requirements;
 use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter};
 
 struct Proposing<F>(F);
@@ -95,5 +96,22 @@ impl Promoter for Remembering {
 
     fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
         self.0(input, memory);
+    }
+}
+
+/// Promotes every stable server, whatever it requires.
+pub(crate) struct Requiring(pub(crate) Requirements);
+
+impl Promoter for Requiring {
+    fn name(&self) -> &str {
+        "requiring"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        StablePromoter.changes(input)
+    }
+
+    fn requirements(&self) -> Requirements {
+        self.0.clone()
     }
 }

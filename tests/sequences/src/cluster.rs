@@ -1,17 +1,23 @@
 //! What a sequence can do to a cluster, and see of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::capacity::{Capacity, CapacityConfig};
+use autopilot::config::RemovalPolicy;
 use autopilot::core::requests::{Request, Response};
+use autopilot::health::MemberReport;
 use autopilot::membership::Configuration;
 use autopilot::plan::DryRunPlan;
-use autopilot::{Finding, Overrides, RequestError, Server, ServerAddress, ServerId};
+use autopilot::{Config, Finding, Overrides, RequestError, Server, ServerAddress, ServerId, State};
 use promoter_plugins::{Policies, Zones};
 
 /// The servers' ids. Each is also the server's first address.
-pub(crate) const NAMES: [&str; 12] =
-    ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12"];
+pub(crate) const NAMES: [&str; 30] = [
+    "n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13", "n14", "n15", "n16",
+    "n17", "n18", "n19", "n20", "n21", "n22", "n23", "n24", "n25", "n26", "n27", "n28", "n29", "n30",
+];
 /// After how much silence the application reports a server as failed.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(5);
 
@@ -26,6 +32,10 @@ pub enum Shape {
     Five,
     /// Three zones, each with a voter and a standby.
     Zones,
+    /// Three servers without a voter target, so that every server votes.
+    Plain,
+    /// Like `Plain`, with the node's settings: a dead voter is removed if three remain.
+    Node,
     /// Like `Standby`, with an application that stores no ledger.
     NoLedger,
     /// Like `Standby`, with an application that forgets removed servers, and so does not let them return.
@@ -39,7 +49,7 @@ impl Shape {
 
     pub(crate) fn members(self) -> Vec<Server> {
         let servers = match self {
-            Self::Three | Self::Five => self.voters(),
+            Self::Three | Self::Five | Self::Plain | Self::Node => self.voters(),
             Self::Standby | Self::NoLedger | Self::Forgetful => 4,
             Self::Zones => 6,
         };
@@ -51,9 +61,26 @@ impl Shape {
             .collect()
     }
 
+    pub(crate) fn has_target(self) -> bool {
+        !matches!(self, Self::Plain | Self::Node)
+    }
+
+    pub(crate) fn config(self) -> Config {
+        let mut config = Config::default();
+        if self == Self::Node {
+            config.removal = RemovalPolicy {
+                floor_from_size: false,
+                voter_after: None,
+                nonvoter_after: None,
+                ..config.removal
+            };
+        }
+        config
+    }
+
     pub(crate) fn policies(self, target: usize) -> Policies {
         let mut policies = Policies::default();
-        policies.target = Some(target);
+        policies.target = self.has_target().then_some(target);
         policies.zones = (self == Self::Zones).then(|| Zones::by("zone"));
         policies
     }
@@ -65,6 +92,13 @@ pub(crate) fn number(id: &ServerId) -> usize {
 
 pub(crate) fn tags(id: &ServerId) -> [(String, String); 1] {
     [("zone".to_owned(), ["a", "b", "c"][number(id) % 3].to_owned())]
+}
+
+/// What the application tells autopilot about machines.
+#[derive(Clone, Debug, Default)]
+pub struct Statements {
+    pub(crate) capacity: CapacityConfig,
+    pub(crate) reports: BTreeMap<ServerId, MemberReport>,
 }
 
 /// What the leader's autopilot tells its users.
@@ -107,6 +141,10 @@ pub trait Cluster: Sized {
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration);
     /// Changes the promoter.
     fn set_policies(&mut self, policies: Policies);
+    /// Changes what the application says about machines.
+    fn state(&mut self, statements: Statements);
+    /// Returns the leader's advice about machines, and the state on which it rests.
+    fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)>;
     /// Sends a request to the leader.
     fn request(&mut self, request: Request) -> Reply;
     /// Sends the leader every request that only reads, and returns its plan.

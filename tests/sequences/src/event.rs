@@ -2,6 +2,8 @@
 
 use autopilot::core::requests::Request;
 
+use crate::scaler::{Boot, Size};
+
 pub(crate) type Name = &'static str;
 
 /// When an event follows the previous one.
@@ -19,6 +21,14 @@ pub enum Gap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the others are named after a request")]
 pub enum Event {
+    /// From now on, a scaler starts and terminates the machines that the cluster lists.
+    Scale(Size, Boot),
+    /// The server reports that only it has some writes, and is then stopped.
+    LastCopy(Name),
+    /// If its stop is approved, the server returns after it could be missing.
+    SlowStop(Name),
+    /// A new server joins. Once that is stable, this one stops for good, if that is approved.
+    Refresh(Name),
     /// The server stops for good.
     Crash(Name),
     /// The server returns before it can be removed.
@@ -78,6 +88,15 @@ macro_rules! events_of {
 }
 
 impl Event {
+    /// Whether it can leave the cluster with a machine that replaces none.
+    pub(crate) fn bypasses_scaler(self) -> bool {
+        use Event::*;
+        matches!(
+            self,
+            Join | Refresh(_) | AddInPlaceOf(_) | AdmitInPlaceOf(_) | AddServer(_) | Move(_) | LowerTarget
+        )
+    }
+
     /// Returns the events that need no request, aimed at this server.
     pub(crate) fn incidents(server: Name) -> Vec<Self> {
         use Event::*;

@@ -6,13 +6,15 @@ mod event;
 mod judge;
 mod model;
 mod player;
+mod scaler;
 mod search;
 #[cfg(feature = "servers")]
 mod servers;
 
-pub use cluster::{Cluster, Reply, Report, Shape};
+pub use cluster::{Cluster, Reply, Report, Shape, Statements};
 pub use event::{Event, Gap};
 pub use model::Model;
+pub use scaler::{Boot, Size};
 pub use search::{Search, Summary, play};
 #[cfg(feature = "servers")]
 pub use servers::Servers;

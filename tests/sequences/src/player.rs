@@ -1,5 +1,7 @@
 //! Carries out events on a cluster, and tells the judge.
 
+mod scaling;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use autopilot::{ServerAddress, ServerId};
 use crate::cluster::{Cluster, NAMES, Report, Shape, number};
 use crate::event::{Event, Gap, Name};
 use crate::judge::{Judge, Outcome, Verdict, bars};
+use crate::scaler::Scaler;
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -40,6 +43,7 @@ pub(crate) struct Player<C> {
 struct Script {
     shape: Shape,
     judge: Judge,
+    scaler: Option<Scaler>,
     addresses: BTreeMap<ServerId, ServerAddress>,
     /// The servers that an event has singled out.
     involved: BTreeSet<Name>,
@@ -58,6 +62,7 @@ impl<C: Cluster> Player<C> {
         let script = Script {
             shape,
             judge: Judge::new(shape),
+            scaler: None,
             addresses: shape.members().into_iter().map(|it| (it.id, it.address)).collect(),
             involved: BTreeSet::new(),
             starts: BTreeMap::new(),
@@ -94,7 +99,9 @@ impl<C: Cluster> Player<C> {
         let mut events = Vec::new();
         for server in targets.map(|id| NAMES[number(id)]).chain(involved.iter().copied()) {
             let requests = if has_requests { Event::requests(server) } else { Vec::new() };
-            for event in Event::incidents(server).into_iter().chain(requests) {
+            let scaling = [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server)];
+            let scaling = scaling.into_iter().filter(|_| self.script.scaler.is_some());
+            for event in Event::incidents(server).into_iter().chain(requests).chain(scaling) {
                 if self.is_possible(event) && !events.contains(&event) {
                     events.push(event);
                 }
@@ -104,21 +111,28 @@ impl<C: Cluster> Player<C> {
     }
 
     fn is_possible(&self, event: Event) -> bool {
-        let Script { judge, addresses, .. } = &self.script;
+        let Script { judge, addresses, scaler, shape, .. } = &self.script;
         let runs = |name: Name| judge.running.contains_key(&ServerId::from(name));
         let owns_address = |name: Name| {
             let address = addresses.get(&ServerId::from(name));
             addresses.values().filter(|other| Some(*other) == address).count() == 1 || runs(name)
         };
         match event {
-            Event::Crash(name) | Event::ShortReboot(name) | Event::LongReboot(name) | Event::Admit(name) => {
-                runs(name)
-            }
+            Event::Crash(name)
+            | Event::ShortReboot(name)
+            | Event::LongReboot(name)
+            | Event::Admit(name)
+            | Event::LastCopy(name)
+            | Event::SlowStop(name)
+            | Event::Refresh(name) => runs(name),
             Event::AddServer(name) | Event::AddInPlaceOf(name) | Event::AdmitInPlaceOf(name) => {
                 owns_address(name)
             }
-            Event::Move(name) => !runs(name),
-            Event::LowerTarget => judge.target > 1,
+            Event::Move(name) => {
+                !runs(name) && scaler.iter().all(|it| !it.terminated.contains(&ServerId::from(name)))
+            }
+            Event::LowerTarget => shape.has_target() && judge.target > 1,
+            Event::RaiseTarget => shape.has_target(),
             _ => true,
         }
     }
@@ -136,7 +150,14 @@ impl<C: Cluster> Player<C> {
         self.trace(|| format!("{event:?}"));
         let involved = self.script.involved.clone();
         self.script.has_effect = false;
+        if let Some(scaler) = &mut self.script.scaler {
+            scaler.is_bypassed |= event.bypasses_scaler();
+        }
         match event {
+            Event::Scale(size, boot) => self.begin_scaling(size, boot)?,
+            Event::LastCopy(name) => self.stop_last_copy(name)?,
+            Event::SlowStop(name) => self.stop_slowly(name)?,
+            Event::Refresh(name) => self.refresh(name)?,
             Event::Crash(name) => self.stop(name, None),
             Event::ShortReboot(name) => self.stop(name, Some(SHORT_REBOOT)),
             Event::LongReboot(name) => self.stop(name, Some(LONG_REBOOT)),
@@ -259,13 +280,17 @@ impl<C: Cluster> Player<C> {
     /// Lets the cluster come to rest, and checks it before and after one more failover.
     pub(crate) fn finish(&mut self) -> Verdict {
         self.stay_busy(Duration::ZERO);
-        while self.now() < self.script.busy_until + ENDING {
+        let ending = if self.script.scaler.is_some() { ENDING * 2 } else { ENDING };
+        while self.now() < self.script.busy_until + ending {
             self.wait(seconds(2))?;
         }
         if self.script.judge.is_overwhelmed {
             return Ok(());
         }
         self.script.judge.check_end(&self.cluster.report())?;
+        if let Some(scaler) = &self.script.scaler {
+            scaler.check_size(self.script.shape, &self.script.judge, &self.cluster.report())?;
+        }
         self.change_leader(Duration::ZERO)?;
         self.script.judge.check_ledger(&self.cluster.report())?;
         for id in self.script.judge.removed.clone() {
@@ -279,6 +304,10 @@ impl<C: Cluster> Player<C> {
         while self.now() < end {
             self.cluster.wait(time.min(seconds(2)));
             self.observe()?;
+            // Shorter waits are part of a request, whose effects are being judged.
+            if time >= seconds(2) {
+                self.scale()?;
+            }
             let now = self.now();
             let due = |times: &BTreeMap<ServerId, Duration>| {
                 times.iter().find(|(_, at)| **at <= now).map(|(id, _)| id.clone())
@@ -355,7 +384,7 @@ impl<C: Cluster> Player<C> {
     }
 
     fn start_new(&mut self, replaced: Option<Name>) -> (ServerId, ServerAddress) {
-        let name = NAMES[self.script.addresses.len()];
+        let name = NAMES.into_iter().find(|it| self.is_unused(it)).expect("there are enough names");
         let address = replaced.map_or(name.into(), |replaced| {
             self.stop(replaced, None);
             self.machine(replaced).1
@@ -363,6 +392,10 @@ impl<C: Cluster> Player<C> {
         self.script.addresses.insert(name.into(), address);
         self.start(&name.into());
         self.machine(name)
+    }
+
+    fn is_unused(&self, name: Name) -> bool {
+        !self.script.addresses.contains_key(&ServerId::from(name))
     }
 
     fn machine(&mut self, name: Name) -> (ServerId, ServerAddress) {

@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, Shape};
 use crate::event::{Event, Gap};
 use crate::judge::Verdict;
 use crate::player::Player;
+use crate::scaler::{Boot, Size};
 
 /// How many failures of each kind are shown.
 const SHOWN_MAX: usize = 8;
@@ -47,6 +48,8 @@ pub struct Search {
     pub one_in: u64,
     /// Unless it is empty, only the events whose names contain one of these texts are played.
     pub only: Vec<String>,
+    /// Whether each sequence is played under each kind of scaler.
+    pub has_scaler: bool,
 }
 
 /// The result of a search.
@@ -65,24 +68,38 @@ impl Search {
     /// If a cluster breaks a promise before its first event.
     #[must_use]
     pub fn run<C: Cluster>(&self) -> Summary {
-        let first_events = |shape| {
-            let player = Player::<C>::new(shape, false).expect("the cluster starts");
-            player.events().into_iter().map(move |event| (shape, event))
+        let first_events = |(shape, path): (Shape, Vec<_>)| {
+            let player = replay::<C>(shape, &path, false).expect("the cluster starts");
+            player.events().into_iter().map(move |event| (shape, path.clone(), event))
         };
-        let queue = Mutex::new(C::SHAPES.iter().copied().flat_map(first_events).collect::<Vec<_>>());
+        let queue = Mutex::new(self.beginnings::<C>().into_iter().flat_map(first_events).collect::<Vec<_>>());
         let next = || queue.lock().expect("no thread panics").pop();
         let summary = Mutex::default();
         std::thread::scope(|scope| {
             for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
                 scope.spawn(|| {
-                    while let Some((shape, event)) = next() {
-                        let mut branch = Branch { search: self, summary: &summary, shape, path: Vec::new() };
+                    while let Some((shape, path, event)) = next() {
+                        let mut branch = Branch { search: self, summary: &summary, shape, path };
                         branch.try_each::<C>(None, Gap::AtOnce, vec![event]);
                     }
                 });
             }
         });
         summary.into_inner().expect("no thread panics")
+    }
+
+    fn beginnings<C: Cluster>(&self) -> Vec<(Shape, Vec<(Gap, Event)>)> {
+        use Shape::{Five, Node, Plain, Standby, Three, Zones};
+        if !self.has_scaler {
+            return C::SHAPES.iter().map(|shape| (*shape, Vec::new())).collect();
+        }
+        let boots = [Three, Standby, Five, Zones, Plain, Node]
+            .into_iter()
+            .flat_map(|it| [(it, Boot::Quick), (it, Boot::Slow)]);
+        let sizes = |(shape, boot)| {
+            [Size::Stated, Size::Unstated].map(|size| (shape, vec![(Gap::AtOnce, Event::Scale(size, boot))]))
+        };
+        boots.chain([(Zones, Boot::WrongZone)]).flat_map(sizes).collect()
     }
 }
 
@@ -125,8 +142,12 @@ impl Branch<'_> {
         self.judge::<C, _>(|| player.finish());
     }
 
+    fn length(&self) -> usize {
+        self.path.len() - usize::from(self.search.has_scaler)
+    }
+
     fn is_selected(&self, gap: Gap) -> bool {
-        match self.search.length - self.path.len() {
+        match self.search.length - self.length() {
             0 => false,
             1 => {
                 let mut hasher = DefaultHasher::new();
@@ -147,7 +168,7 @@ impl Branch<'_> {
 
     fn count(&self, has_effect: bool) {
         let mut summary = self.summary.lock().expect("no thread panics");
-        let (all, effective) = summary.played.entry(self.path.len()).or_default();
+        let (all, effective) = summary.played.entry(self.length()).or_default();
         *all += 1;
         *effective += usize::from(has_effect);
     }

@@ -8,14 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::capacity::{Capacity, CapacityConfig};
+use autopilot::config::VoterFloor;
 use autopilot::core::requests::{Request, Response};
 use autopilot::error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
+use autopilot::health::MemberReport;
 use autopilot::ledger::{Ledger, LedgerStateMachine, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::plan::DryRunPlan;
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, Overrides, Promoter,
-    RaftApplication, RequestError, ServerAddress, ServerId, Supervisor, supervise,
+    RaftApplication, RequestError, ServerAddress, ServerId, State, Supervisor, supervise,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,7 +29,7 @@ use raft::{Configuration, Executor, Raft, Role, SnapshotWriter, StateMachine};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, number, tags};
+use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, Statements, number, tags};
 
 /// Eight times the default, because heartbeats would take most of the processor time.
 const HEARTBEAT: Duration = Duration::from_millis(400);
@@ -48,6 +51,7 @@ pub struct Servers {
 #[derive(Debug)]
 struct Shared {
     policies: Arc<Policies>,
+    statements: Statements,
     ledger_readable_at: Instant,
 }
 
@@ -84,8 +88,11 @@ impl Cluster for Servers {
             .build();
         let runtime = runtime.expect("the runtime starts");
         let started_at = runtime.block_on(async { Instant::now() });
-        let shared =
-            Shared { policies: Arc::new(shape.policies(shape.voters())), ledger_readable_at: started_at };
+        let shared = Shared {
+            policies: Arc::new(shape.policies(shape.voters())),
+            statements: Statements::default(),
+            ledger_readable_at: started_at,
+        };
         let mut this = Self {
             shape,
             started_at,
@@ -136,7 +143,7 @@ impl Cluster for Servers {
             let application = Application { inner, shape: self.shape, shared: Arc::clone(&self.shared) };
             let autopilot =
                 Autopilot::builder(raft.clone(), application).clock(autopilot::testing::runtime_clock());
-            let supervisor = supervise(raft.leadership(), autopilot);
+            let supervisor = supervise(raft.leadership(), autopilot.fallback_voter_floor(VoterFloor::Three));
             (raft, supervisor)
         });
         self.running.insert(id.clone(), server);
@@ -159,6 +166,15 @@ impl Cluster for Servers {
         self.shared.lock().policies = Arc::new(policies);
     }
 
+    fn state(&mut self, statements: Statements) {
+        self.shared.lock().statements = statements;
+    }
+
+    fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)> {
+        let (_, autopilot) = self.leading()?;
+        Some((autopilot.capacity()?, autopilot.state()))
+    }
+
     fn request(&mut self, request: Request) -> Reply {
         let Some((_, autopilot)) = self.leading() else {
             return Reply { result: Err(RequestError::NotRunning), was_concurrent: false };
@@ -178,8 +194,12 @@ impl Cluster for Servers {
             // Only their lack of effect is judged.
             let _ =
                 (it.compute_state().await, it.known_server(raft.id().clone()).await, it.voters_count().await);
-            let _ =
-                (it.audit().await, it.ledger().await, it.rounds().await, it.preview(config(), None).await);
+            let _ = (
+                it.audit().await,
+                it.ledger().await,
+                it.rounds().await,
+                it.preview(config(self.shape), None).await,
+            );
             let _ = it.add_audit_note("note", "");
             it.plan().await.ok()
         })
@@ -252,8 +272,8 @@ async fn send(autopilot: &Autopilot, request: Request) -> Result<Response, Reque
     }
 }
 
-fn config() -> Config {
-    Config { last_contact_threshold: HEARTBEAT * 2, ..Config::default() }
+fn config(shape: Shape) -> Config {
+    Config { last_contact_threshold: HEARTBEAT * 2, ..shape.config() }
 }
 
 /// `RaftApplication`, with a ledger that may be slow to read.
@@ -266,7 +286,15 @@ struct Application {
 #[async_trait]
 impl ApplicationIntegration for Application {
     async fn config(&self) -> Option<Config> {
-        Some(config())
+        Some(config(self.shape))
+    }
+
+    async fn capacity_config(&self) -> CapacityConfig {
+        self.shared.lock().statements.capacity
+    }
+
+    async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
+        self.shared.lock().statements.reports.clone()
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {

@@ -3,11 +3,11 @@
 use sequences::Event::*;
 use sequences::Gap::*;
 use sequences::Shape::*;
-use sequences::{Model, Search, Servers, play};
+use sequences::{Boot::*, Model, Search, Servers, Size::*, play};
 
 #[test]
 fn sample_of_the_pairs_keeps_the_promises() {
-    let summary = Search { length: 2, one_in: 200, only: Vec::new() }.run::<Servers>();
+    let summary = Search { length: 2, one_in: 200, only: Vec::new(), has_scaler: false }.run::<Servers>();
     assert!(summary.has_passed(2), "{summary}");
 }
 
@@ -72,4 +72,22 @@ fn hold_outlasts_a_join() {
 #[test]
 fn standby_votes_before_one_of_two_drained_voters_leaves() {
     play::<Model>(Standby, &[(AtOnce, Drain("n3")), (AtOnce, Drain("n1")), (AtOnce, Leave("n1"))]);
+}
+
+#[test]
+fn tolerance_is_not_overstated_after_two_failures_in_one_round() {
+    play::<Model>(Zones, &[(AtOnce, ShortReboot("n3")), (AtOnce, AddInPlaceOf("n2")), (AtOnce, Crash("n1"))]);
+}
+
+#[test]
+fn scaler_keeps_the_last_copy_across_a_failover() {
+    play::<Servers>(
+        Node,
+        &[(AtOnce, Scale(Unstated, Quick)), (AtOnce, LastCopy("n3")), (AtOnce, LeaderChange)],
+    );
+}
+
+#[test]
+fn machine_in_another_zone_counts() {
+    play::<Servers>(Zones, &[(AtOnce, Scale(Stated, WrongZone)), (AtOnce, LongReboot("n3"))]);
 }

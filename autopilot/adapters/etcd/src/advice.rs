@@ -1,6 +1,6 @@
 //! Explains how to regain failure tolerance with the means that etcd offers.
 
-use autopilot::{Finding, NodeStatus, Reason, State};
+use autopilot::{Finding, NodeStatus, Reason, ServerState, State};
 
 use crate::notes::LOW_TOLERANCE;
 
@@ -9,6 +9,15 @@ use crate::notes::LOW_TOLERANCE;
 pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
     let mut finding = finding.clone();
     let server = finding.server.as_ref().and_then(|id| state.server(id));
+    if let Some(server) = server.filter(|_| finding.code == "surplus-voters") {
+        finding.text = format!(
+            "{} members vote, which is more than wanted, and etcd cannot demote one; run `etcdctl member remove {}` for {}, or \
+             raise --voters",
+            state.voters.len(),
+            server.id,
+            server.name
+        );
+    }
     let Some(server) = server.filter(|_| finding.code == LOW_TOLERANCE) else { return Some(finding) };
     if server.is_voter() && server.node_status == NodeStatus::Alive {
         finding.text = format!(
@@ -16,11 +25,26 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
              so repair it, or kill its process to let it count as dead",
             server.name
         );
+    } else if let Some(learner) = ready_learner(state).filter(|_| server.is_voter()) {
+        finding.text = format!(
+            "voter {} is down, which lowers the failure tolerance; learner {} is ready to replace it once --dead-after has \
+             passed and it may be removed",
+            server.name, learner.name
+        );
     }
     // The notes `standby` and `version-refused` already explain why such a learner is not promoted.
     let is_standby =
         server.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NotWanted { .. }));
     (!is_standby).then_some(finding)
+}
+
+pub(crate) fn ready_learner(state: &State) -> Option<&ServerState> {
+    let is_barred = |it: &ServerState| {
+        it.blocked_by
+            .as_ref()
+            .is_some_and(|it| matches!(it.reason, Reason::Cordoned { .. } | Reason::Drained { .. }))
+    };
+    state.servers.values().find(|it| !it.is_voter() && it.health.healthy && !is_barred(it))
 }
 
 /// Returns the advice to shrink a cluster whose minimum size prevents the removal of `dead` of its `voters`; `None` if
@@ -65,6 +89,15 @@ mod tests {
         };
         assert!(text(LOW_TOLERANCE).contains("kill its process"));
         assert_eq!(text("slow-disk"), "drain it");
+    }
+
+    #[test]
+    fn no_server_is_asked_for_beside_a_ready_learner() {
+        let cluster = Situation::new("a").voter("b").voter("c").failed("c");
+        let finding = Finding::new(LOW_TOLERANCE, "add a server").about("c");
+        let text = |it: &Situation| adapt(&finding, &it.state(&StablePromoter)).expect("a finding").text;
+        assert_eq!(text(&cluster), "add a server");
+        assert!(text(&cluster.nonvoter("d")).contains("is ready to replace it"));
     }
 
     #[test]

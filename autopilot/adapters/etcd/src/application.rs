@@ -1,14 +1,17 @@
 //! An [`ApplicationIntegration`] backed by etcd itself. It keeps the ledger in an etcd key, shared by all watchers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use autopilot::capacity::CapacityConfig;
 use autopilot::ledger::{Ledger, StoredLedger};
-use autopilot::{ApplicationError, ApplicationIntegration, Config, Event, KnownServer};
+use autopilot::{ApplicationError, ApplicationIntegration, Config, Event, KnownServer, State};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::advice::ready_learner;
 use crate::cluster::EtcdCluster;
 
 /// The key of the ledger. Its value is a line with a Unix timestamp in seconds, followed by the ledger.
@@ -25,6 +28,8 @@ pub(crate) struct Application {
     pub(crate) events: mpsc::Sender<Event>,
     /// The ledger that this instance last wrote to etcd.
     pub(crate) stored: Mutex<Option<Arc<Ledger>>>,
+    /// Whether a learner is ready to replace a voter that is down.
+    pub(crate) awaits_learner: AtomicBool,
 }
 
 fn unix_time() -> Duration {
@@ -35,6 +40,19 @@ fn unix_time() -> Duration {
 impl ApplicationIntegration for Application {
     async fn config(&self) -> Option<Config> {
         Some(self.config.clone())
+    }
+
+    /// etcd takes no new member until the learner has replaced the voter, so none is asked for.
+    async fn capacity_config(&self) -> CapacityConfig {
+        match self.awaits_learner.load(Ordering::Relaxed) {
+            true => CapacityConfig::default().with_missing_after(Duration::MAX),
+            false => CapacityConfig::default(),
+        }
+    }
+
+    async fn notify_state(&self, state: &Arc<State>) {
+        let awaits = state.healthy_voters_count() < state.voters.len() && ready_learner(state).is_some();
+        self.awaits_learner.store(awaits, Ordering::Relaxed);
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {

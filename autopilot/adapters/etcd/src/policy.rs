@@ -1,7 +1,7 @@
 //! The promoter for etcd. It promotes conservatively, because etcd cannot demote a voter: learners beyond the target
 //! number of voters stay standbys until a voter is dead.
 
-use autopilot::promoter::ProposedChange;
+use autopilot::promoter::{ProposedChange, Requirements};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
 
 use crate::cluster::ZONE;
@@ -18,6 +18,15 @@ pub(crate) fn has_name_or_id(server: &ServerState, name: &str) -> bool {
     *server.name == *name || server.id.as_str() == name
 }
 
+/// A promotion cannot be undone, so it waits for whatever the removal that must follow it would wait for.
+fn may_be_removed(input: &PromoterInput<'_>, voter: &ServerState) -> bool {
+    let overrides = input.overrides();
+    let mut windows = overrides.windows.iter().filter(|it| it.is_open(input.now));
+    input.config.cleanup_dead_servers
+        && overrides.leaving.get(&voter.id).is_none_or(|until| *until <= input.now)
+        && !windows.any(|it| it.server.as_ref().is_none_or(|id| *id == voter.id))
+}
+
 impl Promoter for Policy {
     fn name(&self) -> &str {
         "etcd"
@@ -25,6 +34,10 @@ impl Promoter for Policy {
 
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         server.meta.get(ZONE).map(String::as_str)
+    }
+
+    fn requirements(&self) -> Requirements {
+        self.voters.into_iter().fold(Requirements::default(), Requirements::with_voters)
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -35,6 +48,7 @@ impl Promoter for Policy {
         let dead_after = input.config.removal.voter_after.unwrap_or(input.stabilization());
         let is_dead = |server: &ServerState| {
             server.node_status == NodeStatus::Failed
+                && may_be_removed(input, server)
                 && unchanged_for(server, dead_after)
                 && server.stats.last_contact.is_none_or(|elapsed| elapsed >= dead_after)
         };
@@ -83,6 +97,7 @@ mod tests {
     use std::time::Duration;
 
     use autopilot::core::Round;
+    use autopilot::overrides::{Actor, OverrideRequest};
     use autopilot::testing::{Situation, promoter_conformance};
 
     use super::*;
@@ -110,6 +125,21 @@ mod tests {
         let chosen: Vec<_> =
             policy.changes(&input).promotions.into_iter().map(|promotion| promotion.server).collect();
         assert_eq!(chosen, ["d".into()]);
+    }
+
+    #[test]
+    fn learner_waits_while_the_dead_voter_cannot_be_removed() {
+        let policy = Policy { voters: Some(3), leaders: Vec::new() };
+        let cluster = Situation::new("a").voter("b").voter("c").nonvoter("d").failed("c");
+        let promotes = |it: &Situation| it.round(&policy).plan.step.is_some();
+        assert!(promotes(&cluster));
+        assert!(!promotes(&cluster.clone().config(|config| config.cleanup_dead_servers = false)));
+        let mut held = cluster;
+        let (server, lasts) = (Some("c".into()), Duration::from_secs(600));
+        let window =
+            OverrideRequest::Schedule { server, starts_in: Duration::ZERO, lasts, why: String::new() };
+        held.inputs.hand.apply(window, &Actor::REQUESTER, held.inputs.now).expect("a valid window");
+        assert!(!promotes(&held));
     }
 
     #[test]

@@ -218,7 +218,14 @@ impl Watcher {
         let cluster = Arc::clone(&self.cluster);
         let events = self.events.0.clone();
         let is_active = lease.is_some();
-        let application = Application { cluster, config, is_active, events, stored: None.into() };
+        let application = Application {
+            cluster,
+            config,
+            is_active,
+            events,
+            stored: None.into(),
+            awaits_learner: false.into(),
+        };
         let builder = Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals);
         let run = builder.promoter(Policy { voters, leaders }).reconciliation(is_active).start(term).await;
         self.run = Some((run.clone(), lease));

@@ -177,6 +177,8 @@ pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) body: Vec<u8>,
     retry_after: Option<Duration>,
+    /// How many voters a leave has left.
+    pub(crate) voters: Option<u64>,
 }
 
 /// An HTTP client for one server.
@@ -297,10 +299,15 @@ impl Client {
             .limit(RESPONSE_BYTES_MAX)
             .read_to_vec()
             .map_err(|error| self.transport_error(error))?;
-        let seconds =
-            response.headers().get("retry-after").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-        let retry_after = seconds.map(|seconds| Duration::from_secs(seconds.max(1)));
-        Ok(Response { status: response.status().as_u16(), body, retry_after })
+        let number =
+            |name| response.headers().get(name).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let retry_after = number("retry-after").map(|seconds| Duration::from_secs(seconds.max(1)));
+        Ok(Response {
+            status: response.status().as_u16(),
+            body,
+            retry_after,
+            voters: number("x-autopilot-voters"),
+        })
     }
 
     /// Sends a request with streamed request and response bodies, and returns the response body on success. Only
@@ -335,7 +342,7 @@ impl Client {
         }
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
         let body = body.map_err(|error| self.transport_error(error))?;
-        Err(self.refused(request, &Response { status, body, retry_after: None }))
+        Err(self.refused(request, &Response { status, body, retry_after: None, voters: None }))
     }
 
     pub(crate) fn timed_out(&self, after: Duration) -> RequestError {

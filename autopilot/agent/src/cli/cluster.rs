@@ -75,7 +75,22 @@ fn leave_via(client: &Client, force: bool, format: Format) -> Result<Outcome, Co
     let request = Request::new(Method::Put, "/agent/leave").flag("force", force);
     let response = client.send(&request)?;
     match response.status {
-        200 => Ok(Outcome::from_response(format, &response.body, "Graceful leave complete")),
+        200 => {
+            let remain = match response.voters {
+                Some(1) => Some("one voter remains"),
+                Some(2) => Some("two voters remain"),
+                _ => None,
+            };
+            let stderr = remain.map(|it| {
+                format!(
+                    "Warning: only {it}, so the cluster tolerates no failure; add servers until three vote"
+                )
+            });
+            Ok(Outcome {
+                stderr,
+                ..Outcome::from_response(format, &response.body, "Graceful leave complete")
+            })
+        }
         409 => {
             let check = client.decode(&request, &response.body)?;
             let text = match format {

@@ -18,9 +18,15 @@ fn quick_removal(config: &mut AgentConfig) {
     config.autopilot.removal.voter_after = Some(Duration::from_millis(500));
 }
 
+async fn set_policy(cluster: &Cluster, policy: Value) -> StatusCode {
+    let request = request(&cluster[0], "PUT", "/v1/operator/autopilot/configuration");
+    send(request, json!({"Policy": policy}).to_string()).await.status
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_server_is_missing_until_replaced_and_then_terminable() {
     let mut cluster = Cluster::start_with(3, quick_removal).await;
+    set_policy(&cluster, json!({"MissingAfter": "0s"})).await;
     let complete = json!({"Wanted": 3, "Missing": [], "Terminable": []});
     wait_for_json(&cluster[1], CAPACITY, |body| *body == complete).await;
     let index = get(&cluster[1], CAPACITY).await.index();
@@ -55,6 +61,7 @@ async fn dead_server_is_missing_until_replaced_and_then_terminable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn capacity_follows_a_failover_and_needs_a_quorum() {
     let mut cluster = Cluster::start_with(3, quick_elections).await;
+    set_policy(&cluster, json!({"MissingAfter": "0s"})).await;
     let index = get(&cluster[1], CAPACITY).await.index();
     let dead = format!("id-{}", cluster.crash(0).await.node_name);
     assert!(get(&cluster[0], &format!("{CAPACITY}?index={index}")).await.index() > index);
@@ -78,4 +85,22 @@ async fn force_leave_of_a_removed_server_lowers_the_wanted_size() {
     assert_eq!(get(&cluster[1], CAPACITY).await.json()["Wanted"], 4);
     call_ok(&cluster[1], "PUT", &format!("/v1/agent/force-leave/{dead}")).await;
     wait_for_json(&cluster[1], CAPACITY, |body| body["Wanted"] == 3 && body["Missing"] == json!([])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stated_size_is_shared_and_servers_are_found_by_name() {
+    let cluster = Cluster::start_with(3, quick_removal).await;
+    assert_eq!(set_policy(&cluster, json!({"WantedServers": 0})).await, StatusCode::BAD_REQUEST);
+    assert_eq!(set_policy(&cluster, json!({"WantedServers": 3})).await, StatusCode::OK);
+    let name = async |at: usize| {
+        get(&cluster[at], "/v1/agent/self").await.json()["Config"]["NodeName"].as_str().unwrap().to_owned()
+    };
+    call_ok(&cluster[0], "POST", &format!("/v1/operator/raft/transfer-leader?id={}", name(1).await)).await;
+    wait_for_healthy(&cluster[1], 3).await;
+    assert_eq!(cluster.leader().await, 1);
+    call_ok(&cluster[0], "DELETE", &format!("/v1/operator/raft/peer?id={}", name(2).await)).await;
+    wait_for_json(&cluster[0], CAPACITY, |body| body["Wanted"] == 3 && list(&body["Missing"]).len() == 1)
+        .await;
+    assert_eq!(get(&cluster[0], STATE).await.json()["Promoter"], "stable");
+    assert_eq!(call_ok(&cluster[0], "PUT", "/v1/agent/leave").await.headers["x-autopilot-voters"], "1");
 }

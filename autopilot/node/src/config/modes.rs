@@ -20,7 +20,8 @@ impl Mode for HealthRules {
 }
 
 impl Mode for VoterFloor {
-    const NAMES: &[(&str, Self)] = &[("stable-size", Self::StableSize), ("min-quorum", Self::MinQuorum)];
+    const NAMES: &[(&str, Self)] =
+        &[("stable-size", Self::StableSize), ("three", Self::Three), ("min-quorum", Self::MinQuorum)];
 }
 
 impl Mode for SnapshotSchedule {

@@ -413,6 +413,7 @@ fn start_autopilot(
     };
     let builder = Autopilot::builder(raft.clone(), integration)
         .intervals(intervals)
+        .fallback_voter_floor(autopilot::config::VoterFloor::Three)
         .fast_repair(settings.fast_repair());
     let builder = settings.modes.health_rules.into_iter().fold(builder, autopilot::Builder::health_rules);
     let builder = settings.modes.voter_floor.into_iter().fold(builder, autopilot::Builder::voter_floor);

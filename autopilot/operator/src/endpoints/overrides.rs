@@ -193,15 +193,15 @@ fn tombstone_response(tombstone: &Tombstone, now: Time) -> Removed {
     }
 }
 
-/// Returns the tombstone of one server, by id, or all tombstones.
+/// Returns the tombstone of one server, or all tombstones.
 pub(crate) async fn tombstones(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let requested = request.params.get("server").filter(|requested| !requested.is_empty());
+    let requested = requested.map(|it| target::find_or_id(&context, Some(&autopilot), it)).transpose()?;
     let tombstones = autopilot.tombstones().await?;
     let now = autopilot.now();
-    let matching = tombstones
-        .iter()
-        .filter(|tombstone| requested.is_none_or(|requested| requested == tombstone.id.as_str()));
+    let matching =
+        tombstones.iter().filter(|tombstone| requested.as_ref().is_none_or(|id| *id == tombstone.id));
     let body: Vec<Removed> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
     Ok(Reply::json(&request, &body))
 }

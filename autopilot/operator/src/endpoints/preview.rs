@@ -24,7 +24,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let (settings, policy) = validated(proposed)?;
     // Whether the proposed configuration sets any voter selection rule, apart from the choice of promoter.
     let sets_rules =
-        Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
+        Rules::new(settings.clone(), policy.built_in_rules(), PromoterKind::default()) != Rules::default();
     let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules

@@ -11,7 +11,7 @@ use crate::http::{ApiError, Call};
 #[derive(Debug, Default)]
 struct NameIndex {
     names: BTreeMap<String, BTreeSet<String>>,
-    /// Former members that left; their names may be reused.
+    /// Former members; their names may be reused.
     departed: BTreeSet<String>,
 }
 
@@ -47,8 +47,8 @@ impl NameIndex {
     }
 }
 
-/// Resolves `id_or_name` among members, servers known to gossip and targets of operator overrides. An id takes
-/// precedence over a name, and an ambiguous name matches nothing.
+/// Resolves `id_or_name` among members, removed servers that may return, servers known to gossip and targets of operator
+/// overrides. An id takes precedence over a name, and an ambiguous name matches nothing.
 pub(crate) fn find(
     context: &Context,
     autopilot: Option<&Autopilot>,
@@ -69,10 +69,26 @@ pub(crate) fn find(
         for id in override_targets(&autopilot.last_overrides()) {
             index.add(id.as_str(), "");
         }
+        for machine in autopilot.capacity().iter().flat_map(|capacity| &capacity.removed) {
+            index.add(machine.id.as_str(), &machine.name);
+            index.departed.insert(machine.id.to_string());
+        }
     }
     match index.find(id_or_name) {
         // During a failover, the server may be a member that is not known yet.
         Err(ApiError::NotFound(_)) if state.is_some_and(|state| state.is_empty()) => Err(ApiError::NoLeader),
+        found => found,
+    }
+}
+
+/// Like [`find`], but takes an unknown text for an id, of which autopilot may still have a tombstone.
+pub(crate) fn find_or_id(
+    context: &Context,
+    autopilot: Option<&Autopilot>,
+    id_or_name: &str,
+) -> Result<ServerId, ApiError> {
+    match find(context, autopilot, id_or_name) {
+        Err(ApiError::NotFound(_)) => Ok(id_or_name.into()),
         found => found,
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use autopilot::capacity::CapacityConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -23,6 +24,12 @@ pub struct Policy {
     /// How many servers should vote.
     #[serde(alias = "target")]
     pub target: Option<usize>,
+    /// How many servers there should be, without read replicas.
+    #[serde(alias = "wanted_servers", skip_serializing_if = "Option::is_none")]
+    pub wanted_servers: Option<usize>,
+    /// How long a server may be silent before a machine is asked for in its place.
+    #[serde(alias = "missing_after", skip_serializing_if = "Option::is_none")]
+    pub missing_after: Option<GoDuration>,
     /// The metadata keys of the failure domains over which to spread the voters, the largest domain first.
     #[serde(alias = "spread")]
     pub spread: Vec<String>,
@@ -49,14 +56,28 @@ impl Policy {
         Self { promoter: Map::new(), ..self.clone() }
     }
 
+    /// Returns only what the built-in promoter reads.
+    #[must_use]
+    pub fn built_in_rules(&self) -> Self {
+        Self { wanted_servers: None, missing_after: None, ..self.without_promoter() }
+    }
+
+    /// Returns the settings for the advice about machines.
+    pub fn capacity(&self) -> CapacityConfig {
+        let mut config = CapacityConfig::default();
+        config.wanted_servers = self.wanted_servers;
+        config.missing_after = self.missing_after.map_or(config.missing_after, |it| it.0);
+        config
+    }
+
     /// # Errors
-    /// The policy is too long. Other problems depend on the servers and are reported in the state.
+    /// The policy is too long, or its size out of range. Other problems depend on the servers and are reported in the state.
     pub fn validate(&self) -> Result<(), String> {
         let bytes = self.json().len();
         if bytes > POLICY_BYTES_MAX {
             return Err(format!("Policy has {bytes} bytes, the limit is {POLICY_BYTES_MAX}"));
         }
-        Ok(())
+        self.capacity().validate()
     }
 }
 

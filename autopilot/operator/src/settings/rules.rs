@@ -138,7 +138,7 @@ impl Rules {
     pub fn promoter(self) -> ByRules {
         // Disabling upgrades alone does not set a policy.
         let tag = non_blank(&self.redundancy_zone_tag).or(non_blank(&self.upgrade_version_tag));
-        let has_no_policy = tag.is_none() && self.policy.without_promoter().is_default();
+        let has_no_policy = tag.is_none() && self.policy.built_in_rules().is_default();
         let inner: Arc<dyn Promoter> = match self.promoter {
             _ if !has_no_policy => Arc::new(self.policies()),
             PromoterKind::Stable => Arc::new(StablePromoter),

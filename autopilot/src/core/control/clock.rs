@@ -1,10 +1,8 @@
 //! Converts times from one clock to another, because leaders share none.
 
-use std::collections::BTreeMap;
+use raft_types::Time;
 
-use raft_types::{ServerId, Time};
-
-use crate::model::{History, MemoryEntries, Override, Overrides, ServerHistory};
+use crate::model::{History, MemoryEntries, Overrides, ServerHistory};
 
 /// Converts a time to another clock, on which `from` corresponds to `to`.
 pub(crate) fn shift(at: &mut Time, from: Time, to: Time) {
@@ -34,21 +32,21 @@ fn shift_server(history: &mut ServerHistory, from: Time, to: Time) {
 
 pub(crate) fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
     let shift_time = |at: &mut Time| shift(at, from, to);
-    let shift_map = |entries: &mut BTreeMap<ServerId, Override>| {
-        entries.values_mut().for_each(|entry| shift(&mut entry.at, from, to));
-    };
-    shift_map(&mut overrides.cordoned);
-    shift_map(&mut overrides.drained);
+    given_times(overrides).for_each(shift_time);
     overrides.leaving.values_mut().for_each(shift_time);
-    if let Some(pause) = &mut overrides.paused {
-        shift_time(&mut pause.until);
-        shift_time(&mut pause.order.at);
-    }
-    for window in overrides.windows.iter_mut() {
-        shift_time(&mut window.from);
-        shift_time(&mut window.until);
-        shift_time(&mut window.order.at);
-    }
+    overrides.paused.iter_mut().for_each(|pause| shift_time(&mut pause.until));
+    overrides
+        .windows
+        .iter_mut()
+        .flat_map(|window| [&mut window.from, &mut window.until])
+        .for_each(shift_time);
+}
+
+/// Returns when each override was given.
+pub(crate) fn given_times(overrides: &mut Overrides) -> impl Iterator<Item = &mut Time> {
+    let Overrides { paused, cordoned, drained, windows, .. } = overrides;
+    let timed = paused.iter_mut().map(|it| &mut it.order).chain(windows.iter_mut().map(|it| &mut it.order));
+    cordoned.values_mut().chain(drained.values_mut()).chain(timed).map(|it| &mut it.at)
 }
 
 pub(crate) fn shifted_memory(memory: &MemoryEntries, from: Time, to: Time) -> MemoryEntries {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
-use super::clock::{shift, shift_history, shift_overrides, shifted_memory};
+use super::clock::{given_times, shift, shift_history, shift_overrides, shifted_memory};
+use super::roster::unique_writes::recovered_as;
 use crate::compat;
 use crate::core::input::hash::fnv;
 use crate::core::input::inputs::Inputs;
@@ -82,6 +83,7 @@ impl Ledger {
                 transfers: Vec::new(),
                 promoter: MemoryEntries::default(),
                 roster: Roster::default(),
+                recovered_as: None,
                 held: BTreeMap::new(),
             },
             overrides,
@@ -154,7 +156,8 @@ impl Ledger {
                     .values()
                     .map(|it| (it.id.clone(), it.is_reversible()))
                     .collect::<Vec<_>>(),
-                it.stored.roster.0.values().map(|entry| entry.slot).collect::<Vec<_>>(),
+                it.stored.roster.0.values().map(|entry| (entry.slot, entry.is_overdue)).collect::<Vec<_>>(),
+                it.stored.roster.marks(),
             )
         };
         // The times in a ledger are relative to its export.
@@ -216,6 +219,8 @@ impl Ledger {
         let mut overrides = self.overrides.clone();
         let present = ORIGIN + age_min.min(age);
         shift_overrides(&mut overrides, present, now);
+        // When an override was given is only shown, so the best estimate counts and not the lower bound.
+        given_times(&mut overrides).for_each(|at| *at = *at - age.saturating_sub(age_min));
         overrides.expire(now);
         let refused = self.check_history(inputs, age).err();
         let history = match &refused {
@@ -279,10 +284,18 @@ impl Ledger {
         self.check_bounds()?;
         // Voters change between ledgers. One common voter is enough to import the overrides: those for unknown
         // servers are harmless, whereas lost ones would not be set again.
+        let is_member = |id| inputs.view.configuration.server(id).is_some();
         match self.members(inputs) {
+            // The only survivor of a recovery may have been a non-voter.
+            0 if self.predates_recovery(inputs) && self.stored.roster.0.keys().any(is_member) => Ok(()),
             0 => Err(LedgerError::Foreign { members: 0, voters: self.voters.len() }),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the cluster was recovered after this ledger was written. For one of release 0.1.3, it may have been before.
+    pub(crate) fn predates_recovery(&self, inputs: &Inputs) -> bool {
+        recovered_as(&inputs.view.configuration).is_some_and(|id| self.stored.recovered_as != Some(id))
     }
 
     /// How many of its voters are members here.

@@ -237,7 +237,10 @@ impl Sequence {
         let (next, operation) = match stage {
             Reconcile::Choose => {
                 run.reconciled(latest.now);
-                (latest.plan.step.clone().map_or(Reconcile::Idle, Reconcile::Check), None)
+                // If this leader fails after a promotion, the next one must know whom that replaces.
+                let store =
+                    (latest.plan.step.is_some() && run.has_unstored_mark).then_some(Operation::StoreLedger);
+                (latest.plan.step.clone().map_or(Reconcile::Idle, Reconcile::Check), store)
             }
             Reconcile::Check(planned) => self.check(planned, run, latest),
             Reconcile::Confirm(planned) => self.confirm(planned, run, latest, outcome),

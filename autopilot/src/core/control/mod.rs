@@ -4,15 +4,14 @@
 //! carries from round to round, and `ledger` what it passes to the next leader. `dry_run` and `replay` run rounds whose
 //! steps are not taken.
 
-mod capacity;
 pub(crate) mod clock;
 pub(crate) mod dry_run;
 mod fast_repair;
 pub(crate) mod ledger;
-mod life_cycle;
 pub(crate) mod loops;
 mod measurements;
 pub(crate) mod replay;
+mod roster;
 pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;

@@ -12,6 +12,7 @@ use raft_types::{LogIndex, ServerId, Term, Time};
 
 use super::fast_repair::{FastRepair, Latest};
 use super::measurements::Measurements;
+use super::roster::unique_writes::recovered_as;
 use super::round::Round;
 use super::stop_holds::StopHolds;
 use crate::core::input::contact::may_be_running;
@@ -23,9 +24,10 @@ use crate::core::safety::limits;
 use crate::core::safety::probe::Probe;
 use crate::core::update::{progress, returning};
 use crate::model::{
-    Action, Capabilities, ChosenModes, ClusterError, ClusterView, Config, HealthReason, History, KnownServer,
-    Latency, Ledger, LedgerError, MemberReport, MemoryEntries, Modes, NodeStatus, Overrides, Performed,
-    Phase, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats, State, Step, Tombstone, Witnesses,
+    Action, Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Finding,
+    HealthReason, History, KnownServer, Latency, Ledger, LedgerError, MemberReport, MemoryEntries, Modes,
+    NodeStatus, Overrides, Performed, Phase, Plan, PlannedStep, Reason, Roster, ServerState, ServerStats,
+    State, Step, Tombstone, VoterFloor, Witnesses,
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
@@ -100,6 +102,13 @@ pub struct Run {
     is_transferring: bool,
     pub(crate) promoter_memory: MemoryEntries,
     pub(crate) roster: Roster,
+    /// Whether the roster's [marks](Roster::marks) have changed since the ledger was stored.
+    pub(super) has_unstored_mark: bool,
+    recovered_as: Option<u64>,
+    /// The application's last valid one, and whether that was its latest response.
+    capacity_config: CapacityConfig,
+    is_capacity_configured: bool,
+    roster_findings: Vec<Finding>,
     /// The position in the rotation of calls to removed servers.
     calls: usize,
 }
@@ -160,6 +169,11 @@ impl Run {
             is_transferring: false,
             promoter_memory: MemoryEntries::default(),
             roster: Roster::default(),
+            has_unstored_mark: false,
+            recovered_as: None,
+            capacity_config: CapacityConfig::default(),
+            is_capacity_configured: true,
+            roster_findings: Vec::new(),
             calls: 0,
         }
     }
@@ -169,6 +183,13 @@ impl Run {
     #[must_use]
     pub fn with_fast_repair(mut self, enabled: bool) -> Self {
         self.fast_repair = enabled.then(|| FastRepair::new(self.known_at, self.update_interval));
+        self
+    }
+
+    /// See [`Builder::fallback_voter_floor`](crate::Builder::fallback_voter_floor).
+    #[must_use]
+    pub const fn with_fallback_voter_floor(mut self, mode: VoterFloor) -> Self {
+        self.chosen_modes.fallback_voter_floor = Some(mode);
         self
     }
 
@@ -302,9 +323,10 @@ impl Run {
     pub const fn stored(&mut self, at: Time) {
         self.ledger_stored_at = at;
         self.has_unstored_promise = false;
+        self.has_unstored_mark = false;
     }
 
-    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent since
+    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent or marked since
     /// the ledger was stored.
     pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
         let stored_at = self.ledger_stored_at;
@@ -315,7 +337,11 @@ impl Run {
             .servers
             .values()
             .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
-        self.may_write && (has_new_silence || has_new_failure || self.has_new_standby(state, stored_at))
+        self.may_write
+            && (self.has_unstored_mark
+                || has_new_silence
+                || has_new_failure
+                || self.has_new_standby(state, stored_at))
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
@@ -415,6 +441,7 @@ impl Run {
             .with_transfers(&self.transfers)
             .with_promoter_memory(&self.promoter_memory)
             .with_roster(&self.roster);
+        ledger.stored.recovered_as = self.recovered_as;
         ledger.stored.held = self.stop_holds.export(overrides);
         ledger
     }
@@ -449,8 +476,11 @@ impl Run {
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
         // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
         let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
-        self.roster = ledger.roster(inputs.now, elapsed).inherited();
-        self.roster.inform(evidence, inputs.history().stable_size);
+        self.roster = ledger.roster(inputs.now, elapsed).inherited(*age.end());
+        if ledger.predates_recovery(inputs) {
+            self.roster.note_recovery(inputs);
+        }
+        self.roster.inform(evidence);
         Ok(takeover.refused)
     }
 
@@ -518,7 +548,8 @@ impl Run {
             promoter_memory: self.promoter_memory.clone(),
             ..evidence
         };
-        self.roster.inform(&mut evidence, self.history().stable_size);
+        self.roster.inform(&mut evidence);
+        self.recovered_as = recovered_as(&view.configuration);
         let is_alive =
             |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
         let members =
@@ -596,13 +627,16 @@ impl Run {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
             _ => {}
         }
-        // The reason for a swap does not show that the outgoing server has left, and must stay out.
-        let status =
-            step.demoted_or_removed().and_then(|id| self.known.servers.get(id)).map(|it| it.node_status);
-        let left = Reason::Failed { status: NodeStatus::Left };
-        let has_left = matches!(step, Step::Swap { .. }) && status == Some(NodeStatus::Left);
-        self.history_mut()
-            .performed(step, &Performed { why: if has_left { &left } else { details.why }, ..*details });
+        // The reason for a swap is about the incoming server, and the tombstone about the outgoing one.
+        let cause = match step {
+            Step::Swap { out, .. } => &self
+                .known
+                .servers
+                .get(out)
+                .map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status }),
+            _ => details.why,
+        };
+        self.memory.performed(step, &Performed { why: cause, ..*details });
     }
 
     /// Records a requested removal, and whether the server was a voter.

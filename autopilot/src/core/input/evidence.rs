@@ -45,8 +45,9 @@ pub struct Evidence {
     /// A potential voter that was removed for silence, and has not been replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost: Option<ServerId>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) voters_max: Option<usize>,
+    /// The dead voters whose grace period had passed when a successor's promotion was decided.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) succeeded: BTreeSet<ServerId>,
     #[serde(skip_serializing_if = "ChosenModes::is_empty")]
     pub(crate) modes: ChosenModes,
 }
@@ -83,13 +84,6 @@ impl Evidence {
     #[must_use]
     pub fn is_replaced(&self, id: &ServerId) -> bool {
         self.voted.contains(id) || self.replaced.contains(id)
-    }
-
-    /// Returns how many voters the wanted size allows for, if that is less than the stable size. The others are surplus,
-    /// and need no replacement when they fail.
-    #[must_use]
-    pub const fn voters_max(&self) -> Option<usize> {
-        self.voters_max
     }
 
     /// Counts the other voters that reach this member (`alive`), and those whose link to it is broken (`dead`). The links

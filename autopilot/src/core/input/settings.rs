@@ -30,7 +30,9 @@ impl Settings {
         let required_floor = config.removal.only_when_replaced.then_some(VoterFloor::StableSize);
         Self {
             health_rules: chosen.health_rules.unwrap_or_else(|| implied::health_rules(&config)),
-            voter_floor: required_floor.or(chosen.voter_floor).unwrap_or(implied::voter_floor(&config)),
+            voter_floor: required_floor
+                .or(chosen.voter_floor)
+                .unwrap_or(implied::voter_floor(&config, chosen.fallback_voter_floor)),
             transfer_limit: chosen.transfer_limit.unwrap_or(implied::transfer_limit(&config)),
             config,
         }

@@ -14,6 +14,7 @@ use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits;
+use crate::core::safety::voter_count::VoterCount;
 use crate::model::{
     Action, Config, DeadClass, NodeStatus, Reason, ServerHistory, ServerState, State, Step, Witnesses,
 };
@@ -186,7 +187,8 @@ impl Rules<'_> {
         let (config, state) = (self.safety.config, self.input.state);
         self.safety.check_removal(server)?;
         if server.is_voter() {
-            origin.check(Check::Floor, || limits::check_voter_floor(config, state))?;
+            let count = VoterCount::new(config, state, promoter.required_voters());
+            origin.check(Check::Floor, || count.check_floor(self.inputs, config, state))?;
         }
         self.check_dead(server, origin, promoter)?;
         // The limits keep a wrong failure detector from shrinking the cluster, and this removal does not shrink it.
@@ -284,6 +286,9 @@ fn check_grace_period(
     let time_since_contact = contact::silence(inputs, server);
     if server.node_status == NodeStatus::Alive || contact::responds(inputs, safety.config, server) {
         return Err(Reason::StillAnswers { last_contact: time_since_contact });
+    }
+    if safety.evidence.succeeded.contains(&server.id) && limits::is_replaced(input.state, server) {
+        return Ok(());
     }
     let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);
     let down_for = inputs.now.since(previous.map_or(server.health.stable_since, ServerHistory::dead_since));

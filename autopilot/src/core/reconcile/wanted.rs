@@ -14,6 +14,7 @@ use super::what_if;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits::VOTERS_KEPT;
+use crate::core::safety::voter_count::fewest_as_tolerant;
 use crate::model::{Reason, ServerState, State};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
@@ -200,10 +201,4 @@ fn voters_after<'a>(state: &'a State, changes: &Changes) -> BTreeSet<&'a ServerI
         voters.remove(&demotion.server);
     }
     voters
-}
-
-/// Returns the fewest voters that tolerate as many failures as this many. Two are not reduced to one, which would
-/// commit without a second copy.
-const fn fewest_as_tolerant(voters: usize) -> usize {
-    if voters > 2 { (voters - 1) | 1 } else { voters }
 }

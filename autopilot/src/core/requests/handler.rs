@@ -16,6 +16,7 @@ use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
 use crate::core::safety::gate::Purpose;
 use crate::core::safety::probe::Probe;
+use crate::core::safety::voter_count::VoterCount;
 use crate::core::safety::{guarantee, limits};
 use crate::model::{
     Actor, Change, ClusterError, ClusterView, EventKind, Overrides, Plan, PlannedStep, Reason, RequestError,
@@ -143,7 +144,10 @@ impl<'a> Handler<'a, '_> {
         let Some(server) = removed else { return Ok(()) };
         if server.is_voter() {
             origin.check(Check::MinQuorum, || limits::min_quorum(self.config, state.voters.len() - 1))?;
-            origin.check(Check::Floor, || limits::check_voter_floor(self.config, state))?;
+            // Only planned steps have a floor, and their round has checked the promoter's number.
+            origin.check(Check::Floor, || {
+                VoterCount::Observed.check_floor(self.leader.inputs, self.config, state)
+            })?;
         }
         origin.check(Check::RateLimits, || limits::check_removal_rate(inputs, self.config, state, server))
     }

@@ -1,9 +1,6 @@
 //! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
-//! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced. The stable size
-//! is a further floor for removals, so a dead voter stays until it is replaced. If autopilot is configured to remove the voter anyway, the
-//! stable size is unchanged. It drops when an operator, the promoter or a graceful leave reduces the number of
-//! voters.
+//! `min_quorum` applies to every automatic demotion and removal of a voter that has not been replaced.
 //!
 //! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Steps that
 //! replace an unhealthy or lost voter or an unhealthy leader are exempt from all three.
@@ -15,7 +12,7 @@ use raft_types::Time;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
-use crate::model::{Config, Reason, ServerState, State, Step, VoterFloor};
+use crate::model::{Config, Reason, ServerState, State, Step};
 
 /// The fewest voters that tolerate a failure.
 pub(crate) const VOTERS_KEPT: usize = 3;
@@ -26,50 +23,6 @@ pub(crate) const TRANSFERS_WINDOW: Duration = Duration::from_secs(20 * 60);
 pub(crate) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
     let min_quorum = config.min_quorum;
     if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
-}
-
-pub(crate) fn stable_size(inputs: &Inputs, evidence: &Evidence, state: &State) -> Option<usize> {
-    let previous = inputs.history().stable_size;
-    if !inputs.view.is_leader {
-        return previous;
-    }
-    let voters = state.voters.len();
-    // An uncommitted removal may be autopilot's own, which has not been recorded yet.
-    let reduction = match state.configuration_committed {
-        true => inputs.history().voters.saturating_sub(voters),
-        false => 0,
-    };
-    let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
-    let limit = evidence.voters_max.map_or(usize::MAX, |max| max.max(state.healthy_voters_count()));
-    let reduced = reduced.map(|size| size.min(limit));
-    let mut all = state.servers.values().filter(|server| server.is_voter());
-    match voters > 0 && all.all(|voter| voter.is_stable(inputs.now)) {
-        true => Some(reduced.unwrap_or_default().max(voters)),
-        false => reduced,
-    }
-}
-
-/// Returns the floor for removals. Without a stable size, it is the current number of voters rounded down to an odd
-/// one, because an even number means that a replacement is in progress.
-const fn voter_floor(stable_size: Option<usize>, voters: usize) -> usize {
-    match stable_size {
-        Some(size) => size,
-        None => voters.saturating_sub(1) | 1,
-    }
-}
-
-/// Checks whether the number of voters allows the automatic removal of a dead voter.
-pub(crate) fn check_voter_floor(config: &Settings, state: &State) -> Result<(), Reason> {
-    let voters = state.voters.len();
-    let size = voter_floor(state.stable_size, voters);
-    let remaining = voters.saturating_sub(1);
-    if remaining >= size || config.voter_floor == VoterFloor::MinQuorum {
-        return Ok(());
-    }
-    Err(match config.removal.only_when_replaced {
-        true => Reason::NotReplaced { voters: remaining, size },
-        false => Reason::Floor { voters: remaining, size },
-    })
 }
 
 /// Returns whether the server is an unhealthy voter whose replacement already votes.

@@ -11,3 +11,4 @@ pub(crate) mod probe;
 pub(crate) mod probing;
 pub(crate) mod safe_to_stop;
 pub(crate) mod tolerance;
+pub(crate) mod voter_count;

@@ -15,11 +15,11 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::{self, Cursor, RoundBuffers, share_arc};
 use crate::core::input::settings::Settings;
-use crate::core::safety::limits;
 use crate::core::safety::tolerance::{VoterSet, is_standby};
+use crate::core::safety::voter_count::{self, VoterCount};
 use crate::model::{
-    BlockedBy, CopyOnWrite, History, KnownServer, NodeStatus, NodeType, RaftState, ServerHistory,
-    ServerState, ServerStats, Severity, State, server_order,
+    BlockedBy, CopyOnWrite, HealthReason, History, KnownServer, NodeStatus, NodeType, RaftState,
+    ServerHistory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
@@ -66,19 +66,14 @@ pub(crate) fn build_state(
         ..State::default()
     };
     summarise(&mut state, evidence);
-    let observed = limits::stable_size(inputs, evidence, &state);
+    let reached = voter_count::reached(inputs, &state);
     state.stable_size = inputs.history().stable_size;
     state.set_promoter_memory(&evidence.promoter_memory);
     let eligible = mark_blocked(inputs, config, &mut state, promoter);
     returning::mark_stable(inputs, config, promoter, &mut state);
     describe(inputs, evidence, &mut state, promoter, &mut descriptions);
-    // The promoter may set the stable size itself.
-    let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
-    // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
-    // Otherwise the rolling-upgrade policy would mistake its six voters for three old and three new servers.
-    let eligible = if eligible > 5 { eligible | 1 } else { eligible };
-    let possible = eligible.max(observed.unwrap_or_default());
-    state.stable_size = target.map(|target| target.min(possible)).or(observed);
+    state.stable_size =
+        VoterCount::new(config, &state, promoter.required_voters()).stable_size(&state, reached, eligible);
     (state, histories)
 }
 
@@ -231,11 +226,17 @@ pub(crate) fn summarise(state: &mut State, evidence: &Evidence) {
     // For the severity, voters of unknown health are presumed healthy.
     let presumed = healthy + voters.iter().filter(|voter| voter.health.is_unknown()).count();
     let all_voters_healthy = !voters.is_empty() && presumed == voters.len();
+    // Health that is inherited from the previous leader may predate the failure that ended its term.
+    let unheard = voters
+        .iter()
+        .filter(|it| it.health.healthy && it.health.doubts.contains(&HealthReason::NoContact))
+        .count();
     state.voters = voters.into_iter().map(|voter| voter.id.clone()).collect();
     state.quorum = state.voters.len() / 2 + 1;
     state.failure_tolerance = VoterSet::current(state, evidence).tolerance().unwrap_or(0);
     // Healthy voters that do not count because of a broken link.
     let uncounted = healthy.saturating_sub(state.quorum + state.failure_tolerance);
+    state.failure_tolerance = state.failure_tolerance.saturating_sub(unheard);
     state.healthy = !state.is_empty() && state.servers.values().all(|server| server.health.healthy);
     state.severity = match (state.healthy, all_voters_healthy) {
         (true, _) => Severity::Healthy,

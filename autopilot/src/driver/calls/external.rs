@@ -13,8 +13,9 @@ use super::intervals::Intervals;
 use super::isolate::{CallError, CallSlot};
 use crate::core::{Gathered, KnownServers, Run};
 use crate::model::{
-    Capabilities, ChosenModes, ClusterError, ClusterView, Config, Event, Finding, KnownServer, Latency,
-    Ledger, Machine, MemberReport, NodeStatus, Overrides, ServerStats, State, Witnesses,
+    Capabilities, CapacityConfig, ChosenModes, ClusterError, ClusterView, Config, Event, Finding,
+    KnownServer, Latency, Ledger, Machine, MemberReport, NodeStatus, Overrides, ServerStats, State,
+    Witnesses,
 };
 use crate::notes;
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
@@ -45,6 +46,7 @@ pub(crate) struct CallSlots {
     reachability: CallSlot,
     reports: CallSlot,
     config: CallSlot,
+    capacity: CallSlot,
     current_promoter: CallSlot,
     known_servers: CallSlot,
     fetch_stats: CallSlot,
@@ -173,9 +175,10 @@ impl ExternalCalls {
         now: Time,
         run: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
-        let (engine, config, known, reachability, reports) = tokio::join!(
+        let (engine, config, capacity, known, reachability, reports) = tokio::join!(
             self.engine_report(),
             self.config(),
+            self.capacity_config(),
             self.known_servers(),
             self.leader_reachability(),
             self.member_reports()
@@ -185,6 +188,7 @@ impl ExternalCalls {
         let reports = reports.unwrap_or_else(|| run.reports().clone());
         run.reported(latencies, reports);
         run.record_responses(now, config, known);
+        run.record_capacity_config(capacity);
         let enabled = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
         let (fetched, mut witnesses) =
@@ -251,6 +255,16 @@ impl ExternalCalls {
             return None;
         }
         Some(config)
+    }
+
+    async fn capacity_config(&self) -> Option<CapacityConfig> {
+        let application = self.application.clone();
+        let result = self
+            .slots
+            .capacity
+            .call(self.intervals.query, async move { application.capacity_config().await });
+        let valid = result.await.map_err(|error| error.to_string()).and_then(|it| it.validate().map(|()| it));
+        self.faults.record("capacity_config", valid).ok()
     }
 
     /// Returns the application's current promoter.

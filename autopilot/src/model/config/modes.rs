@@ -10,7 +10,7 @@ pub struct Modes {
     /// from `witnesses`.
     pub health_rules: HealthRules,
     /// Implied: `StableSize` if `removal.floor_from_size` is set and `min_quorum` is 0. `removal.only_when_replaced` always
-    /// selects it.
+    /// selects it. With none of the three, `Builder::fallback_voter_floor` decides.
     pub voter_floor: VoterFloor,
     /// Whether optional leadership transfers are limited to two in 20 minutes. Implied: unless `changes.max` is 0.
     pub transfer_limit: bool,
@@ -35,8 +35,11 @@ pub enum HealthRules {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum VoterFloor {
-    /// The stable size, and `min_quorum`. A dead voter stays until it is replaced.
+    /// The number that should vote, and `min_quorum`. A dead voter stays until it is replaced.
     StableSize,
+    /// Like `StableSize`, up to three voters. Two tolerate no more failures than three with one dead, and a removed voter
+    /// cannot help when it returns.
+    Three,
     /// Only `min_quorum`.
     MinQuorum,
 }
@@ -47,6 +50,8 @@ pub enum VoterFloor {
 pub(crate) struct ChosenModes {
     pub(crate) health_rules: Option<HealthRules>,
     pub(crate) voter_floor: Option<VoterFloor>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) fallback_voter_floor: Option<VoterFloor>,
     pub(crate) transfer_limit: Option<bool>,
 }
 

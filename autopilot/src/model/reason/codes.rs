@@ -103,7 +103,7 @@ meanings! { Reason {
         remedy: "wait, or run `operator raft remove-peer`";
     Self::RemovalCoolDown { .. } => "removal-cool-down", "a voter was removed, or demoted as unhealthy, less than `removal.cool_down` ago",
         remedy: "wait, or run `operator raft remove-peer`";
-    Self::Floor { .. } => "floor", "the removal would leave fewer voters than the largest stable number seen; it proceeds once a replacement is promoted",
+    Self::Floor { .. } => "floor", "the removal would leave fewer voters than should vote; it proceeds once a replacement is promoted",
         remedy: "add a server, run `operator raft remove-peer`, or set `min_quorum`";
     Self::NotReplaced { .. } => "not-replaced", "`removal.only_when_replaced` is enabled and no replacement has been promoted yet",
         remedy: "add a server";

@@ -33,7 +33,7 @@ impl Cloud {
         let (script, _) = block.split_once("```").expect("the end of the script");
         let path = format!("{}:{}", self.0.path().display(), std::env::var("PATH").unwrap_or_default());
         let mut bash = Command::new("bash");
-        bash.args(["-c", script]).env("PATH", path).env("no_proxy", "*");
+        bash.args(["-c", script, "script", "3"]).env("PATH", path).env("no_proxy", "*");
         Process::start(bash.current_dir(&self.0).stdin(Stdio::null()))
     }
 
@@ -78,6 +78,24 @@ fn wait_until_complete(cluster: &Cluster) {
     });
 }
 
+/// On a busy machine a reboot can outlast the test's short delay, so it has a longer one.
+fn reboot(cluster: &mut Cluster) {
+    let set = |cluster: &Cluster, flag| {
+        wait_for(flag, || cluster.agents[cluster.leader()].operator(&["set-config", flag]))
+    };
+    set(cluster, "--missing-after=2m");
+    let server = cluster.follower();
+    cluster.agents[server].kill();
+    wait_for("the failure to be noticed", || {
+        let health =
+            cluster.agents[cluster.leader()].request("GET", "/v1/operator/autopilot/health", b"")?.json();
+        if health.to_string().contains(r#""SerfStatus":"failed""#) { Ok(()) } else { Err(health.to_string()) }
+    });
+    cluster.agents[server].start(&[]);
+    wait_until_complete(cluster);
+    set(cluster, "--missing-after=1s");
+}
+
 #[test]
 #[ignore = "needs curl and jq"]
 fn documented_script_replaces_machines_killed_in_turn() {
@@ -86,13 +104,19 @@ fn documented_script_replaces_machines_killed_in_turn() {
     let cloud = Cloud(TempDir::new().expect("a temporary directory"));
     let mut cluster =
         Cluster::start_with(3, |number, agent| cloud.register(agent, &format!("zone-{number}")));
-    wait_for("the policy", || cluster.agents[0].operator(&["set-config", "--redundancy-zone-tag=zone"]));
+    wait_for("the policy", || {
+        cluster.agents[0].operator(&["set-config", "--redundancy-zone-tag=zone", "--missing-after=1s"])
+    });
     wait_until_complete(&cluster);
     // The writing client needs all addresses in advance.
     for number in 0..kills {
         cluster.agents.push(Agent::new(cluster.dir(), &format!("replacement-{number}")));
     }
     let _script = cloud.run_script();
+    wait_for("the stated size", || {
+        let config = cluster.agents[0].operator(&["get-config"])?;
+        if config.contains("WantedServers = 3") { Ok(()) } else { Err(config) }
+    });
     let mut killed = Vec::new();
     with_concurrent_writes(&mut cluster, |cluster| {
         for turn in 0..kills {
@@ -116,6 +140,9 @@ fn documented_script_replaces_machines_killed_in_turn() {
             assert_eq!(cloud.lines("terminated", turn + 1), killed);
             wait_until_complete(cluster);
             assert_eq!(cloud.lines("started", 0).len(), turn + 1, "one machine is started for each failure");
+            if turn + 1 < kills {
+                reboot(cluster);
+            }
         }
     });
     assert_eq!(cloud.lines("terminated", 0), killed);

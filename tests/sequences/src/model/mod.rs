@@ -6,16 +6,17 @@ mod task;
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::capacity::Capacity;
 use autopilot::core::requests::{Caller, Request};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::plan::DryRunPlan;
-use autopilot::{RequestError, ServerAddress, ServerId, Time};
+use autopilot::{RequestError, ServerAddress, ServerId, State, Time};
 use promoter_plugins::Policies;
 
 use self::engine::Engine;
 use self::task::{Task, World};
-use crate::cluster::{Cluster, Reply, Report, Shape};
+use crate::cluster::{Cluster, Reply, Report, Shape, Statements};
 
 /// Far from zero, so that a ledger's times can be represented.
 const START: Time = Time::from_millis(1 << 36);
@@ -45,7 +46,17 @@ impl Cluster for Model {
     fn new(shape: Shape) -> Self {
         let (engine, policies) =
             (Engine::new(&shape.members(), START), Arc::new(shape.policies(shape.voters())));
-        Self { world: World { engine, policies, ledger: None, ledger_readable_at: START }, task: None }
+        Self {
+            world: World {
+                engine,
+                config: shape.config(),
+                policies,
+                statements: None,
+                ledger: None,
+                ledger_readable_at: START,
+            },
+            task: None,
+        }
     }
 
     fn copy(&self) -> Option<Self> {
@@ -90,6 +101,14 @@ impl Cluster for Model {
     fn set_policies(&mut self, policies: Policies) {
         self.world.policies = Arc::new(policies);
         self.task.iter_mut().for_each(|task| task.rests_until = Time::ZERO);
+    }
+
+    fn state(&mut self, statements: Statements) {
+        self.world.statements = Some(statements);
+    }
+
+    fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)> {
+        self.task.as_ref()?.capacity()
     }
 
     fn request(&mut self, request: Request) -> Reply {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::capacity::Capacity;
+use autopilot::config::VoterFloor;
 use autopilot::core::requests::{self, Caller, Change, Leader, Request, RequestSequence, Response};
 use autopilot::core::{
     Conditions, Evidence, Gathered, Inputs, Mode, Operation, Outcome, Probe, Probing, Published, Purpose,
@@ -19,7 +21,7 @@ use autopilot::{
 use promoter_plugins::Policies;
 
 use super::engine::Engine;
-use crate::cluster::Report;
+use crate::cluster::{Report, Statements};
 
 const UPDATE: Duration = Duration::from_secs(2);
 const RECONCILE: Duration = Duration::from_secs(10);
@@ -30,6 +32,8 @@ const REST_MAX: Duration = Duration::from_secs(50);
 #[derive(Clone, Debug)]
 pub(super) struct World {
     pub(super) engine: Engine,
+    pub(super) config: Config,
+    pub(super) statements: Option<Statements>,
     pub(super) policies: Arc<Policies>,
     pub(super) ledger: Option<(Arc<Ledger>, Time)>,
     pub(super) ledger_readable_at: Time,
@@ -48,6 +52,7 @@ pub(super) struct Task {
     observed: Option<Arc<(Inputs, Evidence)>>,
     state: Arc<State>,
     plan: Plan,
+    capacity: Option<Arc<Capacity>>,
 }
 
 impl Task {
@@ -55,7 +60,9 @@ impl Task {
         let Engine { now, last, .. } = world.engine;
         let mut task = Self {
             id,
-            run: Run::new(last.term, now, UPDATE, RECONCILE).with_fast_repair(true),
+            run: Run::new(last.term, now, UPDATE, RECONCILE)
+                .with_fast_repair(true)
+                .with_fallback_voter_floor(VoterFloor::Three),
             overrides: Overrides::default(),
             has_read_ledger: false,
             next_tick: now + UPDATE,
@@ -63,6 +70,7 @@ impl Task {
             observed: None,
             state: Arc::default(),
             plan: Plan::default(),
+            capacity: None,
         };
         task.round(world, Mode::Watch, |_| ());
         task
@@ -79,21 +87,22 @@ impl Task {
     }
 
     /// Whether the next update could neither see nor decide anything new. Most cannot, so the model skips them.
-    fn is_idle(&self, engine: &Engine) -> bool {
+    fn is_idle(&self, World { engine, statements, .. }: &World) -> bool {
         let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
             true => it.health.healthy && it.health.doubts.is_empty(),
             false => it.node_status == NodeStatus::Failed && !self.overrides.leaving.contains_key(&it.id),
         };
         let mut unexpired = self.overrides.clone();
         unexpired.expire(engine.now);
-        let rests = engine.now < self.rests_until && unexpired == self.overrides;
+        // A round does not announce when a server becomes missing.
+        let rests = statements.is_none() && engine.now < self.rests_until && unexpired == self.overrides;
         self.has_read_ledger
             && (rests || self.run.mode(engine.now) == Mode::Watch)
             && self.state.servers.values().all(is_known)
     }
 
     pub(super) fn update(&mut self, world: &mut World, trigger: Trigger) {
-        if trigger == Trigger::Interval && self.is_idle(&world.engine) {
+        if trigger == Trigger::Interval && self.is_idle(world) {
             // Otherwise the gap would look like a pause of the process.
             self.run.memory.last_state_at = Some(world.engine.now);
             if self.run.mode(world.engine.now) == Mode::Reconcile {
@@ -193,11 +202,15 @@ impl Task {
         self.has_read_ledger.then(|| DryRunPlan::decide(&inputs, &evidence, &*world.policies))
     }
 
+    pub(super) fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)> {
+        Some((self.capacity.clone()?, Arc::clone(&self.state)))
+    }
+
     pub(super) fn report(&self) -> Report {
         let kept_out = self.run.memory.tombstones.values().filter(|it| !it.is_reversible());
         Report {
             tolerance: self.state.failure_tolerance,
-            findings: Vec::new(),
+            findings: self.run.findings().to_vec(),
             ledger: self
                 .has_read_ledger
                 .then(|| (self.overrides.clone(), kept_out.map(|it| it.id.clone()).collect())),
@@ -207,7 +220,11 @@ impl Task {
     fn gather(&mut self, world: &World, mode: Mode) -> (Inputs, Evidence) {
         let now = world.engine.now;
         self.overrides.expire(now);
-        self.run.record_responses(now, Some(Some(Config::default())), Ok(world.engine.known_servers()));
+        self.run.record_responses(now, Some(Some(world.config.clone())), Ok(world.engine.known_servers()));
+        if let Some(Statements { capacity, reports }) = world.statements.clone() {
+            self.run.record_capacity_config(Some(capacity));
+            self.run.reported(BTreeMap::new(), reports);
+        }
         let gathered = Gathered {
             view: world.engine.view(&self.id),
             capabilities: Capabilities { atomic: true, ..Capabilities::default() },
@@ -236,7 +253,8 @@ impl Task {
         let (mut inputs, evidence) = self.gather(world, mode);
         prepare(&mut inputs);
         let mut round = Round::decide(&inputs, &evidence, &*world.policies, &mut RoundBuffers::default());
-        self.run.track(&inputs, &evidence, &round, &world.policies.requirements());
+        self.capacity =
+            self.run.track(&inputs, &evidence, &round, &world.policies.requirements()).map(Arc::new);
         self.run.decided(&mut round);
         self.rests_until = match (mode, &round.plan.step) {
             (Mode::Reconcile, None) => round.next_wake.unwrap_or(Time::NEVER).min(inputs.now + REST_MAX),
@@ -288,7 +306,7 @@ impl Task {
         }
         let now = world.engine.now;
         world.ledger =
-            Some((Arc::new(self.run.export(&self.state, &self.overrides, &Config::default(), now)), now));
+            Some((Arc::new(self.run.export(&self.state, &self.overrides, &world.config, now)), now));
         world.engine.append();
         self.run.stored(now);
         Ok(())

@@ -46,6 +46,8 @@ pub struct TaskChecks {
     /// The voter count at the last time that every voter was stable, or the lowest voter count since then if that is
     /// less.
     pub stable_size: Option<usize>,
+    /// The number of voters that the promoter states, if it does.
+    pub required_voters: Option<usize>,
     /// How often each member has recently become unhealthy.
     pub flaps: BTreeMap<ServerId, Flaps>,
     /// Until when removals and demotions are suspended.

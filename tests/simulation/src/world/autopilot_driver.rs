@@ -390,7 +390,7 @@ impl World {
         let previous_round_at = checks.observations.last_round_at;
         checks.observations.record(inputs);
         limits::update_suspension(checks, inputs, previous_round_at);
-        limits::record_state(checks, inputs, &round.state);
+        limits::record_state(checks, inputs, &round.state, promoter.requirements().voters);
         let mut verdict = decision::check_round(checks, inputs, round);
         verdict = verdict.and_then(|()| limits::check_round(checks, inputs, round));
         if task.rounds.is_multiple_of(4) || round.plan.step.is_some() {

@@ -54,6 +54,12 @@ pub(crate) struct ConfigChanges {
     /// Number of voters; the other servers are standbys. 0 for no target
     #[arg(long, value_name = "COUNT")]
     target_voters: Option<usize>,
+    /// Number of servers that an autoscaler should keep, without read replicas. 0 lets it follow joins and leaves
+    #[arg(long, value_name = "COUNT")]
+    wanted_servers: Option<usize>,
+    /// How long a server may be silent before the cluster asks for a machine in its place; 2m unless set
+    #[arg(long, value_name = "DURATION", value_parser = duration::checked)]
+    missing_after: Option<String>,
     /// Metadata keys of the failure domains to spread the voters over, largest first, separated by commas; empty for none
     #[arg(long, value_name = "KEYS")]
     spread: Option<String>,
@@ -112,6 +118,8 @@ impl ConfigChanges {
         let flags = [
             ("ReadReplicas", self.read_replicas.map(Value::from)),
             ("Target", self.target_voters.map(|count| json!(Some(count).filter(|count| *count > 0)))),
+            ("WantedServers", self.wanted_servers.map(|count| json!(Some(count).filter(|count| *count > 0)))),
+            ("MissingAfter", self.missing_after.clone().map(Value::from)),
             ("Spread", self.spread.as_ref().map(list)),
             ("Leader.Preferred", self.prefer_leader.as_ref().map(list)),
             ("Leader.Avoided", self.avoid_leader.as_ref().map(list)),

@@ -37,7 +37,7 @@ pub(crate) enum RaftCommand {
     },
     /// Transfer leadership to another voter
     TransferLeader {
-        /// Target server id; by default the leader picks a healthy voter that no operator override excludes
+        /// Target server name or id; by default the leader picks a healthy voter that no operator override excludes
         #[arg(long)]
         id: Option<String>,
         #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) enum RaftCommand {
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct PeerArgs {
-    /// Server id, as shown by list-peers
+    /// Server name or id, as shown by list-peers
     #[arg(long)]
     id: Option<String>,
     /// Raft address, as shown by list-peers; the port defaults to 8300

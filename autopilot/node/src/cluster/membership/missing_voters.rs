@@ -18,9 +18,13 @@ struct MissingVoters {
 }
 
 impl MissingVoters {
-    fn detect(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
+    fn detect(
+        state: &State,
+        before: usize,
+        mut removed: Vec<Tombstone>,
+        name: impl Fn(&str) -> String,
+    ) -> Option<Self> {
         let voters = state.voters.len();
-        let before = state.stable_size?;
         if voters == 0 || voters >= before {
             return None;
         }
@@ -60,14 +64,16 @@ impl Tracker {
     /// Updates the warning, and logs it once per voter count.
     pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let state = autopilot.state();
-        let observed = Some((state.configuration_index, state.stable_size));
+        // A surplus voter that has failed is no loss.
+        let size = state.stable_size.map(|size| autopilot.capacity().map_or(size, |it| it.wanted.min(size)));
+        let observed = Some((state.configuration_index, size));
         if state.is_empty() || observed == self.observed {
             return;
         }
-        let is_short = state.stable_size.is_some_and(|size| state.voters.len() < size);
+        let is_short = size.is_some_and(|size| state.voters.len() < size);
         let removed = if is_short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
         let name = |id: &str| membership.cluster.members.name(id).unwrap_or_else(|| id.to_owned());
-        let warning = MissingVoters::detect(&state, removed, name);
+        let warning = MissingVoters::detect(&state, size.unwrap_or(0), removed, name);
         let counts = warning.as_ref().map(|warning| (warning.voters, warning.before));
         match &warning {
             Some(warning) if counts != self.logged => tracing::warn!("{}", warning.text),
@@ -98,9 +104,8 @@ mod tests {
     }
 
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
-        let mut state = cluster.state(&StablePromoter);
-        state.stable_size = Some(5);
-        MissingVoters::detect(&state, removed, str::to_uppercase).map(|warning| warning.text)
+        MissingVoters::detect(&cluster.state(&StablePromoter), 5, removed, str::to_uppercase)
+            .map(|warning| warning.text)
     }
 
     #[test]

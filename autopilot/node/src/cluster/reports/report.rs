@@ -55,6 +55,22 @@ pub(crate) struct Problems {
 }
 
 impl Report {
+    /// The member's own unique writes follow from its findings, which servers of release 0.1.3 send too.
+    pub(crate) fn for_autopilot(&self) -> MemberReport {
+        let mut member = self.member.clone();
+        let servers = member.unique_writes.get_or_insert_default();
+        // A copy of this member on the other side of a recovery has the same id.
+        servers.remove(&self.id);
+        if member
+            .findings
+            .iter()
+            .any(|it| [notes::LOG_CONFLICT, notes::DATA_SET_ASIDE].contains(&it.code.as_str()))
+        {
+            servers.insert(self.id.clone());
+        }
+        member
+    }
+
     /// Describes its lack of disk space for this much data.
     pub(crate) fn shortage(&self, name: &str, bytes: u64) -> Option<String> {
         let free = self.free_bytes.filter(|free| *free < bytes)?;

@@ -41,7 +41,7 @@ struct Polled {
 
 impl Reports {
     pub(crate) fn record(&self, generation: u64, report: Report) {
-        let (id, for_autopilot) = (report.id.clone(), report.member.clone());
+        let (id, for_autopilot) = (report.id.clone(), report.for_autopilot());
         self.members.lock().insert(id, Polled { generation, report: Some(Arc::new(report)), for_autopilot });
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::fence::{Contact, Fence, Side};
-use raft::{LogIndex, Observation};
+use raft::{LogIndex, Observation, ServerId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::introduction::Introduction;
@@ -40,6 +40,10 @@ pub(crate) struct Relatives {
 type Watched = BTreeMap<(String, SocketAddr), (Instant, bool)>;
 
 impl Relatives {
+    pub(crate) fn ids(&self) -> BTreeSet<ServerId> {
+        self.peers.lock().iter().filter_map(|peer| Some(peer.id.as_deref()?.into())).collect()
+    }
+
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>, replica: Arc<Replica>) {
         tokio::join!(self.watch(&replica), spread_fences(&replica), self.keep_records(&replica));

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use autopilot::capacity::CapacityConfig;
 use autopilot::health::MemberReport;
 use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::{
@@ -15,7 +16,7 @@ use autopilot::{
     ServerId,
 };
 use autopilot_operator::clock::unix_ms;
-use autopilot_operator::settings::{AutopilotSettings, ByRules, META_ZONE};
+use autopilot_operator::settings::{ByRules, META_ZONE};
 use bytes::Bytes;
 use promoter_plugins::ReadReplicas;
 use raft::{ProposeError, Raft};
@@ -47,18 +48,6 @@ pub(crate) struct Integration {
     pub(crate) ledger_sequence: AtomicU64,
     pub(crate) reports: Arc<Reports>,
     pub(crate) ledger_arrival: Arc<LedgerArrival>,
-}
-
-/// With this many voters, a dead one stays until it is replaced. Two voters tolerate no more failures than three with
-/// one dead, and a removed voter cannot help when it returns.
-const VOTERS_KEPT: usize = 3;
-
-/// Returns autopilot's configuration for this many voters.
-pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
-    let mut config = settings.config();
-    // Keep dead server cleanup from shrinking the voter count below what the cluster had while it was healthy.
-    config.removal.floor_from_size |= voters <= VOTERS_KEPT;
-    config
 }
 
 /// Why a ledger was not stored. The next one supersedes it, so a retry is safe and rarely needed.
@@ -106,8 +95,11 @@ fn copy_unreadable(directory: &Path, replicated: &KeptLedger) -> io::Result<Path
 #[async_trait]
 impl ApplicationIntegration for Integration {
     async fn config(&self) -> Option<Config> {
-        let voters = self.raft.configuration().configuration.voters_count();
-        self.control.state().autopilot.map(|stored| config_for(&stored.value, voters))
+        self.control.state().autopilot.map(|stored| stored.value.config())
+    }
+
+    async fn capacity_config(&self) -> CapacityConfig {
+        self.control.state().policy.map(|policy| policy.capacity()).unwrap_or_default()
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
@@ -201,28 +193,7 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
 
 #[cfg(test)]
 mod tests {
-    use autopilot::StablePromoter;
-    use autopilot::testing::Situation;
-
     use super::*;
-
-    #[test]
-    fn dead_voter_is_removed_if_three_voters_remain() {
-        let verdict = |voters: &[&str], min_quorum| {
-            let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
-            let cluster = voters.iter().fold(Situation::new("n1"), |cluster, id| cluster.voter(id));
-            let config = config_for(&settings, voters.len() + 1);
-            let step =
-                cluster.failed("n2").config(|current| *current = config).round(&StablePromoter).plan.step;
-            step.map(|planned| planned.step.to_string())
-        };
-        let removed = Some("remove failed voter n2".to_owned());
-        assert_eq!(verdict(&["n2", "n3", "n4", "n5"], 0), removed);
-        assert_eq!(verdict(&["n2", "n3", "n4"], 0), removed);
-        assert_eq!(verdict(&["n2", "n3"], 0), None, "removal would not improve failure tolerance");
-        assert_eq!(verdict(&["n2", "n3"], 1), removed, "an explicit min_quorum allows the removal");
-        assert_eq!(verdict(&["n2", "n3", "n4"], 4), None);
-    }
 
     #[test]
     fn unreadable_ledger_is_copied_to_a_file() {

@@ -15,7 +15,6 @@ use autopilot_operator::{Host, LogProgress, ServerName};
 use raft::Role;
 use tokio::sync::watch;
 
-use super::delegate::config_for;
 use super::own_promoter::configured;
 use super::termination;
 use crate::cluster::disk_guard::DiskGuard;
@@ -75,10 +74,11 @@ impl Host for NodeHost {
     }
 
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
-        let raft = &self.membership.cluster.raft;
         let config = &self.membership.replica.config;
-        let effective = config_for(&settings, raft.configuration().configuration.voters_count());
-        (effective, self.own_promoter.is_none().then(|| Rules::new(settings, policy, config.promoter)))
+        (
+            settings.config(),
+            self.own_promoter.is_none().then(|| Rules::new(settings, policy, config.promoter)),
+        )
     }
 
     fn own_promoter(&self) -> Option<Arc<dyn Promoter>> {
@@ -106,11 +106,12 @@ impl Host for NodeHost {
         warn(notes::FEWER_VOTERS, self.membership.diagnostics.missing_voters.lock().clone());
         let mut rules = self.membership.replica.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
-        for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
+        for error in configured(&own, &rules.policy.promoter).1 {
             let text =
                 format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
             warn(notes::PROMOTER_SETTING_IGNORED, Some(text));
         }
+        rules.policy = rules.policy.built_in_rules();
         if self.own_promoter.is_some() && rules != Rules::default() {
             warn(
                 notes::POLICY_IGNORED,

@@ -3,16 +3,31 @@
 use raft_types::{Configuration, ServerId, Time};
 
 use super::Run;
+use crate::core::control::roster::tracked::Tracked;
 use crate::core::control::round::Round;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{Actor, Capacity, Finding, Machine, NodeStatus, Overrides, RosterEntry};
+use crate::model::{
+    Actor, Capacity, CapacityConfig, Finding, Machine, NodeStatus, Overrides, RosterEntry, Slot,
+};
 use crate::notes;
 use crate::promoter::Requirements;
 
 impl Run {
     /// How many removed servers are called at once.
     pub(crate) const CALLS_MAX: usize = 16;
+
+    /// Records the application's settings for the capacity, or `None` if they are unavailable or invalid.
+    pub fn record_capacity_config(&mut self, config: Option<CapacityConfig>) {
+        self.is_capacity_configured = config.is_some();
+        self.capacity_config = config.unwrap_or(self.capacity_config);
+    }
+
+    /// Returns the findings of the latest [`Run::track`], about the cluster's size and its absent servers.
+    #[must_use]
+    pub fn findings(&self) -> &[Finding] {
+        &self.roster_findings
+    }
 
     /// Records where each server is in its life cycle after this round. Returns the capacity, if this server is a leader
     /// with a quorum.
@@ -29,10 +44,17 @@ impl Run {
         if !leads || inputs.overrides_load_error().is_some() || !state.is_health_known() {
             return None;
         }
+        let (settings, config) = (&self.settings(), self.capacity_config);
+        let round = &Tracked { inputs, evidence, settings, state, plan, required, config };
+        let before = self.roster.marks();
         if view.configuration_committed && !view.configuration.is_joint() {
-            self.roster.update(inputs, state, plan, required);
+            self.roster.update(round);
         }
-        (!self.roster.is_empty()).then(|| self.roster.capacity(inputs, evidence, state, required))
+        self.roster.note_unique_writes(round);
+        self.has_unstored_mark |= self.roster.marks() != before;
+        let capacity = self.roster.capacity(round);
+        self.roster_findings = self.roster.findings(round, &capacity);
+        (self.is_capacity_configured && !self.roster.is_empty()).then_some(capacity)
     }
 
     /// Returns the servers that were removed for silence, and may be readmitted now if they respond. That evicts no
@@ -88,7 +110,7 @@ impl Run {
     #[must_use]
     pub fn not_readmitted(&self) -> Vec<Finding> {
         let runs = |id| self.known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
-        let relevant = self.roster.removed().filter(|it| it.is_missing() || runs(&it.machine.id));
+        let relevant = self.roster.removed().filter(|it| it.slot == Slot::Assigned || runs(&it.machine.id));
         let finding = |RosterEntry { machine, .. }: &RosterEntry| {
             let text = format!(
                 "{} was removed for silence, and this engine cannot readmit it; if it returns, add it again",

@@ -53,7 +53,7 @@ pub fn update_suspension(checks: &mut TaskChecks, inputs: &Inputs, previous_roun
 }
 
 /// Updates the flap counts and the stable size from a round's state.
-pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State) {
+pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State, required_voters: Option<usize>) {
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
     let mut flaps = std::mem::take(&mut checks.flaps);
@@ -73,12 +73,9 @@ pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State) {
     let stable = |id: &ServerId| state.server(id).is_some_and(|server| server.is_stable(inputs.now));
     checks.stable_size = match state.voters.iter().all(stable) && voters > 0 {
         true => Some(voters),
-        // Voters beyond the wanted size need no replacement.
-        false => {
-            let wanted = checks.observations.evidence.voters_max().unwrap_or(voters);
-            checks.stable_size.map(|size| size.min(voters).min(wanted))
-        }
+        false => checks.stable_size.map(|size| size.min(voters)),
     };
+    checks.required_voters = required_voters;
 }
 
 fn update_flaps(before: Flaps, config: &Config, now: Time, became_unhealthy: bool, healthy: bool) -> Flaps {
@@ -166,6 +163,12 @@ fn check_floor(checks: &TaskChecks, inputs: &Inputs, config: &Config, state: &St
     let remaining = state.voters.len().saturating_sub(1);
     // Until a stable size is known, the floor is the voter count rounded down to an odd number.
     let size = checks.stable_size.unwrap_or(remaining | 1);
+    let size = match checks.required_voters {
+        Some(required) => size.min(required.max(config.min_quorum).max(3)),
+        // One voter fewer tolerates as many failures.
+        None if size > 2 && size.is_multiple_of(2) && !config.removal.only_when_replaced => size - 1,
+        None => size,
+    };
     if inputs.view.configuration.is_voter(id) && remaining < size {
         return Err(format!("{step} leaves {remaining} voters, below the floor of {size}"));
     }

@@ -97,13 +97,18 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
 /// `PUT /v1/agent/leave`: leaves the cluster, then responds. The program that embeds the node then stops it.
 pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let force = call.params.flag("force");
+    let cluster = Arc::clone(&membership.cluster);
     // A client disconnect does not cancel the leave.
     let leaving = tokio::spawn(async move {
         let left = membership.replica.stopping.run_until_cancelled(leave::leave(&membership, force)).await;
         left.unwrap_or(Err(LeaveError::Stopped))
     });
     match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
-        Ok(()) => Ok(Reply::empty()),
+        Ok(()) => {
+            let members = cluster.raft.configuration().configuration;
+            Ok(Reply::empty()
+                .with_header("x-autopilot-voters", members.voters().filter(|it| it.id != cluster.id).count()))
+        }
         Err(LeaveError::Needed { response, .. }) => {
             Ok(Reply::new(StatusCode::CONFLICT, "application/json", response))
         }
@@ -126,20 +131,16 @@ pub(super) async fn force_leave(
 ) -> Result<Reply, ApiError> {
     let (membership, operator) = &*context;
     let node = call.path_after("/v1/agent/force-leave/")?;
-    let unknown = || ApiError::Failed(format!("agent: No node found with name '{node}'"));
-    let id = match operator.find_server(&node) {
-        Err(ApiError::NotFound(_)) => return Err(unknown()),
-        found => found?,
+    let member = match operator.find_server(&node) {
+        Err(ApiError::NotFound(_)) => None,
+        found => membership.cluster.members.member(found?.as_str()),
     };
-    let member = membership.cluster.members.member(id.as_str()).ok_or_else(unknown)?;
+    let Some(member) = member else { return remove_forgotten(membership, &node, &call).await };
+    let id = ServerId::from(member.profile.id.as_str());
     let prune = call.params.flag("prune");
     match member.liveness {
         Liveness::Left if !prune => {}
-        Liveness::Alive => {
-            return Err(ApiError::Failed(format!(
-                "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"
-            )));
-        }
+        Liveness::Alive => return Err(is_alive(&node)),
         _ if membership.cluster.members.mark_left(&member.profile.id, prune) => {}
         _ => return Err(ApiError::Unavailable("too many pending requests; retry later".to_owned())),
     }
@@ -148,6 +149,23 @@ pub(super) async fn force_leave(
         tracing::warn!(%id, %error, "cannot make a removal final; if the server is listed as missing, repeat force-leave");
     }
     Ok(Reply::empty())
+}
+
+pub(super) fn is_alive(node: &str) -> ApiError {
+    ApiError::Failed(format!("{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"))
+}
+
+/// Gossip forgets a failed server when the others restart, but the leader does not.
+async fn remove_forgotten(membership: &Membership, node: &str, call: &Call) -> Result<Reply, ApiError> {
+    let query = format!("failed={}&by={}", encode(node, ""), encode(call.actor()?.as_str(), ""));
+    let reply = membership.cluster.leader.call(Method::DELETE, "/v1/operator/raft/peer", &query).await;
+    match reply {
+        Ok(reply) if reply.status != StatusCode::NOT_FOUND => Ok(reply),
+        Ok(_) | Err(ApiError::NotFound(_)) => {
+            Err(ApiError::Failed(format!("agent: No node found with name '{node}'")))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Makes the removal of a former member final, so that it is no longer missing. Gossip cannot express that, because

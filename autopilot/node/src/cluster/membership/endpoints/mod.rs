@@ -21,8 +21,6 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/status/leader", Local, Permission::None, raft::leader)
         .route(Method::GET, "/v1/status/peers", Local, View, raft::peers)
         .route(Method::GET, "/v1/operator/raft/configuration", LeaderUnlessStale, View, raft::configuration)
-        .route(Method::DELETE, "/v1/operator/raft/peer", Leader, OperateOrServer, raft::remove_peer)
-        .route(Method::POST, "/v1/operator/raft/transfer-leader", Leader, Operate, raft::transfer_leader)
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
@@ -30,6 +28,8 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
     // These handlers also need the `Operator`, to look up a server by name.
     let lookup_routes = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
+        .route(Method::DELETE, "/v1/operator/raft/peer", Leader, OperateOrServer, raft::remove_peer)
+        .route(Method::POST, "/v1/operator/raft/transfer-leader", Leader, Operate, raft::transfer_leader)
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
     [membership_routes.finish(), lookup_routes.finish()].concat()

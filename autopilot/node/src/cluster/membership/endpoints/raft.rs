@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::error::RemoveServerError;
-use autopilot::{Reason, RequestError};
+use autopilot::{Reason, RequestError, ServerState};
+use autopilot_operator::Operator;
 use autopilot_operator::api::{RaftConfiguration, RaftServer, Transferred};
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
@@ -18,6 +19,8 @@ use crate::cluster::read::with_freshness;
 
 /// The hashicorp/raft protocol version.
 const PROTOCOL: &str = "3";
+/// A member that has responded to the leader more recently is alive, whatever gossip says.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn configuration(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -72,21 +75,37 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
     Ok(Reply::json(&call, &addresses))
 }
 
-/// Removes one member, named by `id` or `address`.
+/// Resolves an id or a name. An unknown text counts as an id, so that the request fails in the words of Consul's API.
+fn resolve(operator: &Operator, id_or_name: &str) -> Result<ServerId, ApiError> {
+    match operator.find_server(id_or_name) {
+        Err(ApiError::NotFound(_)) => Ok(id_or_name.into()),
+        found => found,
+    }
+}
+
+/// Removes one member. `id` has its id or name, or `address` its address.
 ///
 /// The server is not added again until it restarts. A leader transfers leadership first and is removed by its
 /// successor. Without `force`, the other voters must be a working quorum.
-pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(super) async fn remove_peer(
+    context: Arc<(Arc<Membership>, Arc<Operator>)>,
+    call: Arc<Call>,
+) -> Result<Reply, ApiError> {
+    let (membership, operator) = &*context;
     let param = |name| call.params.get(name).filter(|value| !value.is_empty());
     if let Some(id) = param("id").filter(|_| call.params.flag("leave")) {
-        return remove_when_safe(&membership, &call, id.into()).await;
+        return remove_when_safe(membership, &call, id.into()).await;
     }
+    if let Some(node) = param("failed") {
+        return remove_failed(membership, &call, operator.find_server(node)?).await;
+    }
+    let id = param("id").map(|it| resolve(operator, it)).transpose()?;
     let state = membership.cluster.raft.configuration();
     let servers = state.configuration.servers();
     let not_found = |what: &str, value: &str| {
         ApiError::Failed(format!("{what} {value:?} was not found in the Raft configuration"))
     };
-    let server: &Server = match (param("id"), param("address")) {
+    let server: &Server = match (id.as_ref().map(ServerId::as_str), param("address")) {
         (Some(id), None) => match servers.iter().find(|server| server.id.as_str() == id) {
             Some(server) => server,
             // Autopilot may have removed it already.
@@ -137,6 +156,19 @@ ApiError::Unavailable(format!(
     Ok(Reply::empty())
 }
 
+/// The leader's side of a `force-leave` for a server that gossip has forgotten.
+async fn remove_failed(membership: &Membership, call: &Call, id: ServerId) -> Result<Reply, ApiError> {
+    let autopilot = membership.acting_for(call)?;
+    let responds = |it: &ServerState| it.stats.last_contact.is_some_and(|silence| silence < SILENCE_MIN);
+    if membership.cluster.live_peer(&id).is_some() || autopilot.state().server(&id).is_some_and(responds) {
+        return Err(super::agent::is_alive(&membership.cluster.name(&id)));
+    }
+    match autopilot.remove_server(id).await {
+        Ok(_) | Err(RemoveServerError::NotMember { .. }) => Ok(Reply::empty()),
+        Err(error) => Err(removal_error(error)),
+    }
+}
+
 fn removal_error(error: RemoveServerError) -> ApiError {
     match error {
         RemoveServerError::Request(error) => error.into(),
@@ -151,10 +183,16 @@ fn removal_error(error: RemoveServerError) -> ApiError {
     }
 }
 
-/// Transfers leadership to `id`, or to the best candidate.
-pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
+/// Transfers leadership to the server whose id or name is `id`, or to the best candidate.
+pub(super) async fn transfer_leader(
+    context: Arc<(Arc<Membership>, Arc<Operator>)>,
+    call: Arc<Call>,
+) -> Result<Reply, ApiError> {
+    let (membership, operator) = &*context;
     let autopilot = membership.acting_for(&call)?;
-    let target = call.params.get("id").filter(|id| !id.is_empty());
+    let target =
+        call.params.get("id").filter(|id| !id.is_empty()).map(|it| resolve(operator, it)).transpose()?;
+    let target = target.as_ref().map(ServerId::as_str);
     let id = target.unwrap_or_default();
     let to_api_error = |error: RequestError| match error.code() {
         Some("not-member") => {

@@ -12,47 +12,46 @@
 //! Silence proves nothing, so every transition that it causes can be undone. A server that leaves or is removed on
 //! request is gone from any phase: the roster forgets it, and its tombstone keeps it out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
+use super::tracked::Tracked;
 use crate::compat;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::model::{
-    Machine, NodeStatus, Phase, Plan, Roster, RosterEntry, ServerState, Slot, State, Step, Tombstone,
+    Ledger, Machine, NodeStatus, Phase, Roster, RosterEntry, ServerState, Slot, State, Step, Tombstone,
 };
-use crate::promoter::Requirements;
 
 /// How long a running member may be unhealthy, or a new one make no progress, before it counts as missing.
 const UNHEALTHY_MAX: Duration = Duration::from_secs(5 * 60);
 /// How many removed servers are remembered.
 const REMOVED_MAX: usize = 128;
-/// How long a removed server is remembered, if it is not missing.
+/// How long a removed server is remembered, unless it has a slot or unique writes.
 const REMOVED_FOR_MAX: Duration = Duration::from_secs(72 * 3_600);
 
 impl Roster {
     /// Follows a round on a committed configuration.
-    pub(super) fn update(&mut self, inputs: &Inputs, state: &State, plan: &Plan, required: &Requirements) {
+    pub(crate) fn update(&mut self, round: &Tracked<'_>) {
+        let Tracked { inputs, state, plan, required, config, .. } = *round;
         let now = inputs.now;
         let is_first = self.is_empty();
         let knows_tags = plan.promoter_fault(state).is_none();
         for server in state.servers.values() {
             let entry = self.0.entry(server.id.clone()).or_insert_with(|| RosterEntry::new(&server.id, now));
-            let was_held = entry.phase == Phase::Held;
             entry.observe(inputs, server);
+            entry.is_succeeded = server.node_status != NodeStatus::Alive
+                && (entry.is_succeeded || round.promotes_successor_of(server));
             // The application may have forgotten the metadata of a dead server.
             if knows_tags && (server.health.healthy || !server.meta.is_empty()) {
                 let tag = |key: &String| Some((key.clone(), server.meta.get(key)?.clone()));
                 entry.tags = required.tags.iter().filter_map(tag).collect();
                 entry.never_votes = server.is_permanent_nonvoter();
             }
-            if is_first && (server.is_voter() || server.health.healthy) {
+            if is_first && (server.is_voter() || (server.health.healthy && !round.is_stated_for(entry))) {
                 entry.slot = Slot::Assigned;
-            }
-            if was_held && entry.is_missing() {
-                self.match_early_replacement(&server.id, now);
             }
         }
         if is_first {
@@ -68,9 +67,10 @@ impl Roster {
                 }
                 None => gone.push(id.clone()),
             }
+            entry.time_absence(inputs, config.missing_after);
         }
         gone.iter().for_each(|id| self.forget(id));
-        self.assign_slots(inputs, state, required);
+        self.assign_slots(round);
         self.expire(now);
         if let Some(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) =
             plan.step.as_ref().map(|planned| &planned.step)
@@ -90,19 +90,28 @@ impl Roster {
     }
 
     fn expire(&mut self, now: Time) {
-        let mut removed: Vec<_> =
-            self.removed().map(|it| (it.slot == Slot::Assigned, it.since, it.machine.id.clone())).collect();
+        let mut removed: Vec<_> = self
+            .removed()
+            .map(|it| {
+                (it.slot == Slot::Assigned || it.unique_writes.is_some(), it.since, it.machine.id.clone())
+            })
+            .collect();
         removed.sort_unstable();
-        for (rank, (is_missing, since, id)) in removed.into_iter().rev().enumerate() {
-            if rank >= REMOVED_MAX || (!is_missing && now.since(since) > REMOVED_FOR_MAX) {
+        for (rank, (is_needed, since, id)) in removed.into_iter().rev().enumerate() {
+            if rank >= REMOVED_MAX || (!is_needed && now.since(since) > REMOVED_FOR_MAX) {
                 self.0.remove(&id);
             }
         }
     }
 
-    /// The previous leader may have removed a silent server just before it failed.
-    pub(super) fn inherited(mut self) -> Self {
-        self.0.values_mut().for_each(|entry| entry.may_be_removed = entry.phase == Phase::Silent);
+    /// Takes over the roster of a ledger of at most this age.
+    pub(crate) fn inherited(mut self, age: Duration) -> Self {
+        for entry in self.0.values_mut() {
+            // The previous leader may have removed a silent server just before it failed.
+            entry.may_be_removed = entry.phase == Phase::Silent;
+            // In a longer time, the server may have returned unobserved.
+            entry.is_succeeded &= age <= Ledger::AGE_MAX;
+        }
         self
     }
 
@@ -111,17 +120,26 @@ impl Roster {
     }
 
     /// Adds what the next round must know.
-    pub(super) fn inform(&self, evidence: &mut Evidence, stable_size: Option<usize>) {
+    pub(crate) fn inform(&self, evidence: &mut Evidence) {
         let silent =
             self.0.iter().filter(|(_, it)| matches!(it.phase, Phase::Silent | Phase::Held | Phase::Leaving));
         for (id, entry) in silent {
             evidence.voted.extend(entry.voted.then(|| id.clone()));
-            evidence.replaced.extend((entry.slot == Slot::Surplus).then(|| id.clone()));
+            // It has passed its slot on, or has failed while it waited for one.
+            let is_extra = entry.slot == Slot::Surplus || !entry.may_replace.is_empty();
+            evidence.replaced.extend(is_extra.then(|| id.clone()));
         }
-        let lost = self.removed().find(|it| it.is_missing() && !it.never_votes);
+        // A removal need not wait until the server is missing, and has passed its slot on.
+        let joined =
+            self.0.values().filter(|it| (it.slot, it.phase) == (Slot::Pending, Phase::Serving)).count();
+        let mut absent: Vec<_> =
+            self.assigned().filter(|it| matches!(it.phase, Phase::Silent | Phase::Removed)).collect();
+        absent.sort_by_key(|it| it.absent_since);
+        evidence.replaced.extend(absent.iter().take(joined).map(|it| it.machine.id.clone()));
+        let lost = self.removed().find(|it| it.slot == Slot::Assigned && !it.never_votes);
         evidence.lost = lost.map(|entry| entry.machine.id.clone());
-        evidence.voters_max =
-            Some(self.voter_slots()).filter(|slots| *slots > 0 && Some(*slots) < stable_size);
+        evidence.succeeded =
+            self.0.iter().filter(|(_, it)| it.is_succeeded).map(|(id, _)| id.clone()).collect();
     }
 }
 
@@ -135,8 +153,14 @@ impl RosterEntry {
             tags: BTreeMap::new(),
             never_votes: false,
             voted: false,
-            returned_at: None,
-            grew_at: None,
+            absent_since: None,
+            is_overdue: false,
+            was_missing: false,
+            is_stop_approved: false,
+            growth: 0,
+            may_replace: BTreeSet::new(),
+            unique_writes: None,
+            is_succeeded: false,
             may_be_removed: false,
         }
     }
@@ -150,30 +174,43 @@ impl RosterEntry {
         }
         let is_away = !server.health.healthy || inputs.overrides().is_blocked(&server.id, inputs.now);
         self.voted = server.is_voter() || (self.voted && is_away);
+        if server.health.healthy {
+            self.absent_since = None;
+            self.is_stop_approved = false;
+        }
+        self.is_stop_approved |= inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
         // The configuration is committed, so no earlier removal is still under way.
         self.may_be_removed = false;
     }
 
+    fn time_absence(&mut self, inputs: &Inputs, missing_after: Duration) {
+        let is_absent = matches!(self.phase, Phase::Failing | Phase::Silent | Phase::Removed);
+        // A removed server has no phase for that, but may be in maintenance too.
+        if is_held(inputs, &self.machine.id) && !(self.phase == Phase::Removed && self.is_overdue) {
+            self.absent_since = None;
+        } else if is_absent {
+            self.absent_since.get_or_insert(inputs.now);
+        }
+        let has_lasted = self.absent_since.is_some_and(|at| inputs.now.since(at) >= missing_after);
+        // A failing server has been unhealthy for minutes already.
+        self.is_overdue = is_absent && (has_lasted || self.phase == Phase::Failing);
+    }
+
     /// Returns the phase of a member.
     fn next_phase(&self, inputs: &Inputs, server: &ServerState) -> Phase {
-        let overrides = inputs.overrides();
         let now = inputs.now;
-        let is_held = overrides.stop_hold_remaining(&server.id, now).is_some()
-            || [Some(&server.id), None]
-                .into_iter()
-                .any(|scope| overrides.maintenance_reason(scope, now).is_some());
         // The failure detector of a new leader needs time to agree with that of the previous one.
         let is_reported_dead = matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left)
             || self.phase == Phase::Silent;
-        let is_overdue =
+        let is_failing =
             now.since(server.health.stable_since) >= UNHEALTHY_MAX && server.joining_for(now).is_none();
         match self.phase {
             _ if server.has_left() => Phase::Leaving,
-            _ if is_held => Phase::Held,
+            _ if is_held(inputs, &server.id) => Phase::Held,
             _ if server.health.healthy => Phase::Serving,
             _ if is_reported_dead && server.is_down() => Phase::Silent,
             Phase::Failing => Phase::Failing,
-            _ if is_overdue => Phase::Failing,
+            _ if is_failing => Phase::Failing,
             _ if self.slot == Slot::Pending => Phase::Joining,
             _ => Phase::Serving,
         }
@@ -188,14 +225,17 @@ impl RosterEntry {
         is_ours && self.phase != Phase::Leaving && tombstone.is_none_or(Tombstone::is_reversible)
     }
 
-    fn enter(&mut self, phase: Phase, now: Time) {
+    pub(super) fn enter(&mut self, phase: Phase, now: Time) {
         if phase != self.phase {
-            let was_missing = self.is_missing();
             self.phase = phase;
             self.since = now;
-            if was_missing && !self.is_missing() {
-                self.returned_at = Some(now);
-            }
         }
     }
+}
+
+/// Returns whether the server's downtime is expected.
+fn is_held(inputs: &Inputs, id: &ServerId) -> bool {
+    let (overrides, now) = (inputs.overrides(), inputs.now);
+    overrides.stop_hold_remaining(id, now).is_some()
+        || [Some(id), None].into_iter().any(|scope| overrides.maintenance_reason(scope, now).is_some())
 }

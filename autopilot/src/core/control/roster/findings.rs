@@ -1,0 +1,131 @@
+//! Says what the cluster cannot settle by asking for machines or listing them.
+
+use super::tracked::Tracked;
+use crate::core::safety::voter_count::VoterCount;
+use crate::model::{
+    Action, Capacity, Finding, Machine, NodeStatus, Reason, Roster, RosterEntry, Slot, UniqueWrites,
+};
+use crate::notes;
+
+/// The most findings of one code.
+const REPEATS_MAX: usize = 16;
+
+impl Roster {
+    pub(crate) fn findings(&self, round: &Tracked<'_>, capacity: &Capacity) -> Vec<Finding> {
+        let unique = self.0.values().filter_map(|it| unique_writes(it, round));
+        let undecided = self.assigned().filter(|it| round.is_undecided(it)).map(undecided);
+        let mut findings: Vec<_> = unique.take(REPEATS_MAX).chain(undecided.take(REPEATS_MAX)).collect();
+        findings.extend(alive_after_leaving(round).take(REPEATS_MAX));
+        findings.extend(too_small(round));
+        // An upgrade adds servers on purpose, and its status says when the old ones can go.
+        if !matches!(round.voter_count(), VoterCount::Migrating(_)) {
+            findings.extend(self.surplus_voters(round).or_else(|| self.surplus_servers(round, capacity)));
+        }
+        findings
+    }
+
+    fn surplus_voters(&self, round: &Tracked<'_>) -> Option<Finding> {
+        let voters = || self.0.values().filter(|it| round.votes(it));
+        let is_surplus = |it: &&RosterEntry| {
+            it.slot == Slot::Surplus || (it.slot == Slot::Pending && round.is_stated_for(it))
+        };
+        let (wanted, setting) = match round.voter_count() {
+            VoterCount::Stated(wanted) => (wanted, "raise the promoter's number of voters"),
+            _ => (
+                voters().find(is_surplus).map(|_| self.voter_slots())?,
+                "raise the size (set-config --wanted-servers)",
+            ),
+        };
+        let count = round.state.voters.len();
+        let is_shrinking =
+            round.plan.decisions.iter().any(|it| matches!(it.action, Action::Demote | Action::Transfer));
+        if count <= wanted || is_shrinking || round.state.healthy_voters_count() < count {
+            return None;
+        }
+        let leads = |it: &RosterEntry| round.state.leader.as_ref() == Some(&it.machine.id);
+        let Machine { id, name, .. } =
+            &voters().max_by_key(|it| (is_surplus(it), !leads(it), it.since))?.machine;
+        let text = format!(
+            "{count} servers vote, but {wanted} are wanted, and the promoter keeps them all; run `autopilot leave` on {name}, \
+             or {setting}"
+        );
+        Some(Finding::new(notes::SURPLUS_VOTERS, text).about(id.clone()))
+    }
+
+    fn surplus_servers(&self, round: &Tracked<'_>, capacity: &Capacity) -> Option<Finding> {
+        let stays = |it: &&RosterEntry| {
+            round.is_stated_for(it)
+                && round.member(it).is_some_and(|it| it.is_stable(round.inputs.now))
+                && capacity.terminable.iter().all(|listed| listed.machine.id != it.machine.id)
+        };
+        let (count, wanted) = (self.0.values().filter(stays).count(), round.servers_min());
+        (count > wanted).then(|| {
+            let text = format!(
+                "{count} servers run, but {wanted} are wanted, and none is known to be spare; unless an upgrade or a refresh is \
+                 under way, run `autopilot leave` on one, or raise the size (set-config --wanted-servers {count})"
+            );
+            Finding::new(notes::SURPLUS_SERVERS, text)
+        })
+    }
+}
+
+fn unique_writes(entry: &RosterEntry, round: &Tracked<'_>) -> Option<Finding> {
+    let Machine { id, name, .. } = &entry.machine;
+    let cause = match entry.unique_writes? {
+        UniqueWrites::Reported => "was reported to hold",
+        UniqueWrites::Dropped => "was dropped by a recovery, and may hold",
+    };
+    let report = round.evidence.report(id).filter(|it| it.unique_writes.is_some());
+    // While it runs, its own finding is more exact.
+    if report.is_some_and(|it| !it.findings.is_empty()) {
+        return None;
+    }
+    let text = format!(
+        "{name} {cause} writes that this cluster lacks, so its machine is not listed for termination; once its data is saved \
+         or lost, remove it for good (force-leave {id})"
+    );
+    Some(Finding::new(notes::UNIQUE_WRITES, text).about(id.clone()))
+}
+
+fn undecided(entry: &RosterEntry) -> Finding {
+    let Machine { id, name, .. } = &entry.machine;
+    let remedy = match entry.never_votes {
+        true => "start a replacement",
+        false => "state the size (set-config --wanted-servers N)",
+    };
+    let text = format!(
+        "{name} stopped with approval after the cluster had grown, and has not returned, so it is unknown whether it needs a \
+         replacement; {remedy}, or remove it if it was replaced (force-leave {id})"
+    );
+    Finding::new(notes::SIZE_NOT_STATED, text).about(id.clone())
+}
+
+fn too_small(round: &Tracked<'_>) -> Option<Finding> {
+    let needed = round.servers_min();
+    let stated = round.config.wanted_servers.filter(|stated| *stated < needed)?;
+    let text = format!(
+        "the stated size is {stated}, but the voter target or min_quorum needs {needed} servers, so that many are wanted; lower \
+         those, or raise the size (set-config --wanted-servers {needed})"
+    );
+    Some(Finding::new(notes::SIZE_TOO_SMALL, text))
+}
+
+/// Some applications report `Left` after mere silence, which makes a removal final.
+fn alive_after_leaving(round: &Tracked<'_>) -> impl Iterator<Item = Finding> {
+    let Tracked { inputs, state, .. } = *round;
+    let left = inputs
+        .history()
+        .tombstones
+        .values()
+        .filter(|it| it.why == Reason::Failed { status: NodeStatus::Left });
+    let known =
+        left.filter(|it| state.server(&it.id).is_none()).filter_map(|it| inputs.known.servers.get(&it.id));
+    known.filter(|it| it.node_status == NodeStatus::Alive).map(|it| {
+        let text = format!(
+            "{} is alive but not a member, because it was reported as having left; admit it with `add_server` (on the command \
+             line: readmit), or stop it",
+            inputs.known.label(&it.id)
+        );
+        Finding::new(notes::NOT_READMITTED, text).about(it.id.clone())
+    })
+}

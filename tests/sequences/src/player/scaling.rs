@@ -1,0 +1,104 @@
+//! Runs the scaler, and plays the events that exist only for it.
+
+use std::time::Duration;
+
+use autopilot::ServerId;
+use autopilot::core::requests::Request;
+use autopilot::health::MemberReport;
+
+use super::{LEDGER_DELAY, Player, SETTLED, seconds};
+use crate::cluster::{Cluster, NAMES, Statements, number};
+use crate::event::{Event, Name};
+use crate::judge::Verdict;
+use crate::scaler::{Boot, Scaler, Size};
+
+/// Outlasts the hold, and the delay after which a server is missing.
+const SLOW_STOP: Duration = seconds(110);
+
+impl<C: Cluster> Player<C> {
+    pub(super) fn begin_scaling(&mut self, size: Size, boot: Boot) -> Verdict {
+        let scaler = Scaler::new(self.script.shape, size, boot);
+        self.cluster.state(Statements { capacity: scaler.config, ..Statements::default() });
+        self.script.scaler = Some(scaler);
+        self.wait(seconds(12))
+    }
+
+    pub(super) fn stop_last_copy(&mut self, name: Name) -> Verdict {
+        let capacity = self.script.scaler.as_ref().expect("the sequence begins with Scale").config;
+        let mut report = MemberReport::default();
+        report.unique_writes = Some([name.into()].into());
+        self.cluster.state(Statements { capacity, reports: [(name.into(), report)].into() });
+        self.wait(LEDGER_DELAY * 2)?;
+        let was_heard =
+            self.cluster.capacity().is_some_and(|(_, state)| state.server(&name.into()).is_some());
+        if let Some(scaler) = self.script.scaler.as_mut().filter(|_| was_heard) {
+            scaler.last_copies.insert(name.into());
+        }
+        self.cluster.state(Statements { capacity, ..Statements::default() });
+        self.stop(name, None);
+        Ok(())
+    }
+
+    pub(super) fn stop_slowly(&mut self, name: Name) -> Verdict {
+        self.stop_with_approval(name, Some(SLOW_STOP))
+    }
+
+    pub(super) fn refresh(&mut self, name: Name) -> Verdict {
+        self.play(Event::Join)?;
+        self.wait(SETTLED)?;
+        self.stop_with_approval(name, None)
+    }
+
+    fn stop_with_approval(&mut self, name: Name, downtime: Option<Duration>) -> Verdict {
+        self.request(&Request::SafeToStop(name.into()))?;
+        if self.script.approved_stops.remove(&ServerId::from(name)).is_some() {
+            self.stop(name, downtime);
+            self.stay_busy(SLOW_STOP);
+        }
+        Ok(())
+    }
+
+    /// One pass of the manual's script.
+    pub(super) fn scale(&mut self) -> Verdict {
+        let Some(mut scaler) = self.script.scaler.take() else { return Ok(()) };
+        scaler.observe(&self.script.judge);
+        if let Some((capacity, state)) = self.cluster.capacity() {
+            scaler.booting.retain(|name, _| {
+                // Once an event has hit a new server, the script's time limit ends the wait.
+                !state.server(&(*name).into()).is_some_and(|it| it.health.healthy)
+                    && !self.script.involved.contains(name)
+            });
+            for id in capacity.terminable.iter().map(|it| &it.machine.id) {
+                if scaler.terminated.insert(id.clone()) {
+                    self.trace(|| format!("the scaler terminates {id}"));
+                    scaler.check_termination(id, &self.script.judge)?;
+                    self.stop(NAMES[number(id)], None);
+                }
+            }
+            for missing in capacity.missing.iter().skip(scaler.booting.len()) {
+                let name = scaler.order(missing, self.now(), |name| self.is_unused(name))?;
+                self.trace(|| format!("the scaler orders {name} for {missing:?}"));
+                self.script.addresses.insert(name.into(), name.into());
+            }
+            for (name, at) in &scaler.booting {
+                self.stay_busy(Duration::ZERO);
+                if *at <= self.now() {
+                    self.boot(name)?;
+                }
+            }
+        }
+        self.script.scaler = Some(scaler);
+        Ok(())
+    }
+
+    fn boot(&mut self, name: Name) -> Verdict {
+        let id = ServerId::from(name);
+        if !self.script.judge.running.contains_key(&id) {
+            self.start(&id);
+        }
+        if self.script.judge.configuration.server(&id).is_none() {
+            self.request(&Request::Admit { id, address: name.into(), incarnation: None })?;
+        }
+        Ok(())
+    }
+}
