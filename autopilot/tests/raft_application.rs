@@ -286,3 +286,14 @@ async fn rolling_restarts_leave_actions_in_the_audit_log() {
     assert_eq!(entries[..2], [("cordoned", "n5"), ("draining", "n5")]);
     assert_eq!(entries.last(), Some(&("undrained", "n4")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn records_in_the_log_can_be_told_from_commands() {
+    let service = Service::default().with_voters(1).await;
+    let (Member { raft, .. }, autopilot) = service.leader().await;
+    autopilot.cordon("n9", "").await.unwrap();
+    let last = raft.propose("note").await.unwrap().id.index;
+    let [record, command] =
+        [raft.entry(raft::LogIndex(last.0 - 1)).await.unwrap(), raft.entry(last).await.unwrap()];
+    assert_eq!([&record, &command].map(ReplicatedLedger::is_record), [true, false], "{record:?}");
+}

@@ -45,7 +45,7 @@ pub(crate) struct RosterEntry {
     /// Whether it votes, or has been down, drained or held ever since it lost its vote.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) voted: bool,
-    /// When it began to be failing, silent or removed, if it has been neither healthy nor held since.
+    /// When it stopped working, if it is failing, silent or removed, or has been neither healthy nor held since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) absent_since: Option<Time>,
     /// Whether that has lasted for so long that it is no longer expected back.

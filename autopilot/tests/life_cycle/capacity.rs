@@ -229,3 +229,13 @@ async fn promoter_sets_the_size_and_the_tags() {
         assert_eq!(fleet.capacity(), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_that_starts_within_a_long_delay_is_not_missing() {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.application.set_capacity(CapacityConfig::default().with_missing_after(Duration::from_secs(600)));
+    fleet.kill("n3", 400).await;
+    fleet.application.report("n3", autopilot::health::MemberReport::not_ready("it is starting"));
+    fleet.revive("n3", 10).await;
+    assert_eq!(fleet.capacity(), "3");
+}

@@ -189,11 +189,11 @@ impl RosterEntry {
         if is_held(inputs, &self.machine.id) && !(self.phase == Phase::Removed && self.is_overdue) {
             self.absent_since = None;
         } else if is_absent {
-            self.absent_since.get_or_insert(inputs.now);
+            let elapsed = if self.phase == Phase::Failing { UNHEALTHY_MAX } else { Duration::ZERO };
+            self.absent_since.get_or_insert(inputs.now - elapsed);
         }
-        let has_lasted = self.absent_since.is_some_and(|at| inputs.now.since(at) >= missing_after);
-        // A failing server has been unhealthy for minutes already.
-        self.is_overdue = is_absent && (has_lasted || self.phase == Phase::Failing);
+        self.is_overdue =
+            is_absent && self.absent_since.is_some_and(|at| inputs.now.since(at) >= missing_after);
     }
 
     /// Returns the phase of a member.

@@ -1,0 +1,99 @@
+//! The part of a run that exports and imports the ledger.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use raft_types::Time;
+
+use super::Run;
+use crate::core::control::stop_holds::StopHolds;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::model::{Config, Ledger, LedgerError, Overrides, Phase, ServerState, State};
+
+impl Run {
+    /// Returns whether a standby has become stable since the ledger was stored. The caller then stores it again,
+    /// so that the next leader can use that standby at once.
+    #[must_use]
+    pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
+        let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
+        self.fast_repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
+    }
+
+    /// Records that the application stored a ledger that was exported at this time.
+    pub const fn stored(&mut self, at: Time) {
+        self.ledger_stored_at = at;
+        self.has_unstored_promise = false;
+        self.has_unstored_mark = false;
+    }
+
+    /// Returns whether a standby has become stable, a voter has gone down, or a server has become silent or marked since
+    /// the ledger was stored.
+    pub(crate) fn is_ledger_outdated(&self, state: &State) -> bool {
+        let stored_at = self.ledger_stored_at;
+        let has_new_silence =
+            self.roster.0.values().any(|it| it.phase == Phase::Silent && it.since > stored_at);
+        // The next leader would count that voter as healthy until it has missed two checks.
+        let has_new_failure = state
+            .servers
+            .values()
+            .any(|it| it.is_voter() && it.is_down() && it.health.stable_since > stored_at);
+        self.may_write
+            && (self.has_unstored_mark
+                || has_new_silence
+                || has_new_failure
+                || self.has_new_standby(state, stored_at))
+    }
+
+    /// Creates the ledger for the next leader.
+    #[must_use]
+    pub fn export(&self, state: &State, overrides: &Overrides, config: &Config, now: Time) -> Ledger {
+        let mut history = self.history().clone();
+        self.next_tombstone.iter().for_each(|tombstone| history.add_tombstone(tombstone.clone()));
+        let mut ledger = Ledger::new(state, history, overrides, config, now)
+            .with_transfers(&self.transfers)
+            .with_promoter_memory(&self.promoter_memory)
+            .with_roster(&self.roster);
+        ledger.stored.recovered_as = self.recovered_as;
+        ledger.stored.held = self.stop_holds.export(overrides);
+        ledger
+    }
+
+    /// Imports the previous leader's ledger into this run, and into the inputs and evidence of its next round. The upper
+    /// bound of `age` decides whether the ledger is too old. The lower bound is subtracted from the remaining time of
+    /// overrides and rate limits, so that none expires early.
+    ///
+    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
+    /// is credited.
+    ///
+    /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only its
+    /// health history is dropped, and the reason is returned.
+    ///
+    /// # Errors
+    /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). Nothing is
+    /// changed then.
+    pub fn import(
+        &mut self,
+        ledger: &Ledger,
+        age: RangeInclusive<Duration>,
+        inputs: &mut Inputs,
+        evidence: &mut Evidence,
+    ) -> Result<Option<LedgerError>, LedgerError> {
+        let (takeover, promoter_memory) = ledger.take_over(inputs, *age.start(), *age.end())?;
+        inputs.memory = takeover.memory;
+        inputs.hand = takeover.hand;
+        self.transfers = ledger.transfers(inputs.now, *age.start());
+        self.promoter_memory = promoter_memory;
+        evidence.transfers.clone_from(&self.transfers);
+        evidence.promoter_memory.clone_from(&self.promoter_memory);
+        self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
+        // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
+        let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
+        self.roster = ledger.roster(inputs.now, elapsed).inherited(*age.end());
+        if ledger.predates_recovery(inputs) {
+            self.roster.note_recovery(inputs);
+        }
+        self.roster.inform(evidence);
+        Ok(takeover.refused)
+    }
+}
