@@ -1,19 +1,33 @@
 //! The ledgers that earlier releases read and write. During an upgrade, leadership can pass in either direction.
 
 use super::refusal;
-use crate::model::{History, Ledger, MemoryEntries, State, Tombstone};
+use crate::model::{History, Ledger, MemoryEntries, State, Tombstone, UniqueWrites};
 
-/// Returns the ledger with the promoter's memory also where release 0.1.1 reads it.
+/// Ends the stored name of a server that may hold unique writes. Release 0.1.3 drops the mark itself, but keeps the name of
+/// an absent server. Its advice then matches no machine's name either.
+const UNIQUE_WRITES: &str = " (may hold unique writes)";
+
+/// Returns the ledger with the promoter's memory also where release 0.1.1 reads it, and the marks where 0.1.3 keeps them.
 pub(crate) fn for_encoding(ledger: &Ledger) -> Ledger {
     let mut encoded = ledger.clone();
     refusal::write(&mut encoded.stored.history, &promoter_memory(ledger));
+    for entry in encoded.stored.roster.0.values_mut().filter(|it| it.unique_writes.is_some()) {
+        entry.machine.name =
+            format!("{}{UNIQUE_WRITES}", entry.machine.name.trim_end_matches(UNIQUE_WRITES)).into();
+    }
     encoded
 }
 
-/// Leaves the promoter's memory only in its own field.
+/// Leaves the promoter's memory and the marks only in their own fields.
 pub(crate) fn after_decoding(ledger: &mut Ledger) {
     ledger.stored.promoter = promoter_memory(ledger);
     ledger.stored.history.refused.clear();
+    for entry in ledger.stored.roster.0.values_mut() {
+        if let Some(name) = entry.machine.name.strip_suffix(UNIQUE_WRITES) {
+            entry.machine.name = name.into();
+            entry.unique_writes.get_or_insert(UniqueWrites::Reported);
+        }
+    }
 }
 
 /// Reads either form, because a program can deserialize a ledger without [`Ledger::decode`].

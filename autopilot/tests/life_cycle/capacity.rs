@@ -239,3 +239,16 @@ async fn server_that_starts_within_a_long_delay_is_not_missing() {
     fleet.revive("n3", 10).await;
     assert_eq!(fleet.capacity(), "3");
 }
+
+#[tokio::test(start_paused = true)]
+async fn frequent_elections_do_not_keep_a_server_from_becoming_missing() {
+    let mut fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.kill("n3", 4).await;
+    for _ in 0..20 {
+        let (ledger, age) = (fleet.autopilot.ledger().await.unwrap().encode(), Duration::from_secs(7));
+        fleet.autopilot.stop().await;
+        fleet.application.set_ledger(Some(autopilot::ledger::StoredLedger { ledger, age, age_min: age }));
+        fleet.fail_over().await;
+    }
+    assert_eq!(fleet.capacity(), "3 +n3");
+}

@@ -1,6 +1,10 @@
 //! A machine that may hold the last copy of a write is never terminable.
 
+use std::time::Duration;
+
+use autopilot::StablePromoter;
 use autopilot::health::MemberReport;
+use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::membership::Configuration;
 
 use super::Fleet;
@@ -55,4 +59,36 @@ async fn servers_that_a_recovery_drops_are_kept_until_an_operator_removes_them()
         fleet.autopilot.remove_server(server).await.unwrap();
     }
     assert_eq!(fleet.finding("unique-writes"), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_with_unique_writes_is_not_told_to_leave_and_is_remembered_if_it_does() {
+    let mut fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
+    fleet.kill("n3", 4).await;
+    fleet.add("n4", 60).await;
+    fleet.application.report("n3", naming(&["n3"]));
+    fleet.revive("n3", 40).await;
+    assert!(fleet.finding("surplus-voters").contains("on n4"));
+    fleet.autopilot.leave("n3").await.unwrap();
+    sleep_secs(20).await;
+    fleet.fail_over().await;
+    sleep_secs(20).await;
+    assert!(!fleet.has("n3") && fleet.finding("unique-writes").starts_with("n3 "));
+    fleet.autopilot.remove_server("n3").await.unwrap();
+    assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["3", ""]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mark_outlasts_a_leader_that_drops_unknown_fields() {
+    let mut fleet = Fleet::start(3, 0, take(3)).await;
+    fleet.application.report("n2", naming(&["n3"]));
+    fleet.kill("n3", 4).await;
+    fleet.autopilot.stop().await;
+    fleet.application.report("n2", naming(&[]));
+    let text = String::from_utf8(fleet.application.ledger().unwrap().encode()).unwrap();
+    let json = text.split_once('\n').unwrap().1.replace("unique_writes", "unknown");
+    let ledger = serde_json::from_str::<Ledger>(&json).unwrap().encode();
+    fleet.application.set_ledger(Some(StoredLedger { ledger, age: Duration::ZERO, age_min: Duration::ZERO }));
+    fleet.fail_over().await;
+    assert!(fleet.finding("unique-writes").starts_with("n3 was reported"));
 }

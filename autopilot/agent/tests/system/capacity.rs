@@ -91,7 +91,10 @@ async fn force_leave_of_a_removed_server_lowers_the_wanted_size() {
 async fn stated_size_is_shared_and_servers_are_found_by_name() {
     let cluster = Cluster::start_with(3, quick_removal).await;
     assert_eq!(set_policy(&cluster, json!({"WantedServers": 0})).await, StatusCode::BAD_REQUEST);
+    let backup = get(&cluster[0], "/v1/snapshot").await.body;
     assert_eq!(set_policy(&cluster, json!({"WantedServers": 3})).await, StatusCode::OK);
+    send(request(&cluster[0], "PUT", "/v1/snapshot"), backup).await.assert_status(StatusCode::OK);
+    wait_for_healthy(&cluster[0], 3).await;
     let name = async |at: usize| {
         get(&cluster[at], "/v1/agent/self").await.json()["Config"]["NodeName"].as_str().unwrap().to_owned()
     };

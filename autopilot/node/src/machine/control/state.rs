@@ -140,14 +140,17 @@ impl ControlState {
         reader.finish()
     }
 
-    /// Returns this state after the restore of a backup: the configuration is the backup's, if it has one. The ledger
-    /// and the removed servers stay, because those of the backup are about other machines or another time. The
-    /// format never falls.
+    /// Returns this state after the restore of a backup: the configuration is the backup's, if it has one. The ledger,
+    /// the stated size and the removed servers stay, because those of the backup are about other machines or another
+    /// time. The format never falls.
     #[must_use]
     pub fn restored_from(&self, backup: &Self) -> Self {
         let source = if backup.autopilot.is_some() { backup } else { self };
         let format = self.format.max(backup.format);
-        Self { autopilot: source.autopilot.clone(), policy: source.policy.clone(), format, ..self.clone() }
+        let mut policy = source.policy.as_deref().cloned().unwrap_or_default();
+        policy.wanted_servers = self.policy.as_ref().and_then(|it| it.wanted_servers);
+        let policy = (source.policy.is_some() || !policy.is_default()).then(|| policy.into());
+        Self { autopilot: source.autopilot.clone(), policy, format, ..self.clone() }
     }
 }
 

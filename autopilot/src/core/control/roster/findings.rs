@@ -29,25 +29,26 @@ impl Roster {
         let is_surplus = |it: &&RosterEntry| {
             it.slot == Slot::Surplus || (it.slot == Slot::Pending && round.is_stated_for(it))
         };
+        let count = round.state.voters.len();
         let (wanted, setting) = match round.voter_count() {
-            VoterCount::Stated(wanted) => (wanted, "raise the promoter's number of voters"),
+            VoterCount::Stated(wanted) => (wanted, "raise the promoter's number of voters".to_owned()),
             _ => (
                 voters().find(is_surplus).map(|_| self.voter_slots())?,
-                "raise the size (set-config --wanted-servers)",
+                format!("raise the size (set-config --wanted-servers {count})"),
             ),
         };
-        let count = round.state.voters.len();
         let is_shrinking =
             round.plan.decisions.iter().any(|it| matches!(it.action, Action::Demote | Action::Transfer));
         if count <= wanted || is_shrinking || round.state.healthy_voters_count() < count {
             return None;
         }
         let leads = |it: &RosterEntry| round.state.leader.as_ref() == Some(&it.machine.id);
-        let Machine { id, name, .. } =
-            &voters().max_by_key(|it| (is_surplus(it), !leads(it), it.since))?.machine;
+        let Machine { id, name, .. } = &voters()
+            .max_by_key(|it| (it.unique_writes.is_none(), is_surplus(it), !leads(it), it.since))?
+            .machine;
         let text = format!(
-            "{count} servers vote, but {wanted} are wanted, and the promoter keeps them all; run `autopilot leave` on {name}, \
-             or {setting}"
+            "{count} servers vote instead of {wanted}, and the promoter keeps them all; unless a refresh is under way, run \
+             `autopilot leave` on {name}, or {setting}"
         );
         Some(Finding::new(notes::SURPLUS_VOTERS, text).about(id.clone()))
     }
@@ -61,7 +62,7 @@ impl Roster {
         let (count, wanted) = (self.0.values().filter(stays).count(), round.servers_min());
         (count > wanted).then(|| {
             let text = format!(
-                "{count} servers run, but {wanted} are wanted, and none is known to be spare; unless an upgrade or a refresh is \
+                "{count} servers run instead of {wanted}, and none is known to be spare; unless an upgrade or a refresh is \
                  under way, run `autopilot leave` on one, or raise the size (set-config --wanted-servers {count})"
             );
             Finding::new(notes::SURPLUS_SERVERS, text)

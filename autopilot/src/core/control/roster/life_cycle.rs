@@ -69,7 +69,11 @@ impl Roster {
             }
             entry.time_absence(inputs, config.missing_after);
         }
-        gone.iter().for_each(|id| self.forget(id));
+        for id in gone {
+            let reminder = self.0[&id].reminder(now);
+            self.forget(&id);
+            self.0.extend(reminder.map(|it| (id, it)));
+        }
         self.assign_slots(round);
         self.expire(now);
         if let Some(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) =
@@ -104,11 +108,14 @@ impl Roster {
         }
     }
 
-    /// Takes over the roster of a ledger of at most this age.
-    pub(crate) fn inherited(mut self, age: Duration) -> Self {
+    /// Takes over the roster of a ledger of at most this age. Its times do not include `uncounted`.
+    pub(crate) fn inherited(mut self, age: Duration, uncounted: Duration) -> Self {
         for entry in self.0.values_mut() {
             // The previous leader may have removed a silent server just before it failed.
             entry.may_be_removed = entry.phase == Phase::Silent;
+            // Release 0.1.3 stores only the beginning of the phase.
+            let absent_since = entry.absent_since.or(entry.is_absent().then_some(entry.since));
+            entry.absent_since = absent_since.map(|at| at - uncounted);
             // In a longer time, the server may have returned unobserved.
             entry.is_succeeded &= age <= Ledger::AGE_MAX;
         }
@@ -165,6 +172,21 @@ impl RosterEntry {
         }
     }
 
+    /// Returns what is kept of a server that is gone. Removing one that is down gives up its unique writes, but one that runs
+    /// takes them along. Without an address, it is neither readmitted nor listed.
+    fn reminder(&self, now: Time) -> Option<Self> {
+        let unique_writes =
+            self.unique_writes.filter(|_| !matches!(self.phase, Phase::Silent | Phase::Leaving))?;
+        Some(Self {
+            machine: Machine { address: "".into(), ..self.machine.clone() },
+            phase: Phase::Removed,
+            absent_since: Some(Time::ZERO),
+            is_overdue: true,
+            unique_writes: Some(unique_writes),
+            ..Self::new(&self.machine.id, now)
+        })
+    }
+
     fn observe(&mut self, inputs: &Inputs, server: &ServerState) {
         self.enter(self.next_phase(inputs, server), inputs.now);
         self.machine.address.clone_from(&server.address);
@@ -183,8 +205,12 @@ impl RosterEntry {
         self.may_be_removed = false;
     }
 
+    const fn is_absent(&self) -> bool {
+        matches!(self.phase, Phase::Failing | Phase::Silent | Phase::Removed)
+    }
+
     fn time_absence(&mut self, inputs: &Inputs, missing_after: Duration) {
-        let is_absent = matches!(self.phase, Phase::Failing | Phase::Silent | Phase::Removed);
+        let is_absent = self.is_absent();
         // A removed server has no phase for that, but may be in maintenance too.
         if is_held(inputs, &self.machine.id) && !(self.phase == Phase::Removed && self.is_overdue) {
             self.absent_since = None;

@@ -89,7 +89,9 @@ impl Run {
         self.stop_holds = StopHolds::import(&ledger.stored.held, inputs.overrides());
         // The roster's times are compared with those of the tombstones, which age only if the health history is rejected.
         let elapsed = if takeover.refused.is_some() { *age.start().min(age.end()) } else { Duration::ZERO };
-        self.roster = ledger.roster(inputs.now, elapsed).inherited(*age.end());
+        self.roster = ledger
+            .roster(inputs.now, elapsed)
+            .inherited(*age.end(), age.start().min(age.end()).saturating_sub(elapsed));
         if ledger.predates_recovery(inputs) {
             self.roster.note_recovery(inputs);
         }
