@@ -1,7 +1,9 @@
 //! The ledgers that earlier releases read and write. During an upgrade, leadership can pass in either direction.
 
+use raft_types::Time;
+
 use super::refusal;
-use crate::model::{History, Ledger, MemoryEntries, State, Tombstone, UniqueWrites};
+use crate::model::{History, Ledger, MemoryEntries, Phase, RosterEntry, State, Tombstone, UniqueWrites};
 
 /// Ends the stored name of a server that may hold unique writes. Release 0.1.3 drops the mark itself, but keeps the name of
 /// an absent server. Its advice then matches no machine's name either.
@@ -36,6 +38,15 @@ pub(crate) fn promoter_memory(ledger: &Ledger) -> MemoryEntries {
         true => refusal::read(&ledger.stored.history),
         false => ledger.stored.promoter.clone(),
     }
+}
+
+/// Release 0.1.3 stores only when the phase began. A server that it has given up stays missing.
+pub(crate) fn absent_since(entry: &RosterEntry) -> Option<Time> {
+    entry.absent_since.or(match entry.phase {
+        Phase::Silent => Some(entry.since),
+        Phase::Failing | Phase::Removed => Some(Time::ZERO),
+        _ => None,
+    })
 }
 
 /// Returns the voters that a new roster with this many slots lacks. A ledger of release 0.1.2 or earlier has no roster,

@@ -113,9 +113,7 @@ impl Roster {
         for entry in self.0.values_mut() {
             // The previous leader may have removed a silent server just before it failed.
             entry.may_be_removed = entry.phase == Phase::Silent;
-            // Release 0.1.3 stores only the beginning of the phase.
-            let absent_since = entry.absent_since.or(entry.is_absent().then_some(entry.since));
-            entry.absent_since = absent_since.map(|at| at - uncounted);
+            entry.absent_since = compat::ledger::absent_since(entry).map(|at| at - uncounted);
             // In a longer time, the server may have returned unobserved.
             entry.is_succeeded &= age <= Ledger::AGE_MAX;
         }
@@ -205,15 +203,11 @@ impl RosterEntry {
         self.may_be_removed = false;
     }
 
-    const fn is_absent(&self) -> bool {
-        matches!(self.phase, Phase::Failing | Phase::Silent | Phase::Removed)
-    }
-
     fn time_absence(&mut self, inputs: &Inputs, missing_after: Duration) {
-        let is_absent = self.is_absent();
+        let is_absent = matches!(self.phase, Phase::Failing | Phase::Silent | Phase::Removed);
         // A removed server has no phase for that, but may be in maintenance too.
         if is_held(inputs, &self.machine.id) && !(self.phase == Phase::Removed && self.is_overdue) {
-            self.absent_since = None;
+            self.absent_since = is_absent.then_some(inputs.now);
         } else if is_absent {
             let elapsed = if self.phase == Phase::Failing { UNHEALTHY_MAX } else { Duration::ZERO };
             self.absent_since.get_or_insert(inputs.now - elapsed);
