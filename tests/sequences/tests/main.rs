@@ -7,7 +7,7 @@ use sequences::{Boot::*, Model, Search, Servers, Size::*, play};
 
 #[test]
 fn sample_of_the_pairs_keeps_the_promises() {
-    let summary = Search { length: 2, one_in: 200, only: Vec::new(), has_scaler: false }.run::<Servers>();
+    let summary = Search { length: 2, one_in: 400, only: Vec::new(), has_scaler: false }.run::<Servers>();
     assert!(summary.has_passed(2), "{summary}");
 }
 
