@@ -21,7 +21,7 @@ impl Mode for HealthRules {
 
 impl Mode for VoterFloor {
     const NAMES: &[(&str, Self)] =
-        &[("stable-size", Self::StableSize), ("three", Self::Three), ("min-quorum", Self::MinQuorum)];
+        &[("stable-size", Self::StableSize), ("min-quorum", Self::MinQuorum), ("three", Self::Three)];
 }
 
 impl Mode for SnapshotSchedule {
