@@ -158,10 +158,14 @@ impl Actor {
             Report::StorageFailed { error } => self.on_storage_failed(&error),
             // Progress is checked in every iteration.
             Report::Applied => {}
+            Report::Blocked => self.on_blocked(),
             Report::Restored { last } => {
                 self.feed.finish();
                 self.step(Input::Applied { index: last.index });
                 self.observers.notify(Observation::SnapshotInstalled { last });
+                if std::mem::take(&mut self.repair.is_blocked) {
+                    self.publish_now();
+                }
                 self.repair.restored(last);
                 self.serve_reads();
             }
@@ -390,7 +394,7 @@ impl Actor {
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 if !matches!(request, Request::InstallSnapshot { .. }) {
                     self.transport.send(&to, sequence, request, expected_peer);
-                } else if self.repair.is_quarantined {
+                } else if self.repair.is_quarantined() {
                     self.step(Input::SendFailed { to: to.id, sequence });
                 } else {
                     self.send_snapshot(&to, sequence, &request, expected_peer);
@@ -426,10 +430,10 @@ impl Actor {
     fn resolve(&mut self, request: RequestId, outcome: Outcome) {
         let Some(waiter) = self.waiters.remove(&request) else { return };
         match (outcome, waiter) {
-            (_, Waiter::Reads(replies)) if self.repair.is_quarantined => {
+            (_, Waiter::Reads(replies)) if self.repair.is_quarantined() => {
                 replies.into_iter().for_each(|reply| drop(reply.send(Err(ReadError::Quarantined))));
             }
-            (_, Waiter::LeaseRead(reply)) if self.repair.is_quarantined => {
+            (_, Waiter::LeaseRead(reply)) if self.repair.is_quarantined() => {
                 let _ = reply.send(Err(ReadError::Quarantined));
             }
             (Outcome::Proposed { first, .. }, Waiter::Proposals(replies)) => {

@@ -17,6 +17,7 @@ use super::queues::Report;
 use super::requests::replies::{Applied, ApplyReply};
 use super::snapshot_worker::{SnapshotJob, SnapshotWorker};
 use crate::core::{Entry, EntryKind, SnapshotMeta};
+use crate::repair::Blocked;
 use crate::state_machine::persistence::{self, Persistence, RestoreFailure};
 use crate::state_machine::{Checkpoint, StateMachine};
 use crate::storage::{SnapshotStore, StorageError};
@@ -345,7 +346,14 @@ fn run(worker: &Mutex<ApplyWorker>, work: Work) -> Result<WorkResult, StorageErr
     let reentry_guard = worker.reentry_guard;
     let result =
         catch_panic(RUN, "the state machine", || reentry_guard.run(|| worker.perform(work))).flatten();
-    result.inspect_err(|_| worker.in_flight.replace(VecDeque::new()))
+    match result.inspect_err(|_| worker.in_flight.replace(VecDeque::new())) {
+        Err(StorageError::Io { action: APPLY, source, .. })
+            if Blocked::is(&source) && !worker.state_machine.never_blocks() =>
+        {
+            Ok(WorkResult::Other(Report::Blocked))
+        }
+        result => result,
+    }
 }
 
 impl ApplyWorker {

@@ -22,7 +22,7 @@ impl Actor {
     /// start can check its checkpoint against the log.
     pub(super) fn apply_limit(&self) -> LogIndex {
         match self.persistence {
-            _ if self.repair.is_paused() => self.feed.dispatched(),
+            _ if !self.repair.may_apply() => self.feed.dispatched(),
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
             Persistence::Memory | Persistence::DurableWithoutCheckpoint => self.core.commit_index(),
         }

@@ -66,7 +66,7 @@ impl Actor {
         self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {
-                Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined => {
+                Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined() => {
                     let leader = self.core.leader().filter(|leader| *leader != self.core.me()).cloned();
                     command.refuse(ProposeError::NotLeader { leader });
                 }

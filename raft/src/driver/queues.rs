@@ -186,6 +186,8 @@ pub(super) enum Report {
     },
     /// The state machine has applied its entries.
     Applied,
+    /// See [`Blocked`](crate::repair::Blocked).
+    Blocked,
     Restored {
         last: EntryId,
     },

@@ -132,6 +132,10 @@ impl Actor {
                 !is_rejoin && members.server(&core.me().id).is_none(),
                 "the configuration does not list this server",
             ),
+            (
+                self.repair.is_blocked && matches!(source, Source::OwnLog(_)),
+                "this version cannot apply the log; start the previous one",
+            ),
             (!is_newer, "there is no newer data to continue from"),
         ];
         if let Some((_, reason)) = refusals.into_iter().find(|(applies, _)| *applies) {
@@ -156,7 +160,8 @@ impl Actor {
         self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
         self.feed.set_dispatched(last.index);
         self.membership = Membership::Unknown;
-        self.repair.is_quarantined = false;
+        self.repair.has_diverged = false;
+        self.repair.is_blocked = false;
         self.repair.pause = None;
         self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");

@@ -108,7 +108,8 @@ impl Actor {
         let result = match action {
             _ if self.core.storage_failed() => Err(RepairError::Stopped),
             Action::Quarantine(quarantined) => {
-                self.quarantine(quarantined);
+                self.repair.has_diverged = quarantined;
+                self.update_quarantine();
                 Ok(())
             }
             Action::Fence(call) => {
@@ -153,9 +154,17 @@ impl Actor {
         let _ = reply.send(result);
     }
 
-    fn quarantine(&mut self, quarantined: bool) {
-        self.repair.is_quarantined = quarantined;
-        if quarantined {
+    pub(super) fn on_blocked(&mut self) {
+        self.repair.is_blocked = true;
+        self.feed.finish();
+        self.feed.set_dispatched(self.feed.dispatched().min(self.core.applied_index()));
+        self.pending.abandon_from(LogIndex::ZERO);
+        self.snapshot_tasks.fail_stalled_requests();
+        self.update_quarantine();
+    }
+
+    fn update_quarantine(&mut self) {
+        if self.repair.is_quarantined() {
             self.lease.withdraw();
             self.reads.fail_through(self.core.last().index);
             self.snapshot_tasks.stop_sending();

@@ -181,6 +181,8 @@ impl Actor {
         self.apply_now();
         if self.core.storage_failed() {
             let _ = reply.send(Err(SnapshotError::Stopped));
+        } else if self.repair.is_blocked {
+            let _ = reply.send(Err(SnapshotError::StateMachineBusy));
         } else if self.feed.dispatched() <= self.snapshot_index() && !self.snapshot_tasks.is_latest_unusable {
             let _ = reply.send(Err(SnapshotError::NothingNew));
         } else {
@@ -192,7 +194,7 @@ impl Actor {
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
         let is_blocked =
-            self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
+            self.snapshot_tasks.is_taking || !self.repair.may_apply() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.
         let due = if is_blocked || index != self.feed.dispatched() { None } else { self.compaction_due() };
         let Some(due) = due.filter(|_| self.core.term_at(index).is_some()) else { return false };

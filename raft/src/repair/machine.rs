@@ -15,6 +15,8 @@ const REBUILDS_MAX: usize = 3;
 const TIME_PER_DIGEST_PAUSE: u32 = 500;
 /// They run in the background for at most one part in this many.
 const TIME_PER_DIGEST_SCAN: u32 = 50;
+/// A server that keeps getting blocked copies the state for at most one part in this many.
+const TIME_PER_COPY: u32 = 10;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The part of the state that survives a restart.
@@ -55,6 +57,8 @@ pub struct View {
     pub digest_pause: Duration,
     /// How long it then ran in the background.
     pub digest_scan: Duration,
+    /// The other members, if this server is [blocked](super::Blocked).
+    pub blocked: Option<Vec<ServerId>>,
     /// The members' reports; `None` unless this server leads.
     pub members: Option<BTreeMap<ServerId, MemberCondition>>,
 }
@@ -105,12 +109,17 @@ pub struct Repair {
     verify_at: Time,
     is_verifying: bool,
     rebuild: Rebuild,
+    /// The earliest time at which a blocked follower copies the state again.
+    copy_at: Time,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Rebuild {
     /// The source of the attempt in progress.
     running: Option<ServerId>,
+    started: Time,
+    /// Whether that attempt is for a verdict, and not only for a blocked state machine.
+    has_verdict: bool,
     sources: Sources,
     /// When a quarantined leader next tries to transfer leadership; `None` before its first attempt.
     transfer_at: Option<Time>,
@@ -133,6 +142,7 @@ impl Repair {
             verify_at: Time::NEVER,
             is_verifying: false,
             rebuild: Rebuild::default(),
+            copy_at: Time::ZERO,
         }
     }
 
@@ -158,7 +168,7 @@ impl Repair {
         let previous = std::mem::replace(&mut self.view, view);
         self.store(effects);
         effects.extend(self.schedule_verification(&previous));
-        if self.transfer_leadership(effects) {
+        if self.transfer_leadership(effects) || self.view.blocked.is_some() {
             effects.extend(self.start_rebuild());
         }
     }
@@ -173,7 +183,7 @@ impl Repair {
     /// Has a quarantined leader transfer leadership, repeatedly. Returns whether a rebuild may start, which a leader tries
     /// after each failed transfer: the other voters may need a snapshot, and it sends none until it is rebuilt.
     fn transfer_leadership(&mut self, effects: &mut Vec<Effect>) -> bool {
-        if self.record.diverged.is_none() || self.view.members.is_none() {
+        if (self.record.diverged.is_none() && self.view.blocked.is_none()) || self.view.members.is_none() {
             self.rebuild.transfer_at = None;
             return true;
         }
@@ -238,21 +248,26 @@ impl Repair {
     }
 
     fn start_rebuild(&mut self) -> Option<Effect> {
-        let verdict = self.record.diverged.as_ref()?;
         let view = &self.view;
+        let sources = match &self.record.diverged {
+            Some(verdict) => &verdict.sources,
+            None => view.blocked.as_ref().filter(|_| view.now >= self.copy_at || view.members.is_some())?,
+        };
         if self.rebuild.running.is_some() || view.now < self.rebuild.retry_at {
             return None;
         }
+        self.rebuild.started = view.now;
+        self.rebuild.has_verdict = self.record.diverged.is_some();
         self.record
             .rebuilds
             .retain(|(build, at)| *build == view.build && view.unix_ms.abs_diff(*at) < DAY_MS);
-        if self.record.rebuilds.len() >= REBUILDS_MAX {
+        if self.rebuild.has_verdict && self.record.rebuilds.len() >= REBUILDS_MAX {
             return self.postpone(format!(
                 "it diverged again after {REBUILDS_MAX} rebuilds in a day, so apply is probably not deterministic, or the \
                  machine's memory is faulty: start a fixed version, or replace the server"
             ));
         }
-        let (source, patience) = self.rebuild.sources.next(&verdict.sources)?;
+        let (source, patience) = self.rebuild.sources.next(sources)?;
         self.rebuild.running = Some(source.clone());
         Some(Effect::Rebuild { source: source.clone(), patience })
     }
@@ -264,8 +279,13 @@ impl Repair {
             return effects
                 .extend(self.postpone(format!("its rebuild failed, and is retried: {}", failure.text)));
         }
-        self.record.rebuilds.push((self.view.build, self.view.unix_ms));
-        self.release(effects);
+        if self.rebuild.has_verdict {
+            self.record.rebuilds.push((self.view.build, self.view.unix_ms));
+            self.release(effects);
+        } else {
+            let took = self.view.now.since(std::mem::take(&mut self.rebuild).started);
+            self.copy_at = self.view.now + took.saturating_mul(TIME_PER_COPY - 1);
+        }
     }
 
     /// A recovery has made this server's state the cluster's.
@@ -274,7 +294,7 @@ impl Repair {
     }
 
     fn postpone(&mut self, mut obstacle: String) -> Option<Effect> {
-        if self.view.members.is_some() {
+        if self.view.members.is_some() && self.view.blocked.is_none() {
             obstacle += "; no voter can take over its leadership: start any servers that are down, or if they are lost, stop \
                          this server and recover the cluster";
         }

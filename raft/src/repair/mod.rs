@@ -4,6 +4,7 @@
 
 #![allow(missing_docs, reason = "the remaining items are self-explanatory")]
 
+mod blocked;
 mod machine;
 pub mod plan;
 mod rebuild;
@@ -13,6 +14,7 @@ mod sources;
 mod tests;
 mod verdict;
 
+pub use blocked::{Blocked, MemberResult, Resolution};
 pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
 pub use rebuild::{RebuildPlan, RebuildStep};
 pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};

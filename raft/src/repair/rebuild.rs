@@ -21,6 +21,10 @@ pub struct RebuildPlan {
 }
 
 impl RebuildPlan {
+    /// A [blocked](super::Blocked) server is behind its source already, and its old state is only out of date.
+    pub const WHEN_BLOCKED: Self =
+        Self { steps: &[RebuildStep::Pause, RebuildStep::WaitForSource], is_linearizable: false };
+
     /// `barrier` is the result of a first barrier, which shows whether the cluster can commit.
     ///
     /// # Errors

@@ -162,3 +162,48 @@ fn only_voter_keeps_serving_although_it_is_unreadable() {
         assert!(comparison.verdicts.is_empty(), "{leader} leads");
     }
 }
+
+#[test]
+fn blocked_server_keeps_copying_for_a_tenth_of_the_time() {
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    let copies = |second: &u64| {
+        let view = View {
+            now: Time::from_millis(second * 1000),
+            blocked: Some(vec!["b".into()]),
+            ..View::default()
+        };
+        let mut effects = Vec::new();
+        repair.observe(view, &mut effects);
+        let has_begun = matches!(effects.pop(), Some(Effect::Rebuild { .. }));
+        if !has_begun {
+            repair.rebuilt(Ok(()), &mut effects);
+        }
+        has_begun
+    };
+    assert_eq!((0..45).filter(copies).collect::<Vec<_>>(), [0, 10, 20, 30, 40]);
+}
+
+#[test]
+fn only_a_confirmed_author_is_the_first_to_reject() {
+    use MemberResult::{Behind, InDoubt, Passed, Rejected, Unable};
+    use Resolution::{Block, Reject, Wait};
+    let (author, other) = (InDoubt { is_author: true }, InDoubt { is_author: false });
+    let ids = ["a", "b", "c"];
+    let configuration = Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec());
+    for (results, expected) in [
+        (&[author, author, author][..], Reject),
+        (&[author, other], Reject),
+        (&[author, Unable, Unable], Reject),
+        (&[author], Wait),
+        (&[author, Unable], Wait),
+        (&[author, author, Behind], Wait),
+        (&[author, author, Passed], Block),
+        (&[other, other, other], Block),
+        (&[other, other, author], Wait),
+        (&[other, Behind], Wait),
+        (&[other, Passed, Rejected], Reject),
+    ] {
+        let by_id = ids.into_iter().map(Into::into).zip(results.iter().copied()).collect();
+        assert_eq!(Resolution::of(&"a".into(), &configuration, &by_id), expected, "{results:?}");
+    }
+}

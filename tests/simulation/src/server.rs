@@ -169,6 +169,8 @@ pub struct SimServer {
     pub repair_record: raft::repair::Record,
     /// Whether it refuses commands and reads, and sends no snapshots, because its state has diverged.
     pub is_quarantined: bool,
+    /// Whether it is [blocked](raft::repair::Blocked).
+    pub is_blocked: bool,
     /// The attempts to repair its data, while that keeps it from starting.
     pub rejoin: Option<raft::repair::RejoinAttempts>,
     /// The rebuild in progress.
@@ -225,6 +227,12 @@ pub struct SimServer {
 }
 
 impl SimServer {
+    /// Whether its state machine may apply entries and take snapshots.
+    #[must_use]
+    pub const fn may_apply(&self) -> bool {
+        !self.is_apply_paused && !self.is_blocked
+    }
+
     /// Creates a server that has never been started.
     #[must_use]
     pub fn new(number: usize) -> Self {
@@ -241,6 +249,7 @@ impl SimServer {
             repair: None,
             repair_record: raft::repair::Record::default(),
             is_quarantined: false,
+            is_blocked: false,
             rejoin: None,
             rebuild: None,
             is_apply_paused: false,
@@ -297,6 +306,7 @@ impl SimServer {
         self.repair = None;
         self.rebuild = None;
         self.is_apply_paused = false;
+        self.is_blocked = false;
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();
         self.to_apply.clear();

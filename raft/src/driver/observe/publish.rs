@@ -29,7 +29,7 @@ impl Actor {
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
         let metrics = collect_metrics(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
-        Metrics { quarantined: self.repair.is_quarantined, ..metrics }
+        Metrics { quarantined: self.repair.is_quarantined(), ..metrics }
     }
 
     pub(in crate::driver) fn publish(&mut self) {

@@ -25,7 +25,10 @@ pub(in crate::driver) struct Rewrite {
 
 #[derive(Default)]
 pub(in crate::driver) struct Repair {
-    pub(in crate::driver) is_quarantined: bool,
+    /// Whether the application has quarantined the server.
+    pub(in crate::driver) has_diverged: bool,
+    /// See [`Blocked`](crate::repair::Blocked).
+    pub(in crate::driver) is_blocked: bool,
     /// The successor and the conflict that were last logged.
     pub(in crate::driver) logged: (Option<ClusterId>, Option<LogIndex>),
     /// The record that was last passed to the store, and when to pass it again.
@@ -44,6 +47,15 @@ pub(in crate::driver) struct Repair {
 }
 
 impl Repair {
+    pub(in crate::driver) const fn is_quarantined(&self) -> bool {
+        self.has_diverged || self.is_blocked
+    }
+
+    /// Whether the state machine may apply entries and take snapshots.
+    pub(in crate::driver) fn may_apply(&self) -> bool {
+        !self.is_blocked && !self.is_paused()
+    }
+
     pub(in crate::driver) fn is_paused(&self) -> bool {
         self.pause.as_ref().is_some_and(|pause| !pause.is_closed())
     }

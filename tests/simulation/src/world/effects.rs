@@ -293,7 +293,7 @@ impl World {
 
     pub(super) fn schedule_apply(&mut self, node: usize) {
         let server = &mut self.servers[node];
-        if server.applying || server.restoring > 0 || server.is_apply_paused || server.to_apply.is_empty() {
+        if server.applying || server.restoring > 0 || !server.may_apply() || server.to_apply.is_empty() {
             return;
         }
         server.applying = true;
@@ -309,7 +309,7 @@ impl World {
             return;
         }
         self.servers[node].applying = false;
-        if self.servers[node].restoring > 0 || self.servers[node].is_apply_paused {
+        if self.servers[node].restoring > 0 || !self.servers[node].may_apply() {
             return;
         }
         let batch: Vec<Entry> = self.servers[node].to_apply.drain(..).collect();
@@ -398,7 +398,7 @@ impl World {
             || !is_in_memory
             || abandoning
             || server.snapshotting
-            || server.is_apply_paused
+            || !server.may_apply()
             || server.disk.failed
         {
             return;
@@ -494,6 +494,7 @@ impl World {
             return;
         }
         self.servers[node].restoring -= 1;
+        self.servers[node].is_blocked = false;
         self.step(node, Input::Applied { index });
         self.schedule_apply(node);
     }

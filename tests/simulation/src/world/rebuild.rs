@@ -15,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 impl World {
     pub(super) fn begin_rebuild(&mut self, node: usize, source: usize) {
         let deadline = self.now + self.rebuild_step_timeout();
-        self.servers[node].rebuild =
-            Some(Rebuild { source, deadline, plan: None, barrier: None, snapshot: None });
+        let plan = self.servers[node].is_blocked.then_some(RebuildPlan::WHEN_BLOCKED);
+        self.servers[node].rebuild = Some(Rebuild { source, deadline, plan, barrier: None, snapshot: None });
         self.poll_rebuild_later(node);
     }
 
@@ -103,7 +103,7 @@ impl World {
     pub(super) fn fetch_state(&self, source: usize, is_linearizable: bool) -> Result<Snapshot, &'static str> {
         let server = &self.servers[source];
         let state = &server.state_machine;
-        if !server.is_up() || server.is_quarantined || state.configuration.1.is_empty() {
+        if !server.is_up() || server.is_quarantined || server.is_blocked || state.configuration.1.is_empty() {
             return Err("the source offers no state");
         }
         if !self.checks.committed_log.is_restore_committed(state.last_restore) {
@@ -134,7 +134,12 @@ impl World {
                 self.step(node, Input::SnapshotTaken { meta: meta.clone() });
                 self.servers[node].core.iter_mut().for_each(|core| core.state_replaced(&meta));
                 self.step(node, Input::Tick);
-                self.record_coverage("diverged states rebuilt");
+                let was_blocked = std::mem::take(&mut self.servers[node].is_blocked);
+                self.record_coverage(if was_blocked {
+                    "blocked states replaced"
+                } else {
+                    "diverged states rebuilt"
+                });
             }
             stored => self.check("repair", stored.map(drop)),
         }

@@ -69,6 +69,8 @@ impl World {
                 (0..self.servers.len()).for_each(|node| self.drive_repair(node, |_, _| {}));
                 if self.is_injecting_faults() {
                     self.inject_damage();
+                } else {
+                    self.unblock_all();
                 }
                 self.start_repairs();
             }
@@ -104,12 +106,17 @@ impl World {
         let Some(core) = &self.servers[node].core else { return };
         let members =
             (0..self.servers.len()).map(|node| (self.servers[node].id().clone(), self.condition(node)));
+        let others =
+            core.configuration().all_servers().map(|it| it.id.clone()).filter(|id| *id != core.me().id);
         let view = View {
             now: self.now,
             // Fast enough for the daily limit on rebuilds to expire.
             unix_ms: self.now.as_nanos() / 25,
             snapshot: core.snapshot().map(|meta| meta.last).unwrap_or_default(),
             restored: core.restored_index(),
+            blocked: self.servers[node]
+                .is_blocked
+                .then(|| others.filter(|id| self.node_of(id).is_some()).collect()),
             members: (core.role() == Role::Leader).then(|| members.collect()),
             ..View::default()
         };
@@ -145,6 +152,15 @@ impl World {
         }
     }
 
+    /// Stands for the operator, who starts the previous version where no copy has succeeded.
+    fn unblock_all(&mut self) {
+        for node in 0..self.servers.len() {
+            if std::mem::take(&mut self.servers[node].is_blocked) {
+                self.schedule_apply(node);
+            }
+        }
+    }
+
     fn inject_damage(&mut self) {
         let node = self.repairs_random.random_range(0..self.servers.len());
         let roll = self.repairs_random.random_range(0..10);
@@ -155,6 +171,7 @@ impl World {
             self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
             0 => self.corrupt_disk(node, TICK),
+            8 => self.servers[node].is_blocked = true,
             7 => self.shorten_log(node),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.

@@ -33,6 +33,7 @@ fn fixed_seeds_reach_rare_raft_events() {
         "transfers by quarantined leaders",
         "logs rewritten",
         "diverged states rebuilt",
+        "blocked states replaced",
         "differences only reported",
         "entries evicted",
         "fetches overtaken",
