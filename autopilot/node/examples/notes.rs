@@ -11,8 +11,8 @@ use autopilot_node::axum::extract::{Path, State};
 use autopilot_node::axum::{Router, routing::get};
 use autopilot_node::{Context, DatabaseResult, Durable, Error, FailureKind, Node, OnDisk};
 use redb::{
-    Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageError,
-    TableDefinition, WriteTransaction,
+    CommitError, Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
+    StorageError, TableDefinition, TableError, TransactionError, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,10 +74,15 @@ impl Durable for Notes {
     }
 
     fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {
-        let storage = match error.downcast_ref() {
-            Some(DatabaseError::Storage(error)) => Some(error),
-            _ => error.downcast_ref(),
-        };
+        // These wrappers do not return the storage error as their source.
+        let storage =
+            match (error.downcast_ref(), error.downcast_ref(), error.downcast_ref(), error.downcast_ref()) {
+                (Some(DatabaseError::Storage(error)), ..)
+                | (_, Some(TransactionError::Storage(error)), ..)
+                | (.., Some(TableError::Storage(error)), _)
+                | (.., Some(CommitError::Storage(error))) => Some(error),
+                _ => error.downcast_ref(),
+            };
         let is_damage = |kind| matches!(kind, ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
         match storage {
             Some(StorageError::Io(error)) if is_damage(error.kind()) => FailureKind::Damaged,

@@ -78,8 +78,8 @@ pub use self::cluster::proposer::COMMAND_BYTES_MAX;
 pub use self::config::Setup;
 pub use self::config::application::Application;
 pub use self::machine::{
-    CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Replicated,
-    TypedState,
+    CommandIndex, Context, Controlled, DatabaseResult, Durable, FailureKind, OnDisk, Raw, Rejection,
+    Replicated, TypedState,
 };
 pub use self::maintenance::recovery::detach::{DetachError, DetachRequest};
 pub use self::network::address::Addresses;

@@ -9,16 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use autopilot::health::MemberReport;
+use autopilot_operator::clock::unix_ms;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::{ProposeError, Raft, ServerId};
+use raft::{LogIndex, ProposeError, Raft, ServerId};
 use tokio::time::Instant;
 
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
+use crate::cluster::reports::report::Report;
 use crate::machine::control::ControlCommand;
+use crate::machine::format_change::FormatChange;
 use crate::machine::migration::{Attempt, Stage};
 use crate::machine::typed::INITIAL_STATE;
 use crate::system::tasks::spawn_blocking;
@@ -26,6 +29,8 @@ use crate::system::tasks::spawn_blocking;
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Spaces out the attempts at a snapshot that fails.
+const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 
 /// The other members by name, each with its report if it responds.
 type Reports = Vec<(String, Option<MemberReport>)>;
@@ -110,18 +115,76 @@ pub(crate) async fn restore_incompatibility(replica: &Replica, format: u32) -> O
 }
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
-pub(crate) async fn refusal(replica: &Replica, id: &ServerId) -> Option<&'static str> {
+pub(crate) async fn refusal(replica: &Replica, id: &ServerId) -> Option<String> {
     // If a log entry has set the format, the server must be able to read that entry.
     let format = replica.control.store.format_in_use();
     let has_format_entry = replica.control.state().format.is_some();
     if format == 0 && !has_format_entry {
         return None;
     }
-    match fetch_report(&replica.cluster, id).await {
-        Some(status) if status.format >= format && (status.build.is_some() || !has_format_entry) => None,
-        Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
-        None => Some("its version is unknown, because its HTTP port does not respond"),
+    match fetch(&replica.cluster, id).await {
+        Some(Report { member, scripts, .. })
+            if member.format >= format && (member.build.is_some() || !has_format_entry) =>
+        {
+            scripts?.check(&replica.control.state().scripts).err()
+        }
+        Some(_) => Some("its version cannot read this cluster's data; upgrade it".to_owned()),
+        None => Some("its version is unknown, because its HTTP port does not respond".to_owned()),
     }
+}
+
+/// Returns why a member's build would refuse data on which these scripts ran.
+pub(crate) async fn script_mismatch(
+    Replica { application, cluster, .. }: &Replica,
+    ran: &[u32],
+) -> Option<String> {
+    if ran.is_empty() {
+        return None;
+    }
+    let mismatch =
+        |it: Report| Some(format!("on {}, {}", cluster.name(&it.id), it.scripts?.check(ran).err()?));
+    application.scripts.check(ran).err().or(fetch_all(cluster).await.into_iter().flatten().find_map(mismatch))
+}
+
+/// Compacts the log past each change of format, so that no server applies the earlier commands again. Runs until the
+/// server stops.
+pub(crate) async fn compact_old_entries(replica: Arc<Replica>) {
+    let Replica { application, raft, progress, .. } = &*replica;
+    let is_due = || {
+        let metrics = raft.current_metrics();
+        let replayed = metrics.snapshot_index.max(metrics.checkpoint_index).0 + 1..=metrics.applied_index.0;
+        replayed.contains(&progress.format_index.load(Ordering::Acquire))
+    };
+    while application.is_typed() {
+        if is_due() {
+            if raft.compact_to_checkpoint().await.is_err() {
+                snapshot_and_compact(raft).await;
+            }
+            tokio::time::sleep(COMPACTION_PAUSE).await;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Proposes the entry that puts a format in force, in a form that all members can read.
+async fn raise(
+    Replica { application, cluster, control, progress, .. }: &Replica,
+    format: u32,
+) -> Result<(), String> {
+    let mut entry = ControlCommand::RaiseFormat(format).encode();
+    if format > 0 && (application.is_durable || progress.is_initialized.load(Ordering::Acquire)) {
+        let reports = join_all(others(cluster).iter().map(|(_, id)| fetch(cluster, id))).await;
+        let reports = reports.into_iter().map(|report| report.filter(|it| it.member.format >= format));
+        let reports: Vec<_> =
+            reports.collect::<Option<_>>().ok_or("a member has stopped, or was rolled back")?;
+        if reports.iter().all(|report| report.scripts.is_some()) {
+            let builds =
+                reports.iter().filter_map(|it| it.member.build).chain([application.build_id]).collect();
+            let scripts = application.scripts.record(format);
+            entry = FormatChange { format, unix_ms: Some(unix_ms()), builds, scripts }.encode();
+        }
+    }
+    control.propose_encoded(entry).await.map(drop).map_err(|error| error.to_string())
 }
 
 async fn snapshot_and_compact(raft: &Raft) {
@@ -192,7 +255,7 @@ impl Formats {
         *self.migration_obstacle.lock() = None;
     }
 
-    /// Snapshots and compacts the log before a server with a different executable joins. That server then starts from the
+    /// Snapshots and compacts the log before a server joins, unless its build wrote all of it. That server then starts from the
     /// snapshot, and does not replay old commands with its own, possibly different, code.
     pub(crate) async fn compact_log_for(&self, id: &ServerId) {
         let replica = &*self.replica;
@@ -205,8 +268,13 @@ impl Formats {
             compacted_for.retain(|id, _| members.member(id.as_str()).is_some());
             compacted_for.insert(id.clone(), member.generation()) != Some(member.generation())
         };
+        // The entries from before this server's start may be of any build.
+        let is_own_log = replica.raft.current_metrics().start_index == LogIndex::ZERO
+            && !replica.progress.has_other_build.load(Ordering::Acquire);
         if is_first_attempt
-            && fetch_report(&replica.cluster, id).await.and_then(|it| it.build) != Some(application.build_id)
+            && (!is_own_log
+                || fetch_report(&replica.cluster, id).await.and_then(|it| it.build)
+                    != Some(application.build_id))
         {
             snapshot_and_compact(&replica.raft).await;
         }
@@ -239,7 +307,7 @@ impl Formats {
             && let Some(format) =
                 common_format(replica, &fetch_all_reports(&replica.cluster).await).filter(is_higher)
             && self.may_migrate(format).await
-            && replica.control.propose(&ControlCommand::RaiseFormat(format)).await.is_ok()
+            && raise(replica, format).await.is_ok()
             && !is_higher(&format)
         {
             tracing::info!("format {format} is in force");
@@ -311,11 +379,7 @@ impl Formats {
             reports = fetch_all_reports(&replica.cluster).await;
         }
         let Some(format) = common_format(replica, &reports) else { return Ok(()) };
-        replica
-            .control
-            .propose(&ControlCommand::RaiseFormat(format))
-            .await
-            .map_err(|error| error.to_string())?;
+        raise(replica, format).await?;
         match replica.raft.propose_with(initial, Bytes::from_static(INITIAL_STATE)).await {
             Ok(_) => {}
             Err(ProposeError::TooLarge { .. }) => snapshot_and_compact(&replica.raft).await,

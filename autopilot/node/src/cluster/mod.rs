@@ -7,6 +7,7 @@ pub mod read;
 
 pub(crate) mod client;
 pub(crate) mod disk_guard;
+pub(crate) mod doubts;
 pub(crate) mod formats;
 pub(crate) mod membership;
 pub(crate) mod peer_client;

@@ -163,7 +163,7 @@ mod tests {
     async fn leader(lease_reads: bool) -> Raft {
         let store =
             MemoryStore::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), "".as_ref());
-        let machine = TypedMachine::new(store, std::sync::Arc::default(), 1);
+        let machine = TypedMachine::new(store, std::sync::Arc::default(), 1, 0);
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)
             .config(Config { lease_reads, ..Config::default() })

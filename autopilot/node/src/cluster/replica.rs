@@ -51,6 +51,11 @@ impl Replica {
                 "it is fenced: its cluster was replaced in a recovery, or is a copy",
             ),
             (metrics.conflict.is_some(), "its committed entries conflict with the leader's"),
+            (
+                self.progress.unsupported().is_some(),
+                "its build cannot apply the commands of the format in force",
+            ),
+            (self.progress.blocked.lock().is_some(), "it cannot apply a committed entry"),
             (metrics.quarantined, QUARANTINED),
         ];
         let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));

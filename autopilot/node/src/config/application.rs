@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use crate::config::ConfigError;
 use crate::system::files;
+use crate::system::scripts::Scripts;
 
 /// The file in the data directory that names the application. The agent has none.
 pub(crate) const FILE: &str = "application";
@@ -26,6 +27,9 @@ pub struct Application {
     /// Whether that state is a [`Durable`](crate::Durable) one.
     pub(crate) is_durable: bool,
     pub(crate) migrations_id: Option<u32>,
+    pub(crate) scripts: Scripts,
+    /// Set for a database.
+    pub(crate) command_budget: Option<u32>,
     /// Whether it can check that a command decodes.
     pub(crate) checks_commands: bool,
     /// Whether it can check that a snapshot decodes.
@@ -49,6 +53,8 @@ impl Application {
             state_type: None,
             is_durable: false,
             migrations_id: None,
+            scripts: Scripts::default(),
+            command_budget: None,
             checks_commands: false,
             checks_snapshots: false,
             build_id: 0,

@@ -3,6 +3,8 @@
 use std::error::Error;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -86,8 +88,8 @@ pub trait Durable: Send + Sync + 'static {
     ///
     /// It runs on every server where the format comes into force, and on an older backup that is restored. One server
     /// first runs it as a trial, without a commit. If the data cannot be migrated, return the reason as the inner
-    /// error: the transaction is then dropped, and the old format stays in force. `context.time` is that of the
-    /// last command.
+    /// error: the transaction is then dropped, and the old format stays in force. `context.time` is when the
+    /// leader began the migration.
     ///
     /// The default returns [`io::ErrorKind::Unsupported`], which means that there is nothing to migrate.
     fn migrate(
@@ -105,10 +107,38 @@ pub trait Durable: Send + Sync + 'static {
         None
     }
 
+    /// Returns the text of each migration, if format N means that the first N have run. The data and its backups then
+    /// record them, and refuse a build whose list does not begin with the same ones.
+    fn scripts() -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Recognizes a response that rejects a command which another build may accept. During an upgrade, the node asks the
+    /// other servers before such a response counts.
+    fn rejection(response: &Self::Response) -> Option<Rejection> {
+        let _ = response;
+        None
+    }
+
+    /// Makes the queries of this view fail once `is_abandoned` is set, which means that their caller has gone.
+    fn interrupt_when(view: &Self::View, is_abandoned: Arc<AtomicBool>) {
+        let _ = (view, is_abandoned);
+    }
+
     /// Classifies an error of `open` or of any method. The default is [`FailureKind::of`].
     fn failure_kind(error: &(dyn Error + 'static)) -> FailureKind {
         FailureKind::of(error)
     }
+}
+
+/// Why a [`Durable`] database has rejected a command that another build may accept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The command does not fit the schema, for this reason. It may have been written for a later one.
+    Schema(String),
+    /// It needs more than [`Context::budget`].
+    Budget,
 }
 
 /// What an error of a [`Durable`] database says about the database.
@@ -129,8 +159,9 @@ impl FailureKind {
     /// Recognizes `Busy` and `Full` in an error or its sources, by the messages of the system and of common databases.
     #[must_use]
     pub fn of(error: &(dyn Error + 'static)) -> Self {
-        const BUSY: [&str; 7] = [
+        const BUSY: [&str; 8] = [
             "locked",
+            "cannot acquire lock",
             "busy",
             "temporarily unavailable",
             "too many open files",

@@ -3,7 +3,7 @@
 //! ```text
 //! log entry    extensions "APc1": a control command; "APb1": packed commands; anything else goes to the sessions
 //! snapshot     "APNSNAP1" length:u32le control; then the sessions; then the application's state
-//! checkpoint   the record "APc1": control
+//! checkpoint   the record "APc1": control; "APf1": index:u64le of the last change of format
 //! control      its records, each behind its length:u32le
 //! ```
 
@@ -13,22 +13,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use autopilot_operator::clock::unix_ms;
+use bytes::{Buf, Bytes};
 use parking_lot::RwLock;
 use raft::core::Entry;
 use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, Digester, EntryId, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
+use super::format_change::FormatChange;
 use super::migration::{Migrate, Migration};
 use super::packed::{self, PACKED};
 use super::progress::Progress;
-use crate::machine::control::encoding::{DecodeError, Reader, put_bytes};
+use super::replicated::CommandIndex;
+use crate::config::application::Application;
+use crate::machine::control::encoding::{DecodeError, Outcome, Reader, put_bytes};
 use crate::machine::control::{
     CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError,
 };
 use crate::system::disk::volume::SpaceCheckedWriter;
+use crate::system::scripts::Scripts;
 
+const FORMAT_INDEX: &[u8] = b"APf1";
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
@@ -43,8 +49,7 @@ pub(crate) struct Envelope<M> {
     /// If so, readers see a command only once its checkpoint is committed.
     has_checkpoints: bool,
     progress: Arc<Progress>,
-    /// The highest format that this program supports.
-    format: u32,
+    application: Application,
     data_dir: PathBuf,
 }
 
@@ -59,7 +64,7 @@ impl<M: Migrate> Envelope<M> {
         inner: M,
         check: SnapshotCheck,
         progress: Arc<Progress>,
-        format: u32,
+        application: Application,
         data_dir: &Path,
     ) -> (Self, EnvelopeStore) {
         let control = Arc::default();
@@ -73,25 +78,39 @@ impl<M: Migrate> Envelope<M> {
                 changed: false,
                 has_checkpoints: false,
                 progress,
-                format,
+                application,
                 data_dir: data_dir.to_owned(),
             },
             store,
         )
     }
 
-    /// Publishes the cluster's active format. Fails if this program is too old for it.
-    fn adopt_format(&self, control: &ControlState) -> io::Result<()> {
-        let in_force = control.format.unwrap_or(0);
-        let supported = self.format;
+    fn check_support(&self, in_force: u32) -> io::Result<()> {
+        let supported = self.application.format;
         if in_force > supported {
             return Err(self.progress.fail(format!(
                 "the cluster uses format {in_force}, and this version supports only format {supported}; the data is intact: upgrade this server"
             )));
         }
-        self.progress.format.store(in_force, Ordering::Release);
-        self.progress.has_format_entry.store(control.format.is_some(), Ordering::Release);
         Ok(())
+    }
+
+    /// Fails unless this build can serve data with this control state. Data without a record of its scripts gets one.
+    fn adopt(&self, mut control: ControlState) -> io::Result<ControlState> {
+        let format = control.format.unwrap_or(0);
+        self.check_support(format)?;
+        let checked = self.application.scripts.check(&control.scripts);
+        checked.map_err(|reason| self.progress.fail(format!("{reason}; the data is intact")))?;
+        if control.scripts.is_empty() {
+            control.scripts = self.application.scripts.record(format).into();
+        }
+        Ok(control)
+    }
+
+    fn publish_format(&self) {
+        let format = self.control.read().format;
+        self.progress.format.store(format.unwrap_or(0), Ordering::Release);
+        self.progress.has_format_entry.store(format.is_some(), Ordering::Release);
     }
 
     fn publish(&self, applied: LogIndex) {
@@ -112,44 +131,76 @@ impl<M: Migrate> Envelope<M> {
 
     fn apply_control(&mut self, entry: &Entry) -> io::Result<Bytes> {
         let index = entry.id.index;
-        let command = ControlCommand::decode(&entry.data).map_err(|error| {
-            self.progress.fail(format!(
-                "this version cannot decode the control command at index {index} ({error}); upgrade this server"
-            ))
-        })?;
-        match command {
-            ControlCommand::RaiseFormat(format) if self.has_checkpoints && format <= self.format => {
-                self.raise_format(entry.id, format)
-            }
-            command => self.change_control(index, command),
+        if let Some(change) = FormatChange::decode(&entry.data) {
+            return self.raise_format(entry.id, change);
         }
-    }
-
-    fn change_control(&mut self, index: LogIndex, command: ControlCommand) -> io::Result<Bytes> {
-        self.changed = true;
-        let mut control = self.control.write();
-        let outcome = control.apply(index.0, command);
-        self.adopt_format(&control).map(|()| outcome.encode())
+        match ControlCommand::decode(&entry.data) {
+            Ok(ControlCommand::RaiseFormat(format)) => {
+                self.raise_format(entry.id, FormatChange { format, ..FormatChange::default() })
+            }
+            Ok(command) => {
+                self.changed = true;
+                Ok(self.control.write().apply(index.0, command).encode())
+            }
+            Err(error) => Err(self.progress.fail(format!(
+                "this version cannot decode the control command at index {index} ({error}); upgrade this server"
+            ))),
+        }
     }
 
     /// Puts a format in force if its migration succeeds. An entry that repeats the format in force runs the trial that
     /// this server has requested, if any.
-    fn raise_format(&mut self, at: EntryId, format: u32) -> io::Result<Bytes> {
-        if let Some(previous) = self.uncommitted {
+    fn raise_format(&mut self, at: EntryId, change: FormatChange) -> io::Result<Bytes> {
+        self.check_support(change.format)?;
+        let from = self.progress.format();
+        let is_higher = change.format > from;
+        if is_higher
+            && !change.is_for(self.application.build_id)
+            && self.progress.has_other_build.load(Ordering::Acquire)
+        {
+            let reason =
+                format!("this build came after format {from}, and may lack the code for its commands");
+            return Err(self.progress.block(at.index, &reason));
+        }
+        if let Some(previous) = self.uncommitted.filter(|_| self.has_checkpoints) {
             self.commit_checkpoint(&Checkpoint::new(previous))?;
         }
-        let from = self.progress.format();
-        let migrations = &self.progress.migrations;
-        let is_trial = format <= from;
-        let to = migrations.requested_trial.lock().take().filter(|_| is_trial).unwrap_or(format);
-        let passed =
-            to > from && migrations.run(self.inner.get_mut(), Migration { at, from, to, is_trial })?;
-        let format = if passed { format } else { from };
+        let trial = self.progress.migrations.requested_trial.lock().take();
+        if let Some(to) = trial.filter(|to| !is_higher && *to > from) {
+            let trial = Migration { at, from, to, unix_ms: Some(unix_ms()), is_trial: true };
+            self.progress.migrations.run(self.inner.get_mut(), trial)?;
+        }
+        let is_raised = is_higher && (!self.has_checkpoints || self.migrate(at, &change)?);
+        // No command precedes the first format of a cluster.
+        if is_higher && (!is_raised || self.progress.is_initialized.load(Ordering::Acquire)) {
+            self.progress.format_index.store(at.index.0, Ordering::Release);
+        }
+        let mut control = ControlState { format: Some(from), ..self.control.read().clone() };
+        if is_raised {
+            control.format = Some(change.format);
+            control.scripts = change.scripts.into();
+        }
+        *self.control.write() = self.adopt(control)?;
         self.changed = true;
-        let outcome = self.control.write().apply(at.index.0, ControlCommand::RaiseFormat(format));
-        // Readers must find the migrated data once they see its format.
-        self.commit_checkpoint(&Checkpoint::new(at))?;
-        self.adopt_format(&self.control.read()).map(|()| outcome.encode())
+        if self.has_checkpoints {
+            self.commit_checkpoint(&Checkpoint::new(at))?;
+        }
+        self.publish_format();
+        Ok(Outcome::Applied.encode())
+    }
+
+    /// Returns false if the cluster rejects the migration.
+    fn migrate(&mut self, at: EntryId, change: &FormatChange) -> io::Result<bool> {
+        let (from, to) = (self.progress.format(), change.format);
+        let migration = Migration { at, from, to, unix_ms: change.unix_ms, is_trial: false };
+        let (reason, is_author) = match self.application.scripts.check(&change.scripts) {
+            Err(reason) => (reason, false),
+            Ok(()) => match self.progress.migrations.run(self.inner.get_mut(), migration)? {
+                Some(reason) => (reason, change.is_for(self.application.build_id)),
+                None => return Ok(true),
+            },
+        };
+        self.progress.confirm_rejection(CommandIndex::first_in(at.index), is_author, &reason).map(|()| false)
     }
 }
 
@@ -181,9 +232,15 @@ impl<M: Migrate> StateMachine for Envelope<M> {
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
         let Some(mut checkpoint) = self.inner.load_checkpoint()? else { return Ok(None) };
         if let Some(record) = checkpoint.records.remove(CONTROL_MARKER).flatten() {
-            *self.control.write() = decode(record).map_err(io::Error::other)?;
+            *self.control.write() = self.adopt(decode(record).map_err(io::Error::other)?)?;
+            self.changed = true;
         }
-        self.adopt_format(&self.control.read())?;
+        self.publish_format();
+        let record = checkpoint.records.remove(FORMAT_INDEX).flatten();
+        // Without the record, any entry may have changed the format.
+        let unknown = if self.progress.format() > 0 { checkpoint.applied.index.0 } else { 0 };
+        let format_index = record.and_then(|mut record| record.try_get_u64_le().ok()).unwrap_or(unknown);
+        self.progress.format_index.store(format_index, Ordering::Release);
         self.has_checkpoints = true;
         Ok(Some(checkpoint))
     }
@@ -195,8 +252,16 @@ impl<M: Migrate> StateMachine for Envelope<M> {
             checkpoint
                 .records
                 .insert(Bytes::from_static(CONTROL_MARKER), Some(encode(&self.control.read()).into()));
+            if self.application.format > 0 {
+                let index = self.progress.format_index.load(Ordering::Acquire).to_le_bytes();
+                checkpoint.records.insert(Bytes::from_static(FORMAT_INDEX), Some(index.to_vec().into()));
+            }
         }
-        self.inner.commit_checkpoint(&checkpoint).map(|()| self.publish(checkpoint.applied.index))
+        self.inner.commit_checkpoint(&checkpoint)?;
+        // Readers must find the migrated data once they see its format.
+        self.publish_format();
+        self.publish(checkpoint.applied.index);
+        Ok(())
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -213,10 +278,16 @@ impl<M: Migrate> StateMachine for Envelope<M> {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
-        let control = read_prefix(snapshot)?;
-        self.adopt_format(&control)?;
+        let control = self.adopt(read_prefix(snapshot)?)?;
         self.inner.restore(snapshot)?;
         (*self.control.write(), self.changed) = (control, true);
+        if !self.has_checkpoints {
+            self.publish_format();
+        }
+        self.progress.format_index.store(0, Ordering::Release);
+        self.progress.has_other_build.store(false, Ordering::Release);
+        self.progress.doubts.forget();
+        *self.progress.blocked.lock() = None;
         self.progress.changed.notify_waiters();
         Ok(())
     }
@@ -225,7 +296,9 @@ impl<M: Migrate> StateMachine for Envelope<M> {
         let inner = self.progress.pauses.digest.measure(|| self.inner.digest())?;
         let progress = Arc::clone(&self.progress);
         let inner = Box::new(move || progress.pauses.digest_scan.measure(inner));
-        Some(raft::digest::with_bytes(inner, encode(&self.control.read())))
+        // Each server adopts its own scripts for older data.
+        let control = ControlState { scripts: Arc::default(), ..self.control.read().clone() };
+        Some(raft::digest::with_bytes(inner, encode(&control)))
     }
 
     fn needs_restore(&self) -> bool {
@@ -280,9 +353,13 @@ fn prefix(control: &ControlState) -> Vec<u8> {
     out
 }
 
-/// Begins a snapshot that has no sessions, and no control state but its format.
-pub(crate) fn write_bare_head(format: u32, out: &mut dyn Write) -> io::Result<()> {
-    out.write_all(&prefix(&ControlState { format: Some(format), ..ControlState::default() }))?;
+/// Begins a snapshot that has no sessions, and no control state but its format and scripts.
+pub(crate) fn write_bare_head(format: u32, scripts: &Scripts, out: &mut dyn Write) -> io::Result<()> {
+    out.write_all(&prefix(&ControlState {
+        format: Some(format),
+        scripts: scripts.record(format).into(),
+        ..ControlState::default()
+    }))?;
     only_sessions().snapshot()(out)
 }
 

@@ -113,6 +113,10 @@ impl<S: Replicated> Store for MemoryStore<S> {
         Ok(state.apply_with(command, context))
     }
 
+    fn required_format(command: &S::Command) -> u32 {
+        S::required_format(command)
+    }
+
     fn export(&self, header: Header) -> SnapshotWriter {
         let empty = Encoded::in_directory(&self.data_dir);
         let encoded = self.capture(|state| UnverifiedEncoding::new(state, empty));

@@ -1,7 +1,7 @@
 //! A migration changes the data of a database when a format comes into force.
 //!
 //! One server first runs it as a *trial*, which changes nothing. So the log rarely holds a migration that the data
-//! rejects, which a corrected or an older build would apply differently.
+//! rejects. If it does, that rejection is [in doubt](raft::repair::MemberResult) on each server.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ pub(crate) struct Migration {
     pub(crate) at: EntryId,
     pub(crate) from: u32,
     pub(crate) to: u32,
+    pub(crate) unix_ms: Option<u64>,
     pub(crate) is_trial: bool,
 }
 
@@ -72,8 +73,8 @@ impl Migrations {
         Some(if is_expired { Attempt { stage: Stage::Expired, ..attempt } } else { attempt })
     }
 
-    /// Returns whether the data accepts the migration.
-    pub(super) fn run(&self, machine: &mut impl Migrate, migration: Migration) -> io::Result<bool> {
+    /// Returns why the data rejects the migration, if it does.
+    pub(super) fn run(&self, machine: &mut impl Migrate, migration: Migration) -> io::Result<Option<String>> {
         let format = migration.to;
         let started = Instant::now();
         let previous = self.latest().and_then(|attempt| attempt.rejection);
@@ -92,7 +93,8 @@ impl Migrations {
         }
         let stage = if rejection.is_some() { Stage::Rejected } else { Stage::Passed };
         let expires = Instant::now() + VALIDITY_MIN + started.elapsed() * VALIDITY_PER_COST;
-        *self.latest.lock() = Some((Attempt { format, stage, changes_data, rejection }, Some(expires)));
-        Ok(stage == Stage::Passed)
+        *self.latest.lock() =
+            Some((Attempt { format, stage, changes_data, rejection: rejection.clone() }, Some(expires)));
+        Ok(rejection)
     }
 }

@@ -8,6 +8,7 @@ pub mod control;
 pub(crate) mod codec;
 pub(crate) mod command_meta;
 pub(crate) mod envelope;
+pub(crate) mod format_change;
 pub(crate) mod in_memory;
 pub(crate) mod migration;
 pub(crate) mod on_disk;
@@ -17,6 +18,7 @@ pub(crate) mod store;
 pub(crate) mod typed;
 pub(crate) mod work;
 
+mod doubts;
 mod durable;
 mod pauses;
 mod replicated;
@@ -24,7 +26,7 @@ mod replicated;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-pub use durable::{DatabaseResult, Durable, FailureKind};
+pub use durable::{DatabaseResult, Durable, FailureKind, Rejection};
 pub use on_disk::OnDisk;
 pub use replicated::{CommandIndex, Context, Replicated};
 pub use store::TypedState;
@@ -37,7 +39,7 @@ pub struct Raw<R = ()>(pub(crate) R);
 #[derive(Debug)]
 pub struct Controlled<R>(pub(crate) R);
 
-/// Fails for a command that this version cannot apply.
-pub(crate) type CommandCheck = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
+/// Returns the format that a command requires. Fails if this version cannot decode it.
+pub(crate) type CommandCheck = Arc<dyn Fn(&[u8]) -> io::Result<u32> + Send + Sync>;
 /// Fails for a snapshot that this version cannot restore.
 pub(crate) type SnapshotCheck = Arc<dyn Fn(&mut dyn Read) -> io::Result<()> + Send + Sync>;

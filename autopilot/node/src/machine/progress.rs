@@ -5,15 +5,20 @@ use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
+use autopilot::Finding;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft::LogIndex;
+use raft::repair::Blocked;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::doubts::Doubts;
 use super::migration::Migrations;
 use super::pauses::Pauses;
-use super::replicated::{Context, MissingApply};
+use super::replicated::{CommandIndex, Context, MissingApply};
 use crate::machine::work::Work;
+use crate::system::notes;
 
 /// A [`Recording`] ends with the batch that reaches this many commands.
 const RECORDED_MAX: usize = 10_000;
@@ -38,6 +43,18 @@ pub(crate) struct Progress {
     pub(crate) obstacle: Mutex<Option<&'static str>>,
     /// The error with which scans of the database keep failing.
     pub(crate) unreadable: Mutex<Option<String>>,
+    /// Why the state machine is [`Blocked`].
+    pub(crate) blocked: Mutex<Option<String>>,
+    /// A format in which this build has met a command that it cannot apply, and why. The next such command would block
+    /// the server, so it is not ready while that format is in force.
+    pub(crate) unsupported: Mutex<Option<(u32, String)>>,
+    pub(crate) doubts: Doubts,
+    /// The last entry that changed the format, or tried to. The entries up to it must not be applied again.
+    pub(crate) format_index: AtomicU64,
+    /// Whether a command of another build was applied since the state was loaded.
+    pub(crate) has_other_build: AtomicBool,
+    /// Whether the last command had no budget.
+    pub(crate) lacks_budget: AtomicBool,
     pub(crate) stopping: CancellationToken,
     pub(crate) pauses: Pauses,
     pub(crate) work: Work,
@@ -56,6 +73,61 @@ impl Progress {
     /// Records why the server must stop, and returns that as an error.
     pub(crate) fn fail(&self, reason: String) -> io::Error {
         io::Error::other(self.failure.get_or_init(|| reason).clone())
+    }
+
+    /// Records why this server cannot apply a committed entry, and returns the error that blocks it.
+    pub(super) fn block(&self, index: LogIndex, reason: &str) -> io::Error {
+        let text = format!(
+            "cannot apply log index {index}: {reason}; nothing is lost: it copies the state of a server that can, and if \
+             none can, start the previous version on one"
+        );
+        tracing::error!("this server {text}");
+        *self.blocked.lock() = Some(text.clone());
+        io::Error::other(Blocked(format!("this server {text}")))
+    }
+
+    /// Waits for the other members' results. Fails unless they reject the command or migration too.
+    pub(super) fn confirm_rejection(
+        &self,
+        index: CommandIndex,
+        is_author: bool,
+        reason: &str,
+    ) -> io::Result<()> {
+        let previous = self.obstacle.lock().replace("it waits for the other servers to confirm a rejection");
+        let is_confirmed = self.doubts.confirm(index, is_author, &self.stopping);
+        *self.obstacle.lock() = previous;
+        if is_confirmed { Ok(()) } else { Err(self.block(index.log_index(), reason)) }
+    }
+
+    /// Fails for a command that requires a later format than the one in force.
+    pub(crate) fn check_format(&self, required: u32) -> Result<(), String> {
+        let in_force = self.format();
+        if required <= in_force {
+            return Ok(());
+        }
+        let reason = format!("this build requires format {required} for a command of format {in_force}");
+        *self.unsupported.lock() = Some((in_force, reason.clone()));
+        Err(reason)
+    }
+
+    /// Returns why this build cannot serve the format in force.
+    pub(crate) fn unsupported(&self) -> Option<String> {
+        self.unsupported
+            .lock()
+            .clone()
+            .filter(|(format, _)| *format == self.format())
+            .map(|(_, reason)| reason)
+    }
+
+    pub(crate) fn findings(&self, name: &str) -> Vec<Finding> {
+        let unsupported = self.unsupported().map(|reason| {
+            format!(
+                "cannot serve the format in force: {reason}; roll it back, then deploy a build that handles both \
+                 formats, or stop these commands for the upgrade"
+            )
+        });
+        let texts = [self.blocked.lock().clone(), unsupported].into_iter().flatten();
+        texts.map(|text| Finding::new(notes::CANNOT_APPLY, format!("{name} {text}"))).collect()
     }
 
     pub(super) fn cannot_decode(&self, error: &io::Error) -> io::Error {

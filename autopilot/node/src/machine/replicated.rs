@@ -44,7 +44,8 @@ pub trait Replicated: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 
     /// Returns the [format](crate::Builder::format) that introduced this command; 0 by default. `propose` refuses the
-    /// command until that format is in force, even while an older server is down.
+    /// command until that format is in force, even while an older server is down. If an older build proposes it
+    /// earlier, this server does not apply it, and copies the state instead.
     fn required_format(command: &Self::Command) -> u32 {
         let _ = command;
         0
@@ -100,11 +101,25 @@ pub struct Context {
     /// The leader's clock when it accepted the command, in whole milliseconds. It is never earlier than the time of the
     /// previous command.
     pub time: SystemTime,
+    /// How much work a database may do for the command; see [`Builder::command_budget`](crate::Builder::command_budget).
+    /// It is lower on a server with another build than the leader. `None` means no limit: the state is in memory, or a
+    /// member ran release 0.1.3 or earlier.
+    pub budget: Option<u32>,
+}
+
+impl Context {
+    pub(crate) const DEFAULT_BUDGET: u32 = 250_000_000;
 }
 
 impl Default for Context {
     fn default() -> Self {
-        Self { index: CommandIndex(0), term: Term::default(), format: 0, time: SystemTime::UNIX_EPOCH }
+        Self {
+            index: CommandIndex(0),
+            term: Term::default(),
+            format: 0,
+            time: SystemTime::UNIX_EPOCH,
+            budget: Some(Self::DEFAULT_BUDGET),
+        }
     }
 }
 

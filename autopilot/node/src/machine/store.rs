@@ -6,6 +6,7 @@ use raft::{Checkpoint, ClusterId, Digester, SnapshotWriter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::durable::Rejection;
 use super::migration::{Migration, Outcome};
 use super::replicated::Context;
 
@@ -51,6 +52,12 @@ pub(crate) trait Store: Send + 'static {
         command: Self::Command,
         context: &Context,
     ) -> io::Result<Self::Response>;
+
+    fn required_format(command: &Self::Command) -> u32;
+
+    fn rejection(_: &Self::Response) -> Option<Rejection> {
+        None
+    }
 
     /// Handles the error of a batch that ended at this command.
     fn apply_failed(&mut self, _command: &str, error: io::Error) -> io::Error {

@@ -19,7 +19,8 @@ use raft::core::Entry;
 use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateMachine};
 use serde::de::DeserializeOwned;
 
-use super::command_meta::CommandMeta;
+use super::command_meta::{CommandMeta, LeaderMeta};
+use super::durable::Rejection;
 use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
 use super::replicated::{CommandIndex, Context, MissingApply};
@@ -42,14 +43,19 @@ struct Applier {
     progress: Arc<Progress>,
     /// A command from the same build needs no check for unknown fields.
     build_id: u32,
+    /// The highest format that this program supports.
+    format: u32,
     /// The time and the index of the last command.
     unix_ms: u64,
     index: CommandIndex,
 }
 
 impl<S: Store> TypedMachine<S> {
-    pub(crate) fn new(store: S, progress: Arc<Progress>, build_id: u32) -> Self {
-        Self { store, applier: Applier { progress, build_id, unix_ms: 0, index: CommandIndex::default() } }
+    pub(crate) fn new(store: S, progress: Arc<Progress>, build_id: u32, format: u32) -> Self {
+        Self {
+            store,
+            applier: Applier { progress, build_id, format, unix_ms: 0, index: CommandIndex::default() },
+        }
     }
 
     /// Returns the entry that makes the current state the initial state of a cluster.
@@ -88,36 +94,89 @@ impl Applier {
         })
     }
 
-    fn time(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms)
-    }
-
     fn location(&self) -> String {
         format!("command {} at log index {}", self.index, self.index.log_index())
     }
 
+    fn decode<C: serde::Serialize + DeserializeOwned>(
+        &self,
+        entry: &Entry,
+        is_same_build: bool,
+    ) -> io::Result<C> {
+        let command = if is_same_build {
+            codec::decode(&entry.data)
+        } else {
+            self.progress.has_other_build.store(true, Ordering::Release);
+            codec::decode_lossless(&entry.data)
+        };
+        // Skipping it would make this replica differ from the others for ever.
+        command.map_err(|error| match (entry.id.index, self.progress.format()) {
+            (index, format) if format < self.format => {
+                self.progress.block(index, &format!("this build cannot decode a command of format {format} ({error})"))
+            }
+            (index, _) => self.progress.fail(format!(
+                "this version cannot decode the command at log index {index} ({error}); the data is intact: upgrade this server"
+            )),
+        })
+    }
+
+    /// Fails unless the rejection of the current command is the cluster's result.
+    fn check_rejection(&self, rejection: Rejection, is_author: bool) -> io::Result<()> {
+        let Self { progress, index, .. } = self;
+        let format = progress.format();
+        match rejection {
+            Rejection::Schema(reason) if format < self.format => {
+                let reason =
+                    format!("a command of this build does not fit the schema of format {format} ({reason})");
+                let confirmed = progress.confirm_rejection(*index, is_author, &reason);
+                confirmed.inspect_err(|_| *progress.unsupported.lock() = Some((format, reason)))
+            }
+            Rejection::Budget if !is_author => progress.confirm_rejection(
+                *index,
+                false,
+                "a command of another build is near or over its budget",
+            ),
+            Rejection::Schema(_) | Rejection::Budget => {
+                progress.doubts.record_rejection(*index);
+                Ok(())
+            }
+        }
+    }
+
     fn decode_and_apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Bytes> {
         let index = self.index;
-        let meta = CommandMeta::split(&entry.extensions).1;
+        let (rest, meta) = CommandMeta::split(&entry.extensions);
         let is_same_build = meta.is_some_and(|meta| meta.build_id == self.build_id);
-        let command =
-            if is_same_build { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
-        // Skipping it would make this replica differ from the others for ever.
-        let command = command.map_err(|error| {
-            self.progress.fail(format!(
-                "this version cannot decode the command at log index {} ({error}); the data is intact: upgrade this server", entry.id.index
-            ))
-        })?;
+        let command = self.decode(entry, is_same_build)?;
+        if let Err(reason) = self.progress.check_format(S::required_format(&command)) {
+            // The proposer has checked the format too, but the restore of a backup may have overtaken it.
+            return match is_same_build {
+                true => {
+                    self.progress.confirm_rejection(index, true, &reason).map(|()| error_response(&reason))
+                }
+                false => Err(self.progress.block(entry.id.index, &reason)),
+            };
+        }
+        let leader = LeaderMeta::decode(rest).unwrap_or_default();
+        let is_author = leader.build_id == self.build_id;
+        // Another build may count differently, so near the limit it takes the leader's result.
+        let budget = leader.budget.map(|budget| if is_author { budget } else { budget / 2 });
+        self.progress.lacks_budget.store(budget.is_none(), Ordering::Relaxed);
         self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
-        let context =
-            Context { index, term: entry.id.term, format: self.progress.format(), time: self.time() };
+        let (format, time) = (self.progress.format(), time_of(self.unix_ms));
+        let context = Context { index, term: entry.id.term, format, time, budget };
         let response = S::apply(target, command, &context)?;
+        S::rejection(&response).map_or(Ok(()), |rejection| self.check_rejection(rejection, is_author))?;
         let response = encode_response(&response, meta.map(|_| index));
         if let Some(recording) = &self.progress.recording {
             recording.lock().push(&entry.data, context, &response);
         }
         Ok(response)
     }
+}
+
+fn time_of(unix_ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
 
 fn encode_response<R: serde::Serialize + DeserializeOwned>(
@@ -205,6 +264,14 @@ impl<S: Store> Migrate for TypedMachine<S> {
         self.applier.progress.changes.fetch_add(1, Ordering::Release);
         let Migration { at, to: format, .. } = migration;
         let index = CommandIndex::first_in(at.index);
-        self.store.migrate(migration, &Context { index, term: at.term, format, time: self.applier.time() })
+        let unix_ms = self.applier.unix_ms.max(migration.unix_ms.unwrap_or(0));
+        // An entry without a time may be from release 0.1.3.
+        let budget = migration.unix_ms.map(|_| u32::MAX);
+        let context = Context { index, term: at.term, format, time: time_of(unix_ms), budget };
+        let outcome = self.store.migrate(migration, &context)?;
+        if outcome == Some(Ok(())) && !migration.is_trial {
+            self.applier.unix_ms = unix_ms;
+        }
+        Ok(outcome)
     }
 }

@@ -26,12 +26,14 @@ use crate::machine::progress::Progress;
 use crate::machine::store::Store;
 use crate::machine::typed::{CommandEncoder, TypedMachine};
 use crate::machine::{
-    CommandCheck, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, SnapshotCheck, TypedState,
+    CommandCheck, Context, Controlled, DatabaseResult, Durable, OnDisk, Raw, Replicated, SnapshotCheck,
+    TypedState,
 };
 use crate::maintenance::repair::identity::IdentityCopy;
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
 use crate::server::{self, Machine, ServerSpec, StartError};
+use crate::system::scripts::Scripts;
 
 struct OpenContext<'a> {
     data_dir: &'a Path,
@@ -63,7 +65,7 @@ pub struct Builder<S> {
 
 fn wrap_in_envelope(machine: impl Migrate, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, data_dir } = context;
-    let (envelope, store) = Envelope::new(machine, check_snapshot, progress, application.format, data_dir);
+    let (envelope, store) = Envelope::new(machine, check_snapshot, progress, application.clone(), data_dir);
     Machine {
         machine: Box::new(envelope),
         store: Arc::new(store),
@@ -110,7 +112,23 @@ impl<D: Durable> Node<OnDisk<D>> {
         });
         builder.spec.application.is_durable = true;
         builder.spec.application.migrations_id = D::migrations_id();
-        builder
+        builder.spec.application.scripts = Scripts::new(D::scripts());
+        builder.command_budget(Context::DEFAULT_BUDGET)
+    }
+}
+
+impl<D: Durable> Builder<OnDisk<D>> {
+    /// Sets how much work one command may do, from 1 to 2 billion; the default is 250 million. The database defines and
+    /// counts the unit, such as a step of SQLite's virtual machine.
+    ///
+    /// The leader stores its value with each command, as [`Context::budget`], so a rolling upgrade may change it.
+    pub fn command_budget(mut self, budget: u32) -> Self {
+        if !(1..=2_000_000_000).contains(&budget) {
+            let message = format!("{budget} is not between 1 and 2 billion");
+            self.invalid.get_or_insert(ConfigError::Value { key: "command_budget", message });
+        }
+        self.spec.application.command_budget = Some(budget);
+        self
     }
 }
 
@@ -123,13 +141,16 @@ impl<S: TypedState> Builder<S> {
             let data_dir = context.data_dir.to_owned();
             context.check_snapshot = Arc::new(move |snapshot| T::check(snapshot, &data_dir));
             let (store, state) = open(context.data_dir, Arc::clone(&context.progress))?;
-            let typed = TypedMachine::new(store, Arc::clone(&context.progress), context.application.build_id);
+            let Application { build_id, format, .. } = *context.application;
+            let typed = TypedMachine::new(store, Arc::clone(&context.progress), build_id, format);
             let initial_state = Some(typed.initial_state()?);
             Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
         };
         let mut builder = Self {
             encoder: Arc::new(CommandEncoder::<S>(Encoder::default())),
-            check_command: Arc::new(|command| codec::decode_lossless::<S::Command>(command).map(drop)),
+            check_command: Arc::new(|command| {
+                codec::decode_lossless::<S::Command>(command).map(|it| S::format_of(&it))
+            }),
             ..Self::new(name, Box::new(open))
         };
         let application = &mut builder.spec.application;
@@ -180,7 +201,7 @@ impl<R> Builder<Raw<R>> {
     /// running member whose executable differs from the leader's.
     pub fn check_command(mut self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
         self.spec.application.checks_commands = true;
-        Self { check_command: Arc::new(check), ..self }
+        Self { check_command: Arc::new(move |command| check(command).map(|()| 0)), ..self }
     }
 
     /// Sets a check that runs on the snapshot in a backup, before it is saved and before any server restores it.
@@ -210,7 +231,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
             is_controlled: false,
             encoder: Arc::new(()),
             leader_tasks: Vec::new(),
-            check_command: Arc::new(|_| Ok(())),
+            check_command: Arc::new(|_| Ok(0)),
             check_snapshot: Arc::new(|_| Ok(())),
             routes: Vec::new(),
             endpoints: Vec::new(),

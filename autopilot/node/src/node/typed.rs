@@ -1,7 +1,7 @@
 //! Proposals and reads for a [`TypedState`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use autopilot_operator::http::ApiError;
 use bytes::Bytes;
@@ -125,7 +125,7 @@ impl<S: TypedState> Node<S> {
 
 impl<D: Durable> Node<OnDisk<D>> {
     /// Like [`Node::read`], but runs `query` on a thread for blocking work, so that a slow one delays no other task. Up
-    /// to 16 run at once. A query that has begun runs to its end, even if the future is dropped.
+    /// to 16 run at once. Dropping the future ends the query, if the database has [`Durable::interrupt_when`].
     ///
     /// # Errors
     /// As [`Node::read`].
@@ -139,14 +139,27 @@ impl<D: Durable> Node<OnDisk<D>> {
         self.linearizable_read().await?;
         let (node, reads) = (self.clone(), Arc::clone(&self.state.read().spawned_reads));
         let permit = reads.acquire_owned().await;
+        let caller = SetOnDrop(Arc::default());
+        let is_abandoned = Arc::clone(&caller.0);
         let read = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            node.try_read_stale(query)
+            node.try_read_stale(|view| {
+                D::interrupt_when(view, is_abandoned);
+                query(view)
+            })
         });
         read.await.unwrap_or_else(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => Err(self.server.replica.halted_error()),
         })
+    }
+}
+
+struct SetOnDrop(Arc<AtomicBool>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 

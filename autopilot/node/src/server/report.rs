@@ -46,6 +46,8 @@ impl Reporter {
         report.member.findings.extend(progress.pauses.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.capacity.finding(&config.node_name));
         report.member.findings.extend(self.monitor.security.rejected_renewal(&config.node_name));
+        report.member.findings.extend(progress.findings(&config.node_name));
+        report.scripts = application.is_typed().then(|| application.scripts.clone());
         report.migrations_id = application.migrations_id;
         report.free_bytes = self.disk.free_bytes.lock().filter(|_| application.is_durable);
         report.is_unreadable = progress.unreadable.lock().is_some();

@@ -249,6 +249,7 @@ async fn start_replica(
         events: events.clone(),
         budget: Arc::clone(&budget),
         may_repair,
+        progress: Arc::clone(progress),
     };
     let raft = runtime.run(start.run(directory, machine)).await?;
     let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };

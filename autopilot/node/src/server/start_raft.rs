@@ -15,6 +15,7 @@ use super::raft_port::SharedTransport;
 use crate::cluster::peer_client::PeerClient;
 use crate::compat::maintenance as compat;
 use crate::config::AgentConfig;
+use crate::machine::progress::Progress;
 use crate::maintenance::recovery::detach::{self, DetachError};
 use crate::maintenance::recovery::peers_file::{self, Survivor};
 use crate::maintenance::repair::events::{Events, Repair};
@@ -43,6 +44,7 @@ pub(super) struct RaftStart {
     pub(super) events: Events,
     /// Whether damaged data may be replaced with a copy from the cluster.
     pub(super) may_repair: bool,
+    pub(super) progress: Arc<Progress>,
 }
 
 type Machine = Box<dyn StateMachine>;
@@ -69,6 +71,7 @@ impl RaftStart {
     }
 
     async fn start(&self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {
+        let alone = self.progress.doubts.decide_alone();
         let (directory, machine) = if detach::is_requested(&self.config.data_dir) {
             let detached = self.detach(directory, machine).await;
             detached.map_err(|cause| StartError::Detach { path: self.config.data_dir.clone(), cause })?
@@ -78,6 +81,7 @@ impl RaftStart {
         cluster_name::store(&self.config.data_dir, self.cluster_name.clone());
         let directory = self.check_peers_file(directory).await?;
         let (mut directory, machine) = self.apply_peers_file(directory, machine).await?;
+        drop(alone);
         let failure = match self.builder(&mut directory, machine)?.try_start().await {
             Ok(raft) => return Ok(raft),
             Err(failure) => failure,

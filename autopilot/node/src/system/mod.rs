@@ -6,5 +6,6 @@ pub(crate) mod files;
 pub(crate) mod memory;
 pub(crate) mod notes;
 pub(crate) mod runtime;
+pub(crate) mod scripts;
 pub(crate) mod shell;
 pub(crate) mod tasks;

@@ -276,3 +276,17 @@ fn panic_on_a_damaged_page_counts_as_damage() {
         assert_eq!(Notes::failure_kind(&*error), FailureKind::Damaged, "{marker}");
     }
 }
+
+#[test]
+fn damage_is_recognized_in_each_error_type_of_redb() {
+    let damage = || redb::StorageError::Corrupted(String::new());
+    let errors: [Box<dyn std::error::Error>; 5] = [
+        damage().into(),
+        redb::DatabaseError::Storage(damage()).into(),
+        redb::TransactionError::Storage(damage()).into(),
+        redb::TableError::Storage(damage()).into(),
+        redb::CommitError::Storage(damage()).into(),
+    ];
+    assert_eq!(errors.map(|error| Notes::failure_kind(&*error)), [FailureKind::Damaged; 5]);
+    assert_eq!(Notes::failure_kind(&redb::DatabaseError::DatabaseAlreadyOpen), FailureKind::Busy);
+}

@@ -183,10 +183,11 @@ async fn admit(
     observed: ObservedGeneration,
 ) -> Result<Outcome, String> {
     // The server must be able to decode the log: both autopilot's entries and the application's data format.
-    if let Some(refusal) =
-        policy_support::refusal(&membership.replica, &id).or(formats::refusal(&membership.replica, &id).await)
+    if let Some(refusal) = policy_support::refusal(&membership.replica, &id)
+        .map(str::to_owned)
+        .or(formats::refusal(&membership.replica, &id).await)
     {
-        return Ok(Outcome::Excluded(refusal.to_owned()));
+        return Ok(Outcome::Excluded(refusal));
     }
     let removed_generation = membership.replica.control.state().kept_out.get(id.as_str()).copied();
     if removed_generation.is_some_and(|removed| observed.may_be(removed)) {

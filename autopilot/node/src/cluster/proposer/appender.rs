@@ -21,7 +21,7 @@ use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
 use crate::cluster::reports::report;
 use crate::machine::CommandCheck;
-use crate::machine::command_meta::CommandMeta;
+use crate::machine::command_meta::{CommandMeta, LeaderMeta};
 use crate::machine::packed::{self, PACKED};
 use crate::system::runtime::Runtimes;
 
@@ -111,12 +111,27 @@ impl Appender {
     /// Fails unless this server can apply the command.
     pub(super) fn validate(&self, command: &[u8]) -> Result<(), ApiError> {
         check_size(command)?;
-        (self.check)(command).map_err(|error| {
-            let name = &self.replica.config.node_name;
+        let name = &self.replica.config.node_name;
+        let required = (self.check)(command).map_err(|error| {
             ApiError::BadRequest(format!(
                 "server {name} cannot decode the command, so it was not proposed: {error}"
             ))
-        })
+        })?;
+        self.replica.progress.check_format(required).map_err(|reason| self.cannot_apply(&reason))
+    }
+
+    /// Responds to [`check_on_members`].
+    pub(super) fn check_for_leader(&self, command: &[u8]) -> Outcome {
+        self.validate(command)?;
+        self.replica.progress.unsupported().map_or(Ok(Bytes::new()), |reason| Err(self.cannot_apply(&reason)))
+    }
+
+    /// The error may be retried, because another leader or the next format can resolve it.
+    fn cannot_apply(&self, reason: &str) -> ApiError {
+        let name = &self.replica.config.node_name;
+        ApiError::Unavailable(format!(
+            "server {name} cannot apply the command, so it was not proposed: {reason}"
+        ))
     }
 
     /// Appends an entry that another server has forwarded.
@@ -147,6 +162,11 @@ impl Appender {
         {
             return Err(ApiError::Unavailable("the leader has not stored the initial state yet".to_owned()));
         }
+        // This server would reject what an earlier build accepts, and that may be too far into its stop to say so.
+        if let Some(reason) = progress.unsupported().filter(|_| !builds::all_report_own_build(&self.replica))
+        {
+            return Err(self.cannot_apply(&reason));
+        }
         if application.checks_commands
             && !reports.all_same_build.load(Ordering::Acquire)
             && !Session::is_opening(session)
@@ -159,6 +179,13 @@ impl Appender {
             Origin::Local | Origin::LeaderTask(_) => (application.build_id, &self.local_to_pack),
         };
         let extensions = match application.is_typed() {
+            true if application.is_durable => {
+                let leader = LeaderMeta {
+                    build_id: application.build_id,
+                    budget: builds::command_budget(&self.replica),
+                };
+                CommandMeta { build_id, unix_ms: unix_ms() }.append_to(&leader.append_to(session))
+            }
             true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
@@ -213,23 +240,34 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 ///
 /// A member that does not respond is left out until the next poll of its report, or its failure would stop all writes.
 /// If it cannot decode a command later, it stops with its data intact.
+///
+/// Members that need a later format for a command refuse it only if the others are no quorum. So the first server of such
+/// an upgrade stops no writes.
 async fn check_on_members(replica: Arc<Replica>, body: Bytes, length: usize) -> Vec<Outcome> {
     let checks = builds::other_builds(&replica).into_iter().map(async |(id, member)| {
         let peer = replica.cluster.leader.http_of(&member)?;
         let response =
             replica.cluster.leader.post_to(&peer, "/v1/agent/check", body.clone(), report::TIMEOUT).await;
         if response.is_err() {
-            replica.cluster.reports.record_failure(id, member.generation(), BTreeMap::new());
+            replica.cluster.reports.record_failure(id.clone(), member.generation(), BTreeMap::new());
         }
-        Some(batch::outcomes(Ok(response.ok()?), length))
+        Some((id, batch::outcomes(Ok(response.ok()?), length)))
     });
-    let mut outcomes = vec![Ok(Bytes::new()); length];
-    for verdicts in join_all(checks).await.into_iter().flatten() {
-        for (outcome, verdict) in outcomes.iter_mut().zip(verdicts) {
-            if matches!(verdict, Err(ApiError::BadRequest(_))) {
-                *outcome = verdict;
+    let verdicts: BTreeMap<_, _> = join_all(checks).await.into_iter().flatten().collect();
+    let configuration = replica.raft.configuration().configuration;
+    let outcome = |position: usize| {
+        let can_apply = |id| match verdicts.get(id) {
+            Some(verdicts) => verdicts[position].is_ok(),
+            None => replica.cluster.reports.get(id).is_some_and(|report| report.member.not_ready.is_none()),
+        };
+        let is_refusal = |verdict: &&Outcome| match verdict {
+            Err(ApiError::BadRequest(_)) => true,
+            Err(ApiError::Unavailable(_)) => {
+                configuration.voters().filter(|it| can_apply(&it.id)).count() < configuration.quorum()
             }
-        }
-    }
-    outcomes
+            _ => false,
+        };
+        verdicts.values().map(|it| &it[position]).find(is_refusal).cloned().unwrap_or(Ok(Bytes::new()))
+    };
+    (0..length).map(outcome).collect()
 }

@@ -84,10 +84,7 @@ impl Proposer {
             batch::serve(call, |data, extensions| proposer.appender.accept(data, extensions)).await
         };
         let check = async |proposer: Arc<Self>, call| {
-            batch::serve(call, |data, _| {
-                std::future::ready(proposer.appender.validate(&data).map(|()| Bytes::new()))
-            })
-            .await
+            batch::serve(call, |data, _| std::future::ready(proposer.appender.check_for_leader(&data))).await
         };
         let routes = Routes::new(Arc::clone(&proposer))
             .route(Method::POST, "/v1/agent/propose", Place::Local, Permission::Server, accept)

@@ -25,12 +25,26 @@ pub(crate) fn other_builds(replica: &Replica) -> Vec<(ServerId, MemberView)> {
     others.filter(differs).collect()
 }
 
+pub(crate) fn all_report_own_build(Replica { application, cluster, raft, .. }: &Replica) -> bool {
+    let build = |id: &ServerId| cluster.reports.get(id)?.member.build;
+    raft.current_metrics().configuration.all_servers().all(|it| build(&it.id) == Some(application.build_id))
+}
+
 /// Must be called after the members or their reports have changed.
 pub(crate) fn update_all_same_build(replica: &Replica) {
-    let leads = replica.raft.current_metrics().role == Role::Leader;
-    replica
-        .cluster
-        .reports
-        .all_same_build
-        .store(leads && other_builds(replica).is_empty(), Ordering::Release);
+    let (metrics, reports) = (replica.raft.current_metrics(), &replica.cluster.reports);
+    let leads = metrics.role == Role::Leader;
+    reports.all_same_build.store(leads && other_builds(replica).is_empty(), Ordering::Release);
+    let known = reports.select(|report| Some(report.scripts.is_some()));
+    let is_complete = leads && known.len() == metrics.configuration.all_servers().count();
+    *reports.all_have_budgets.lock() =
+        if known.contains(&false) { Some(false) } else { is_complete.then_some(true) };
+}
+
+/// Returns the budget of a new command. While a member's release is unknown, it has one if the last command had.
+pub(crate) fn command_budget(Replica { application, cluster, progress, .. }: &Replica) -> Option<u32> {
+    let known = *cluster.reports.all_have_budgets.lock();
+    application
+        .command_budget
+        .filter(|_| known.unwrap_or_else(|| !progress.lacks_budget.load(Ordering::Relaxed)))
 }

@@ -12,6 +12,7 @@ use crate::cluster::reports::backup_status::BackupStatus;
 use crate::machine::migration::Attempt;
 use crate::network::security::certificates::{EXPIRY_WARNING_PERIOD, expiry_warning, time_until};
 use crate::system::notes;
+use crate::system::scripts::Scripts;
 
 pub(crate) const PATH: &str = "/v1/agent/report";
 /// The timeout of a request to a member, which may have to connect first.
@@ -40,6 +41,9 @@ pub(crate) struct Report {
     pub(crate) migration: Option<Attempt>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) migrations_id: Option<u32>,
+    /// `None` before release 0.1.4, which also brought budgets and `FormatChange`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scripts: Option<Scripts>,
     /// The free space beside its database, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) free_bytes: Option<u64>,
@@ -129,6 +133,7 @@ impl Report {
             is_unreadable: false,
             migration: None,
             migrations_id: None,
+            scripts: None,
             free_bytes: None,
         }
     }

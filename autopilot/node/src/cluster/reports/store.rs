@@ -26,6 +26,8 @@ pub(crate) struct Reports {
     pub(crate) polled_at: Mutex<Option<Instant>>,
     /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
     pub(crate) all_same_build: AtomicBool,
+    /// Whether all members enforce the budget of a command; `None` if that is unknown.
+    pub(crate) all_have_budgets: Mutex<Option<bool>>,
     pub(crate) pushed: Pushed,
 }
 

@@ -47,6 +47,10 @@ impl Control {
             tracing::error!(%error, "a command that cannot be decoded is not replicated");
             return Ok(Outcome::Unknown);
         }
+        self.propose_encoded(bytes).await
+    }
+
+    pub(crate) async fn propose_encoded(&self, bytes: Bytes) -> Result<Outcome, ProposeError> {
         let applied =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose_with(bytes, self.extensions.clone()))
                 .await;

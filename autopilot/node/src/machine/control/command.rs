@@ -1,7 +1,7 @@
 //! The commands that change the control state, and their encoding.
 //!
-//! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store, and
-//! `compat` has further ones. A server stops at a command that it cannot decode, so a release must read a new form
+//! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store, 33 to
+//! `FormatChange`, and `compat` has further ones. A server stops at a command that it cannot decode, so a release must read a new form
 //! before any release writes it.
 
 use autopilot_operator::settings::{AutopilotSettings, Policy};

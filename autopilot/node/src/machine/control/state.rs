@@ -38,6 +38,9 @@ pub struct ControlState {
     pub kept_out: Arc<BTreeMap<String, u64>>,
     /// The format in force. Once it is set, release 0.1.0 can read neither log nor snapshots.
     pub format: Option<u32>,
+    /// The checksums of the migration scripts that ran. Each is stored as a record of the format before the real one,
+    /// because release 0.1.3 refuses unknown tags, and keeps the last of equal ones.
+    pub(crate) scripts: Arc<Vec<u32>>,
 }
 
 impl ControlState {
@@ -105,8 +108,8 @@ impl ControlState {
         if let Some(stored) = &self.ledger {
             record(RECORD_LEDGER, &|out| put_ledger(out, stored));
         }
-        if let Some(format) = self.format {
-            record(RECORD_FORMAT, &|out| out.put_u32_le(format));
+        for number in self.scripts.iter().chain(&self.format) {
+            record(RECORD_FORMAT, &|out| out.put_u32_le(*number));
         }
         for (id, generation) in self.kept_out.iter() {
             record(RECORD_EXCLUDED_SERVER, &|out| {
@@ -125,7 +128,7 @@ impl ControlState {
         let mut reader = Reader::new(Bytes::copy_from_slice(record));
         match reader.u8()? {
             RECORD_SETTINGS => self.autopilot = Some(with_indexes(reader.settings()?, &mut reader)?),
-            RECORD_FORMAT => self.format = Some(reader.u32()?),
+            RECORD_FORMAT => Arc::make_mut(&mut self.scripts).extend(self.format.replace(reader.u32()?)),
             RECORD_POLICY => self.policy = Some(Arc::new(reader.policy()?)),
             RECORD_LEDGER => self.ledger = Some(reader.ledger()?),
             RECORD_EXCLUDED_SERVER => {

@@ -13,7 +13,7 @@ use super::rows;
 use super::scan::{self, Scan};
 use super::shape::Shape;
 use crate::machine::codec;
-use crate::machine::durable::{self, Durable, Failure, FailureKind, catch_panic};
+use crate::machine::durable::{self, Durable, Failure, FailureKind, Rejection, catch_panic};
 use crate::machine::migration::{Migration, Outcome};
 use crate::machine::progress::Progress;
 use crate::machine::replicated::Context;
@@ -240,6 +240,14 @@ impl<D: Durable> Store for DiskStore<D> {
         context: &Context,
     ) -> io::Result<D::Response> {
         D::apply(transaction, command, context).map_err(Failure::of::<D>)
+    }
+
+    fn required_format(command: &D::Command) -> u32 {
+        D::required_format(command)
+    }
+
+    fn rejection(response: &D::Response) -> Option<Rejection> {
+        D::rejection(response)
     }
 
     fn apply_failed(&mut self, command: &str, error: io::Error) -> io::Error {

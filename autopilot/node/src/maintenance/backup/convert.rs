@@ -15,6 +15,7 @@ use crate::machine::on_disk::rows;
 use crate::machine::store::Header;
 use crate::machine::{Durable, Replicated, envelope, in_memory};
 use crate::system::files;
+use crate::system::scripts::Scripts;
 
 fn in_file(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
@@ -53,7 +54,7 @@ pub fn write_database<D: Durable>(name: &str, format: u32, view: &D::View, to: &
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists; choose another name"));
         }
         let mut state = files::unlinked(to.parent().unwrap_or(to))?;
-        envelope::write_bare_head(format, &mut state)?;
+        envelope::write_bare_head(format, &Scripts::new(D::scripts()), &mut state)?;
         rows::write::<D>(view, Header::INITIALIZED, &mut state, &mut || Ok(()))?;
         let meta = SnapshotMeta {
             last: EntryId::new(1, 1),

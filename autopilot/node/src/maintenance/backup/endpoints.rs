@@ -138,7 +138,8 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         Some(trial) => {
             // If that is below the format in force by now, the leader raises it again, which migrates the rows.
             let (file, format) = database::try_restore(replica, trial, file, staged.format).await?;
-            (file, ControlState { format: Some(format), ..replica.control.state() })
+            let scripts = application.scripts.record(format).into();
+            (file, ControlState { format: Some(format), scripts, ..replica.control.state() })
         }
         None => (file, replica.control.state()),
     };
@@ -165,7 +166,7 @@ async fn check_members(replica: &Replica, control: &ControlState, format: u32) -
         Some(format) => formats::restore_incompatibility(replica, format).await,
         None => formats::incompatibility(replica, format).await,
     };
-    if let Some(hint) = incompatibility {
+    if let Some(hint) = incompatibility.or(formats::script_mismatch(replica, &control.scripts).await) {
         return Err(ApiError::Conflict(format!(
             "nothing was restored: not every server can read this snapshot; {hint}"
         )));

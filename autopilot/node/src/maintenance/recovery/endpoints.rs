@@ -252,7 +252,10 @@ impl Recoverer {
         let Replica { raft, budget, .. } = &*self.replica;
         let peers = &self.replica.cluster.peers;
         match action {
-            Action::Bootstrap(members) => Ok(raft.recover(expected, members.clone()).await),
+            Action::Bootstrap(members) => {
+                let _alone = self.replica.progress.doubts.decide_alone();
+                Ok(raft.recover(expected, members.clone()).await)
+            }
             Action::Join { source, address, is_initial_member } => {
                 let kind = if *is_initial_member { SnapshotKind::Stored } else { SnapshotKind::Current };
                 // There is no other source to turn to.

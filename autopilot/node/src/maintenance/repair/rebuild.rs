@@ -37,8 +37,13 @@ pub(super) async fn run(
             .map(drop)
             .map_err(Failure::from)
     };
-    let commits = barrier().await;
-    let plan = RebuildPlan::new(raft.current_metrics().role == Role::Leader, commits)?;
+    let is_blocked = replica.progress.blocked.lock().is_some();
+    let plan = if is_blocked {
+        RebuildPlan::WHEN_BLOCKED
+    } else {
+        let commits = barrier().await;
+        RebuildPlan::new(raft.current_metrics().role == Role::Leader, commits)?
+    };
     let mut rebuild = None;
     for step in plan.steps {
         match step {
@@ -64,7 +69,11 @@ pub(super) async fn run(
         Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
     };
     let index = download.run(kind, store).await?;
-    let evidence = evidence.get().map_or("its old state could not be kept without a quorum", String::as_str);
+    let evidence = match evidence.get() {
+        _ if is_blocked => "it could not apply a committed entry",
+        Some(place) => place,
+        None => "its old state could not be kept without a quorum",
+    };
     Ok(format!("it took the state of {} at index {index}; {evidence}", replica.cluster.name(source)))
 }
 

@@ -88,7 +88,8 @@ pub(crate) async fn store_final_record(replica: &Replica, repairer: &Repairer) {
 async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let raft = &replica.raft;
     let ClusterClient { members, reports, .. } = &*replica.cluster;
-    let build = if repair.quarantine().is_some() { replica.build_id().await } else { 0 };
+    let is_blocked = replica.progress.blocked.lock().is_some();
+    let build = if is_blocked || repair.quarantine().is_some() { replica.build_id().await } else { 0 };
     let condition = |id: &ServerId| {
         let process = members.member(id.as_str()).map_or(0, |member| member.generation());
         let mut condition = MemberCondition { process, ..MemberCondition::default() };
@@ -102,6 +103,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let metrics = raft.current_metrics();
     let mut effects = Vec::new();
     let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
+    let others = metrics.configuration.all_servers().map(|it| it.id.clone()).filter(|id| id != raft.id());
     let view = View {
         now: raft.now(),
         unix_ms: unix_ms(),
@@ -115,6 +117,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
             .map(compat::fence_for_rollback),
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
+        blocked: is_blocked.then(|| others.collect()),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);

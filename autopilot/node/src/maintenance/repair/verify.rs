@@ -234,7 +234,10 @@ impl Verifier {
 
     /// Returns the build id and the hash of the state.
     async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), NoDigest> {
-        let Replica { raft, cluster, .. } = &*self.replica;
+        let Replica { raft, cluster, progress, .. } = &*self.replica;
+        if progress.blocked.lock().is_some() {
+            return Err(NoDigest::Unavailable("it cannot apply a committed entry".to_owned()));
+        }
         let state = self.replica.while_working(&cluster.id, 2 * TIMEOUT, raft.digest(index)).await;
         let state = state.ok_or_else(|| NoDigest::Unavailable("the digest makes no progress".to_owned()))?;
         let state = state.map_err(|error| match error {

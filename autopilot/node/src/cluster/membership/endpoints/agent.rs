@@ -215,10 +215,11 @@ pub(super) async fn readmit(
         ))
     })?;
     // The server must be able to decode the log: both autopilot's entries and the application's data format.
-    if let Some(refusal) =
-        policy_support::refusal(&membership.replica, &id).or(formats::refusal(&membership.replica, &id).await)
+    if let Some(refusal) = policy_support::refusal(&membership.replica, &id)
+        .map(str::to_owned)
+        .or(formats::refusal(&membership.replica, &id).await)
     {
-        return Err(ApiError::Conflict(refusal.to_owned()));
+        return Err(ApiError::Conflict(refusal));
     }
     // Generation 0 clears the exclusion.
     membership.replica.control.exclude_server(id.as_str(), 0).await?;

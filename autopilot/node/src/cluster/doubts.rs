@@ -1,0 +1,96 @@
+//! Asks the members about a rejection that is [in doubt](MemberResult), and responds to their questions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::{Method, StatusCode};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use raft::ServerId;
+use raft::repair::{MemberResult, Resolution};
+
+use crate::cluster::client::ClusterClient;
+use crate::cluster::peer_client::cluster_of;
+use crate::cluster::read::staleness;
+use crate::cluster::replica::Replica;
+use crate::cluster::reports::fetch::fetch;
+use crate::cluster::reports::report::TIMEOUT;
+use crate::machine::CommandIndex;
+use crate::machine::migration::Stage;
+
+const PATH: &str = "/v1/agent/result";
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Nobody waits for a member that lacks the entry, and trails the leader by more than this.
+const STALENESS_MAX: Duration = Duration::from_secs(5);
+
+/// Runs until the server stops.
+pub(crate) async fn run(replica: Arc<Replica>) {
+    let Replica { cluster, progress, .. } = &*replica;
+    // Until gossip has found the members after a start, none of them would respond.
+    let _ = replica.raft.status_changes().wait_for(|metrics| metrics.leader.is_some()).await;
+    loop {
+        let (index, own) = progress.doubts.next().await;
+        let configuration = replica.raft.configuration().configuration;
+        let others = configuration.all_servers().filter(|it| it.id != cluster.id);
+        let mut responses: FuturesUnordered<_> = others.map(|it| ask(cluster, &it.id, index)).collect();
+        let mut results = BTreeMap::from([(cluster.id.clone(), own)]);
+        while !results.values().any(|it| *it == MemberResult::Rejected)
+            && let Some(response) = responses.next().await
+        {
+            results.extend(response);
+        }
+        match Resolution::of(&cluster.id, &configuration, &results) {
+            Resolution::Wait => tokio::time::sleep(RETRY_PAUSE).await,
+            resolution => progress.doubts.resolve(index, resolution == Resolution::Reject),
+        }
+    }
+}
+
+async fn ask(
+    cluster: &ClusterClient,
+    id: &ServerId,
+    index: CommandIndex,
+) -> Option<(ServerId, MemberResult)> {
+    let path = format!("{PATH}?at={index}");
+    let result = match cluster
+        .peers
+        .get(cluster_of(&cluster.raft), &cluster.peer(id)?, &path, TIMEOUT)
+        .await?
+    {
+        (StatusCode::OK, body) => {
+            serde_json::from_slice::<(ServerId, _)>(&body).ok().filter(|(responder, _)| responder == id)?.1
+        }
+        // An earlier release remembers no rejections.
+        _ if fetch(cluster, id).await?.applied_index? >= index.log_index().0 => MemberResult::Passed,
+        _ => MemberResult::Behind,
+    };
+    Some((id.clone(), result))
+}
+
+fn own_result(Replica { raft, progress, .. }: &Replica, index: CommandIndex) -> MemberResult {
+    // A rejection is recorded before the applied index moves, so that is read first.
+    let metrics = raft.current_metrics();
+    if metrics.quarantined || metrics.storage_failed || metrics.conflict.is_some() {
+        return MemberResult::Unable;
+    }
+    let is_migrating = progress.migrations.latest().is_some_and(|it| it.stage == Stage::Running);
+    let is_near = metrics.last.index >= index.log_index() || staleness(raft) <= STALENESS_MAX;
+    match progress.doubts.result(index) {
+        Some(result) => result,
+        None if metrics.applied_index >= index.log_index() => MemberResult::Passed,
+        None if is_migrating || (is_near && progress.stall_reason.lock().is_none()) => MemberResult::Behind,
+        None => MemberResult::Unable,
+    }
+}
+
+pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
+    let result = async |replica: Arc<Replica>, call: Arc<Call>| {
+        let index = call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
+        Ok(Reply::json(&call, &(&replica.cluster.id, own_result(&replica, index.into()))))
+    };
+    Routes::new(Arc::clone(replica))
+        .route(Method::GET, PATH, Place::Local, Permission::Server, result)
+        .finish()
+}
