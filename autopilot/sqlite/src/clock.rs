@@ -11,11 +11,10 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, params_from_iter};
 
-use crate::error::{Result, split};
 use crate::guard::Guard;
-use crate::schema::mentions;
 
-const FUNCTIONS: [&str; 7] = ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
+pub(crate) const FUNCTIONS: [&str; 7] =
+    ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
 const KEYWORDS: [(&str, &str); 3] =
     [("current_date", "date"), ("current_time", "time"), ("current_timestamp", "datetime")];
 
@@ -28,19 +27,14 @@ struct State {
     originals: Connection,
     guard: Guard,
     unix_seconds: f64,
-    /// The functions that an index or a generated column uses. A function cannot see its caller, so these never read
-    /// the time: the text "now" in a row would otherwise corrupt the index.
-    pure: BTreeSet<&'static str>,
-    /// The functions that have read the time since it was set.
     used: BTreeSet<&'static str>,
 }
 
 impl Clock {
     pub(crate) fn install(db: &Connection, guard: Guard) -> rusqlite::Result<Self> {
         let originals = Connection::open_in_memory()?;
-        let pure = BTreeSet::new();
         let used = BTreeSet::new();
-        let shared = Arc::new(Mutex::new(State { originals, guard, unix_seconds: 0.0, pure, used }));
+        let shared = Arc::new(Mutex::new(State { originals, guard, unix_seconds: 0.0, used }));
         for name in FUNCTIONS {
             let state = Arc::clone(&shared);
             let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
@@ -64,19 +58,9 @@ impl Clock {
         state.used.clear();
     }
 
-    /// Finds the functions that this schema needs to be pure. Fails if one has read the time since it was set.
-    pub(crate) fn load_schema(&self, schema: &[String]) -> Result<()> {
-        let mut state = self.0.lock();
-        state.pure.clear();
-        for name in FUNCTIONS.into_iter().filter(|name| schema.iter().any(|sql| mentions(sql, name))) {
-            // In those places, SQLite refuses a function that is not declared deterministic.
-            let trial = Connection::open_in_memory()?;
-            trial.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, |_| Ok(0))?;
-            if split(schema.iter().try_for_each(|sql| Ok(trial.execute_batch(sql)?)))?.is_err() {
-                state.pure.insert(name);
-            }
-        }
-        state.pure.intersection(&state.used).next().map_or(Ok(()), |name| Err(state.refuse_now(name).into()))
+    /// Returns the functions that have read the time since it was set.
+    pub(crate) fn used(&self) -> BTreeSet<&'static str> {
+        self.0.lock().used.clone()
     }
 }
 
@@ -97,9 +81,6 @@ impl State {
         }
         let is_now = |time: &ValueRef<'_>| is_one_of(time, &["now", "subsec", "subsecond"]);
         if arguments.get(times.clone()).is_some_and(|times| times.iter().any(is_now)) {
-            if self.pure.contains(name) {
-                return Err(self.refuse_now(name));
-            }
             self.used.insert(name);
             now = self.original(
                 "datetime",
@@ -116,12 +97,6 @@ impl State {
     fn original(&self, name: &str, arguments: &[ValueRef<'_>]) -> rusqlite::Result<Value> {
         let sql = format!("SELECT {name}({})", vec!["?"; arguments.len()].join(","));
         self.originals.prepare_cached(&sql)?.query_row(params_from_iter(arguments), |row| row.get(0))
-    }
-
-    fn refuse_now(&self, name: &str) -> rusqlite::Error {
-        self.guard.refuse(&format!(
-            "an index or a generated column uses {name}(), so pass it CURRENT_TIMESTAMP: 'now'"
-        ))
     }
 }
 

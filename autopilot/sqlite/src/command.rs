@@ -12,7 +12,8 @@ pub trait Command: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// What the proposer gets, unless the command is [rejected](crate::Rejected).
     type Response: Serialize + DeserializeOwned;
 
-    /// The SQL scripts that build the schema. In format N, the first N have run. One that has run must not change.
+    /// The SQL scripts that build the schema. In format N, the first N have run. The data refuses a build in which
+    /// one of those has changed or moved.
     const MIGRATIONS: &'static [&'static str];
 
     /// Applies the command, as if in a transaction of its own.

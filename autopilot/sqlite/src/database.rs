@@ -4,8 +4,9 @@ use std::fs::File;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use autopilot_node::{Context, DatabaseResult, Durable, FailureKind};
+use autopilot_node::{Context, DatabaseResult, Durable, FailureKind, Rejection};
 use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
 
@@ -13,16 +14,15 @@ use crate::command::Command;
 use crate::error::{self, Error, Rejected, Result};
 use crate::row::Rows;
 use crate::schema::{self, CHECKPOINT};
-use crate::snapshot;
+use crate::temp_dir::TempDir;
 use crate::view::{Pool, View};
 use crate::wal::{self, Wal};
 use crate::writer::Writer;
+use crate::{script, snapshot, vacuum};
 
-/// `sqlite_sequence` cannot be dropped, so every database has it from the start.
 const CREATE: &str = "
     PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
     CREATE TABLE _autopilot_checkpoint (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER) WITHOUT ROWID;
-    CREATE TABLE first (id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE first;
     PRAGMA user_version = 1; COMMIT";
 
 /// An SQLite database that is changed by the commands `C`.
@@ -36,6 +36,7 @@ pub struct Sqlite<C> {
     wal: Wal,
     /// Closed after all connections.
     _wal_index: Option<File>,
+    _temp_dir: Option<TempDir>,
     commands: PhantomData<fn(C)>,
 }
 
@@ -51,6 +52,7 @@ impl<C> Sqlite<C> {
     pub fn open(data_dir: &Path) -> DatabaseResult<Self> {
         // A relative path could be taken for a URI.
         let path = std::path::absolute(data_dir.join("sqlite.db"))?;
+        let _temp_dir = path.parent().and_then(TempDir::offer);
         // The last process may have been killed after a failed sync.
         let _wal_index = wal::reset_index(&path)?;
         let db = Connection::open(&path)?;
@@ -66,10 +68,11 @@ impl<C> Sqlite<C> {
         }
         // A copy that was made with `VACUUM INTO` has lost the mode.
         db.execute_batch("PRAGMA journal_mode = WAL")?;
+        vacuum::normalize(&db)?;
         let wal = Wal::start(db, &path)?;
         wal.check()?;
         let writer = Mutex::new(Some(Writer::open(&path, &wal)?));
-        Ok(Self { path, readers: Arc::default(), writer, wal, _wal_index, commands: PhantomData })
+        Ok(Self { path, readers: Arc::default(), writer, wal, _wal_index, _temp_dir, commands: PhantomData })
     }
 
     fn take_writer(&self) -> Result<Writer> {
@@ -145,7 +148,20 @@ impl<C: Command> Durable for Sqlite<C> {
     }
 
     fn migrations_id() -> Option<u32> {
-        Some(crc32fast::hash(C::MIGRATIONS.join("\0").as_bytes()))
+        // The complement differs from the id of release 0.1.3, which runs the same scripts by other rules.
+        Some(!crc32fast::hash(script::with_unix_line_endings(&C::MIGRATIONS.join("\0")).as_bytes()))
+    }
+
+    fn scripts() -> &'static [&'static str] {
+        C::MIGRATIONS
+    }
+
+    fn rejection(response: &Self::Response) -> Option<Rejection> {
+        response.as_ref().err()?.for_node()
+    }
+
+    fn interrupt_when(view: &View, is_abandoned: Arc<AtomicBool>) {
+        view.interrupt_when(Some(is_abandoned));
     }
 
     fn failure_kind(error: &(dyn std::error::Error + 'static)) -> FailureKind {

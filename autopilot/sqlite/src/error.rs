@@ -1,6 +1,6 @@
 //! Separates rejections, which are the same on every server, from the failures of one server.
 
-use autopilot_node::FailureKind;
+use autopilot_node::{FailureKind, Rejection};
 use rusqlite::ffi;
 use serde::{Deserialize, Serialize};
 
@@ -31,11 +31,39 @@ pub struct Rejected {
     pub message: String,
 }
 
+pub(crate) const OVER_BUDGET: &str = "the command needs more work than its budget allows; check for a query that never \
+    ends, split the command, or raise `command_budget`";
+
+/// The stored form of a rejection has no result code, so these go by its text.
 impl Rejected {
+    pub(crate) fn is_too_big(&self) -> bool {
+        self.message == "string or blob too big"
+    }
+
     /// Whether SQLite may end the transaction because of this error.
     pub(crate) fn explains_rollback(&self) -> bool {
-        // The stored form of a rejection has no result code, so `SQLITE_TOOBIG` is known only by its text.
-        self.kind == RejectedKind::Constraint || self.message == "string or blob too big"
+        self.kind == RejectedKind::Constraint || self.is_too_big()
+    }
+
+    pub(crate) fn for_node(&self) -> Option<Rejection> {
+        const SCHEMA: [&str; 9] = [
+            "no such table:",
+            "no such column:",
+            "no such index:",
+            "has no column named",
+            "values were supplied",
+            "ON CONFLICT clause does not match",
+            "NOT NULL constraint failed",
+            "Invalid column ",
+            "because it is a view",
+        ];
+        match &*self.message {
+            OVER_BUDGET => Some(Rejection::Budget),
+            text => SCHEMA
+                .iter()
+                .any(|it| text.contains(it))
+                .then(|| Rejection::Schema(text.chars().take(200).collect())),
+        }
     }
 }
 
@@ -49,7 +77,7 @@ pub enum RejectedKind {
     Constraint,
     /// A query for one row found none (404).
     NotFound,
-    /// The SQL or a value is invalid, or cannot be replicated (400).
+    /// The SQL or a value is invalid, cannot be replicated, or exceeds a limit (400).
     Invalid,
 }
 
@@ -89,6 +117,7 @@ fn primary_code(error: &rusqlite::Error) -> i32 {
     }
 }
 
+/// `docs/reference/node.md` has the cause of each result code.
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
         let kind = match primary_code(&error) {
@@ -126,6 +155,9 @@ impl From<Error> for autopilot_node::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Rejected(rejected) => rejected.into(),
+            Error::Failed(error) if error.sqlite_extended_error_code() == Some(ffi::SQLITE_READONLY) => {
+                Self::BadRequest(format!("{error}; propose a command instead"))
+            }
             Error::Failed(error) => Self::Unavailable(format!("cannot read the database: {error}")),
         }
     }

@@ -2,15 +2,17 @@
 //!
 //! A refusal is recorded here, so it takes effect even if the application ignores the statement's error.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::functions::FunctionFlags;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::trace::{TraceEvent, TraceEventCodes};
 use rusqlite::{Connection, ffi};
 
-use crate::error::{Error, RejectedKind, Result};
+use crate::budget::{Meter, STEPS_PER_TICK};
+use crate::error::{Error, OVER_BUDGET, RejectedKind, Result};
 use crate::schema::{CHECKPOINT, mentions};
 
 /// With their numbers of arguments. They are replaced rather than denied, so that an unused column default is harmless.
@@ -27,25 +29,73 @@ const LOCAL_FUNCTIONS: [(&str, i32); 8] = [
 ];
 
 /// What the application's SQL may change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Scope {
+    #[default]
     Data,
     Schema,
+    /// The schema, with the statements that tools put around its changes.
+    Script,
 }
 
 /// Holds a run while the application has the connection. The lock shares it with SQLite's hooks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Guard(Arc<Mutex<Option<Run>>>);
 
-#[derive(Debug)]
-struct Run {
-    scope: Scope,
-    refusal: Option<String>,
+/// What the application's SQL may do, and what it has done.
+#[derive(Debug, Default)]
+pub(crate) struct Run {
+    pub(crate) scope: Scope,
     /// The schema or a statement has a `ROLLBACK` clause.
-    may_roll_back: bool,
-    is_rolled_back: bool,
+    pub(crate) may_roll_back: bool,
+    pub(crate) meter: Meter,
+    /// The tables whose writes are recorded.
+    pub(crate) written: Vec<Written>,
+    pub(crate) refusal: Option<String>,
+    pub(crate) is_rolled_back: bool,
     /// A statement began after the rollback. What it saw depends on where the batch began.
-    has_continued: bool,
+    pub(crate) has_continued: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    pub(crate) table: String,
+    pub(crate) rowids: Vec<i64>,
+    /// Whether a statement or a trigger has its name. SQLite reports no writes to a table without row ids.
+    pub(crate) is_named: bool,
+}
+
+impl Run {
+    fn trace(&mut self, event: TraceEvent<'_>) {
+        match event {
+            TraceEvent::Stmt(statement, sql) => {
+                self.has_continued = self.is_rolled_back;
+                self.may_roll_back = self.may_roll_back || mentions(sql, "rollback");
+                self.written.iter_mut().for_each(|it| it.is_named = it.is_named || mentions(sql, &it.table));
+                self.meter.begin(&statement, sql);
+            }
+            TraceEvent::Profile(statement, _) => self.meter.end(&statement),
+            _ => {}
+        }
+    }
+
+    fn judge<T>(&self, result: Result<T>) -> Result<T> {
+        if let Some(refusal) = &self.refusal {
+            return Err(Error::invalid(refusal));
+        }
+        match &result {
+            _ if !self.is_rolled_back => result,
+            Err(Error::Failed(_)) => result,
+            Err(Error::Rejected(rejected)) if !self.has_continued && rejected.explains_rollback() => result,
+            _ if self.may_roll_back => {
+                Err(Error::rejected(RejectedKind::Constraint, "a ROLLBACK clause undid the command"))
+            }
+            _ => Err(Error::failed(
+                ffi::SQLITE_ABORT_ROLLBACK,
+                "SQLite ended the transaction after an error that `apply` did not return",
+            )),
+        }
+    }
 }
 
 impl Guard {
@@ -60,19 +110,19 @@ impl Guard {
         db.rollback_hook(Some(move || guard.update(|run| run.is_rolled_back = true)))?;
         let guard = this.clone();
         db.update_hook(Some(move |_, _: &str, table: &str, rowid| {
+            guard.update(|run| {
+                run.written.iter_mut().filter(|it| it.table == table).for_each(|it| it.rowids.push(rowid));
+            });
             if rowid == i64::MAX {
                 guard.refuse(&format!("the row id {rowid} in {table}, after which ids are random,"));
             }
         }))?;
         let guard = this.clone();
-        let trace = move |event: TraceEvent<'_>| {
-            let TraceEvent::Stmt(_, sql) = event else { return };
-            guard.update(|run| {
-                run.has_continued = run.is_rolled_back;
-                run.may_roll_back = run.may_roll_back || mentions(sql, "rollback");
-            });
-        };
-        db.trace_v2(TraceEventCodes::SQLITE_TRACE_STMT, Some(trace))?;
+        let trace = move |event: TraceEvent<'_>| guard.update(|run| run.trace(event));
+        db.trace_v2(TraceEventCodes::SQLITE_TRACE_STMT | TraceEventCodes::SQLITE_TRACE_PROFILE, Some(trace))?;
+        let guard = this.clone();
+        let tick = move || guard.0.lock().as_mut().is_some_and(|run| run.meter.tick());
+        db.progress_handler(STEPS_PER_TICK.into(), Some(tick))?;
         for (name, arguments) in LOCAL_FUNCTIONS {
             let guard = this.clone();
             db.create_scalar_function(name, arguments, FunctionFlags::SQLITE_UTF8, move |_| {
@@ -82,32 +132,18 @@ impl Guard {
         Ok(this)
     }
 
-    /// Runs the application's SQL. `may_roll_back` says whether the schema has a `ROLLBACK` clause.
-    pub(crate) fn run<T>(
-        &self,
-        scope: Scope,
-        may_roll_back: bool,
-        sql: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
-        *self.0.lock() =
-            Some(Run { scope, refusal: None, may_roll_back, is_rolled_back: false, has_continued: false });
-        let result = sql();
+    /// Runs the application's SQL. If the meter has stopped it, the result means nothing.
+    pub(crate) fn run<T>(&self, run: Run, sql: impl FnOnce() -> Result<T>) -> (Result<T>, Run) {
+        *self.0.lock() = Some(run);
+        let result = catch_unwind(AssertUnwindSafe(sql));
         let run = self.0.lock().take().expect("runs are not nested");
-        if let Some(refusal) = run.refusal {
-            return Err(Error::invalid(refusal));
-        }
-        match &result {
-            _ if !run.is_rolled_back => result,
-            Err(Error::Failed(_)) => result,
-            Err(Error::Rejected(rejected)) if !run.has_continued && rejected.explains_rollback() => result,
-            _ if run.may_roll_back => {
-                Err(Error::rejected(RejectedKind::Constraint, "a ROLLBACK clause undid the command"))
-            }
-            _ => Err(Error::failed(
-                ffi::SQLITE_IOERR,
-                "SQLite ended the transaction after an error that `apply` did not return",
-            )),
-        }
+        let result = match result {
+            // The application may have unwrapped the error that stopped it.
+            _ if run.meter.has_stopped => Err(Error::invalid(OVER_BUDGET)),
+            Ok(result) => run.judge(result),
+            Err(panic) => resume_unwind(panic),
+        };
+        (result, run)
     }
 
     /// Rejects the current run, and returns an error that ends the statement.
@@ -128,7 +164,17 @@ impl Guard {
     }
 
     fn authorize(&self, request: &AuthContext<'_>) -> Authorization {
-        let Some(scope) = self.0.lock().as_ref().map(|run| run.scope) else { return Authorization::Allow };
+        let scope = match &*self.0.lock() {
+            None => return Authorization::Allow,
+            // A loop of short statements never reaches the progress handler.
+            Some(run) if run.meter.has_stopped => return Authorization::Deny,
+            Some(run) => run.scope,
+        };
+        if scope == Scope::Script
+            && let Some(authorization) = authorize_in_script(request.action)
+        {
+            return authorization;
+        }
         // FTS5 asks this to notice other writers, and there are none.
         if matches!(request.action, AuthAction::Pragma { pragma_name: "data_version", .. })
             && request.database_name.is_some()
@@ -140,6 +186,41 @@ impl Guard {
         };
         self.refuse(&what);
         Authorization::Deny
+    }
+}
+
+/// A migration is one transaction without foreign keys, which are checked at its end. So a statement that asks for this, or
+/// tunes the connection, is skipped.
+fn authorize_in_script(action: AuthAction<'_>) -> Option<Authorization> {
+    use AuthAction as A;
+    const SKIPPED: [&str; 9] = [
+        "foreign_keys",
+        "defer_foreign_keys",
+        "foreign_key_check",
+        "journal_mode",
+        "synchronous",
+        "busy_timeout",
+        "cache_size",
+        "temp_store",
+        "optimize",
+    ];
+    match action {
+        A::Transaction { operation } if operation != TransactionOperation::Rollback => {
+            Some(Authorization::Ignore)
+        }
+        A::Pragma { pragma_name, .. } => match &*pragma_name.to_ascii_lowercase() {
+            "legacy_alter_table" => Some(Authorization::Allow),
+            name => SKIPPED.contains(&name).then_some(Authorization::Ignore),
+        },
+        A::Savepoint { .. }
+        | A::Insert { table_name: "sqlite_temp_master" }
+        | A::CreateTable { table_name: "sqlite_sequence" }
+        | A::Reindex { .. }
+        | A::CreateTempTable { .. }
+        | A::CreateTempIndex { .. }
+        | A::DropTempTable { .. }
+        | A::DropTempIndex { .. } => Some(Authorization::Allow),
+        _ => None,
     }
 }
 
@@ -159,7 +240,6 @@ fn refused_table(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
         | A::CreateTrigger { table_name, .. } => (table_name, true),
         _ => return None,
     };
-    // An exhausted sequence fails like a full disk.
     if table == "sqlite_sequence" && is_write && scope == Scope::Data {
         return Some("a change of sqlite_sequence outside a migration".to_owned());
     }
@@ -176,7 +256,7 @@ fn refused_action(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
         A::Select | A::Recursive | A::Function { .. } | A::Read { .. } => return None,
         A::Insert { .. } | A::Update { .. } | A::Delete { .. } => return None,
         // `ALTER TABLE` checks a new column with it.
-        A::Pragma { pragma_name: "quick_check", .. } if scope == Scope::Schema => return None,
+        A::Pragma { pragma_name: "quick_check", .. } if scope != Scope::Data => return None,
         A::Pragma { pragma_name, .. } => return Some(format!("PRAGMA {pragma_name}")),
         A::Transaction { .. } | A::Savepoint { .. } => {
             "transaction control (BEGIN, COMMIT, ROLLBACK, SAVEPOINT)"
@@ -185,7 +265,7 @@ fn refused_action(request: &AuthContext<'_>, scope: Scope) -> Option<String> {
         A::Detach { .. } | A::Unknown { code: ffi::SQLITE_DETACH, .. } => "DETACH",
         // Statistics change query plans, and with them the order of rows.
         A::Analyze { .. } | A::CreateTable { table_name: "sqlite_stat1" } => "ANALYZE",
-        A::AlterTable { .. } if scope == Scope::Schema => return None,
+        A::AlterTable { .. } if scope != Scope::Data => return None,
         _ if request.database_name.is_some_and(|name| name != "main") => TEMPORARY,
         _ if scope == Scope::Data => "a schema change outside a migration",
         A::CreateVtable { module_name, .. } if !module_name.eq_ignore_ascii_case("fts5") => {

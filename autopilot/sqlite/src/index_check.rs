@@ -10,7 +10,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, ffi};
 
 use crate::error::Error;
-use crate::schema::{Table, quote, select};
+use crate::schema::{ROWID_INDEX, Table, quote, select};
 
 /// Digests depend on it.
 const ENTRIES_PER_STEP: u64 = 100_000;
@@ -41,7 +41,7 @@ impl IndexCheck {
     pub(crate) fn all(db: &Connection, table: &Table) -> rusqlite::Result<Vec<Self>> {
         let sql =
             "SELECT name, iif(partial, sql, NULL) FROM pragma_index_list(?) JOIN sqlite_schema USING (name)
-                   WHERE type = 'index'";
+                   WHERE type = 'index' AND name NOT GLOB ? || '*'";
         let check = |(name, partial): (String, _)| {
             let sql = "SELECT name FROM pragma_index_xinfo(?) WHERE name NOT NULL";
             let names = select::<(String,)>(db, sql, [&name])?.into_iter().map(|(column,)| quote(&column));
@@ -49,7 +49,7 @@ impl IndexCheck {
             let columns = names.chain(table.rowid.clone()).filter_map(position).collect();
             Ok(Self { name, partial, columns, sum: 0 })
         };
-        select(db, sql, [&table.name])?.into_iter().map(check).collect()
+        select(db, sql, [&table.name, ROWID_INDEX])?.into_iter().map(check).collect()
     }
 
     /// Adds a row of the table.

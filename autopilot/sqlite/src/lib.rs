@@ -3,6 +3,7 @@
 //! Implement [`Command`], which has the migrations and applies one command, and start a server from [`builder`].
 //! `docs/guides/sqlite.md` is the guide, and `examples/shop.rs` a complete service.
 
+mod budget;
 mod clock;
 mod command;
 mod convert;
@@ -11,9 +12,13 @@ mod deferred;
 mod error;
 mod guard;
 mod index_check;
+mod indexed_time;
 mod row;
 mod schema;
+mod script;
 mod snapshot;
+mod temp_dir;
+mod vacuum;
 mod view;
 mod wal;
 mod writer;
@@ -40,6 +45,7 @@ pub fn builder<C: Command>(name: &str) -> Builder<OnDisk<Sqlite<C>>> {
 }
 
 /// Runs a query off the async runtime, once this server has every command that was acknowledged before the call.
+/// Dropping the future ends the query.
 ///
 /// # Errors
 /// Those of `Node::read`, and that of the query, with the status of its [`RejectedKind`].

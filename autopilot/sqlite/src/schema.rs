@@ -6,6 +6,8 @@ use crate::error::{Error, Result};
 
 /// The table of the node's own records.
 pub(crate) const CHECKPOINT: &str = "_autopilot_checkpoint";
+/// The prefix of the indexes that keep row ids across a `VACUUM`.
+pub(crate) const ROWID_INDEX: &str = "_autopilot_rowids_";
 
 /// Protects a record of the checkpoint. A server needs those to start, before any comparison can find their damage.
 pub(crate) fn checksum(key: &[u8], value: &[u8]) -> u32 {
@@ -32,7 +34,11 @@ pub(crate) fn quote(name: &str) -> String {
 
 /// Whether the SQL may have this keyword. A name or a comment matches too.
 pub(crate) fn mentions(sql: &str, word: &str) -> bool {
-    sql.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+    let Some(first) = word.bytes().next() else { return true };
+    // It runs for every statement, and the first test is much cheaper.
+    let is_match =
+        |window: &[u8]| window[0] | 0x20 == first | 0x20 && window.eq_ignore_ascii_case(word.as_bytes());
+    sql.as_bytes().windows(word.len()).any(is_match)
 }
 
 /// Returns all rows of a query as tuples.
@@ -44,12 +50,12 @@ where
 }
 
 /// Returns the type, name and SQL of the application's objects. Their order decides between equally good indexes, and
-/// in which order triggers and cascades run.
+/// in which order triggers and cascades run. They are grouped as `VACUUM` groups them.
 pub(crate) fn objects(db: &Connection) -> rusqlite::Result<Vec<(String, String, String)>> {
     let sql = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' AND tbl_name <> ?
                AND (type <> 'table' OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))
-               ORDER BY rowid";
-    select(db, sql, [CHECKPOINT])
+               AND (type <> 'index' OR name NOT GLOB ? || '*') ORDER BY rootpage = 0, type = 'index', rowid";
+    select(db, sql, [CHECKPOINT, ROWID_INDEX])
 }
 
 pub(crate) fn statements(db: &Connection) -> rusqlite::Result<Vec<String>> {
@@ -128,7 +134,7 @@ pub(crate) fn verify(db: &Connection) -> Result<()> {
         let Some(rowid) = &table.rowid else { continue };
         let sql = format!(
             "SELECT 1 FROM {from} WHERE {rowid} = ?1
-             UNION ALL SELECT 1 FROM sqlite_sequence WHERE name = ?2 AND CAST(seq AS INTEGER) = ?1"
+             UNION ALL SELECT 1 FROM main.sqlite_sequence WHERE name = ?2 AND CAST(seq AS INTEGER) = ?1"
         );
         if db.prepare(&sql)?.exists((i64::MAX, name))? {
             return Err(Error::invalid(format!("{name} has used the largest row id")));

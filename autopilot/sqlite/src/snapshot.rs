@@ -32,7 +32,12 @@ pub(crate) fn export(
     schema::statements(db)?.iter().try_for_each(|sql| values.push(sql.as_str().into()))?;
     emit(Rows(SCHEMA.to_owned(), values))?;
     let rebuilt = rebuilt_tables(db)?;
-    let sequences = db.table_exists(Some("main"), "sqlite_sequence")?.then(Table::sequences);
+    let sequences = db.table_exists(Some("main"), "sqlite_sequence")?.then(|| {
+        let mut table = Table::sequences();
+        // `VACUUM` closes the gaps between its row ids.
+        "row_number() OVER (ORDER BY rowid)".clone_into(&mut table.columns[0]);
+        table
+    });
     for table in schema::tables(db)?.into_iter().chain(sequences) {
         let shadow = table.name.rsplit_once('_').filter(|(owner, _)| rebuilt.iter().any(|it| it.0 == *owner));
         match shadow {
@@ -94,8 +99,6 @@ impl<'a> Import<'a> {
         for (kind, name, _) in schema::objects(db)? {
             db.execute_batch(&format!("DROP {kind} IF EXISTS main.{}", quote(&name)))?;
         }
-        // An `ANALYZE` from outside would give this server its own query plans.
-        db.execute_batch("DROP TABLE IF EXISTS sqlite_stat1; DROP TABLE IF EXISTS sqlite_stat4")?;
         Ok(Self { db, create, remaining: None, current: None })
     }
 

@@ -98,7 +98,7 @@ impl Shared {
         None
     }
 
-    fn file_bytes(&self) -> u64 {
+    pub(crate) fn file_bytes(&self) -> u64 {
         self.path.metadata().map_or(0, |file| file.len())
     }
 }

@@ -3,22 +3,27 @@
 //! It applies commands to one schema. An import or a migration is its last transaction, so that no cached statement,
 //! setting or order of parsing distinguishes this server from one that has restarted.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 
 use autopilot_node::{Context, DatabaseResult};
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, OpenFlags, ffi};
 
+use crate::budget::{Limits, Meter};
 use crate::clock::Clock;
 use crate::command::Command;
 use crate::deferred::DeferredKeys;
-use crate::error::{Error, Rejected, Result, split};
-use crate::guard::{Guard, Scope};
+use crate::error::{Error, OVER_BUDGET, Rejected, Result, split};
+use crate::guard::{Guard, Run, Scope, Written};
+use crate::indexed_time::IndexedTime;
 use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
 use crate::wal::{self, Wal};
+use crate::{script, vacuum};
 
 // A cached statement is not authorized again. The comments keep the application's SQL from matching these.
 const BEGIN: &str = "BEGIN /* autopilot */ IMMEDIATE";
@@ -39,19 +44,44 @@ const SETUP: &str = "
     ATTACH ':memory:' AS _autopilot; PRAGMA _autopilot.page_size = 512;
     CREATE TABLE _autopilot._autopilot_reset (id INTEGER PRIMARY KEY)";
 
+/// A command is repeated in memory only if the WAL is smaller, which bounds the pages that it has written.
+const REPEATED_BYTES_MAX: u64 = 512 << 20;
+
+/// The result is a failure only if that is [ambiguous](is_ambiguous).
+type Applied<C> = (Result<<C as Command>::Response>, Meter);
+
+/// Whether the data or this machine may be the cause: SQLite says "full" of a sequence too, and `apply` may hide why
+/// SQLite ended the transaction.
+fn is_ambiguous(error: &rusqlite::Error) -> bool {
+    matches!(error.sqlite_extended_error_code(), Some(ffi::SQLITE_FULL | ffi::SQLITE_ABORT_ROLLBACK))
+}
+
+/// Whether release 0.1.3 may apply this entry too, or has done so.
+const fn has_old_rules(context: &Context) -> bool {
+    context.budget.is_none()
+}
+
+fn count_used_up_sequences(db: &Connection) -> rusqlite::Result<u32> {
+    let sql = "SELECT count(*) FROM sqlite_sequence WHERE seq = 9223372036854775807";
+    db.prepare_cached(sql)?.query_row([], |row| row.get(0))
+}
+
 #[derive(Debug)]
 pub(crate) struct Writer {
     db: Connection,
     wal: Arc<wal::Shared>,
     guard: Guard,
     clock: Clock,
+    indexed_time: IndexedTime,
+    /// How many are at their maximum; `None` without `AUTOINCREMENT`.
+    used_up_sequences: Option<Cell<u32>>,
     deferred_keys: Option<DeferredKeys>,
     has_full_text: bool,
     may_roll_back: bool,
     /// It has an import or a migration that is not committed.
     is_spent: bool,
-    /// The commands that the transaction has accepted. A `ROLLBACK` clause undoes them all, so they are applied again.
-    accepted: Vec<(Vec<u8>, Context)>,
+    /// The commands that the transaction has accepted. Some errors undo them all, so they are applied again.
+    accepted: Vec<(Vec<u8>, Context, Limits)>,
 }
 
 impl Writer {
@@ -64,15 +94,19 @@ impl Writer {
         let guard = Guard::install(&mut db)?;
         let clock = Clock::install(&db, guard.clone())?;
         let schema = schema::statements(&db)?;
-        clock.load_schema(&schema)?;
+        let indexed_time = IndexedTime::load(&db)?;
         let has = |word| schema.iter().any(|sql| mentions(sql, word));
         let deferred_keys = has("deferred").then(|| DeferredKeys::attach(&db)).transpose()?;
         let (has_full_text, may_roll_back) = (has("fts5"), has("rollback"));
+        let used_up_sequences =
+            has("autoincrement").then(|| count_used_up_sequences(&db).map(Cell::new)).transpose()?;
         Ok(Self {
             db,
             wal: Arc::clone(&wal.shared),
             guard,
             clock,
+            indexed_time,
+            used_up_sequences,
             deferred_keys,
             has_full_text,
             may_roll_back,
@@ -96,45 +130,133 @@ impl Writer {
             return Err("a command cannot share the transaction of an import or a migration".into());
         }
         let encoded = rmp_serde::to_vec_named(&command)?;
-        let response = self.apply_once(command, context)?;
-        if response.is_ok() {
-            self.accepted.push((encoded, *context));
-        } else if self.db.is_autocommit() {
+        let mut limits = Limits::new(context.budget);
+        let (mut result, mut meter) = self.apply_alone(command, context, limits)?;
+        while let Some(next) = meter.next_run() {
+            limits = next;
+            (result, meter) = self.apply_alone(rmp_serde::from_slice::<C>(&encoded)?, context, limits)?;
+        }
+        match result {
+            Ok(_) => self.accepted.push((encoded, *context, limits.for_replay())),
+            Err(Error::Rejected(it)) if it.is_too_big() && limits.value_bytes.is_some() => {
+                result = Err(Error::invalid(OVER_BUDGET));
+            }
+            Err(Error::Rejected(_)) => {}
+            Err(Error::Failed(error)) => {
+                let command = rmp_serde::from_slice::<C>(&encoded)?;
+                result = Err(self.find_cause(error, command, context, meter.limits_to_repeat())?);
+            }
+        }
+        Ok(split(result)?)
+    }
+
+    /// Returns a rejection if an [ambiguous](is_ambiguous) error recurs while nothing is written to the disk.
+    fn find_cause<C: Command>(
+        &self,
+        error: rusqlite::Error,
+        command: C,
+        context: &Context,
+        limits: Limits,
+    ) -> DatabaseResult<Error> {
+        if self.wal.file_bytes() > REPEATED_BYTES_MAX {
+            return Err(error.into());
+        }
+        self.db.pragma_update(None, "cache_spill", i32::MAX)?;
+        let (again, _) = self.apply_alone(command, context, limits)?;
+        self.db.pragma_update(None, "cache_spill", 1)?;
+        let code = error.sqlite_extended_error_code();
+        if !matches!(again, Err(Error::Failed(again)) if again.sqlite_extended_error_code() == code) {
+            return Err(error.into());
+        }
+        if code == Some(ffi::SQLITE_FULL) {
+            return Ok(Error::invalid(
+                "a table has used the largest row id, or reached another limit of SQLite",
+            ));
+        }
+        // The hidden error may still be a page that cannot be read.
+        let problems = schema::select::<(String,)>(&self.db, "PRAGMA main.quick_check", [])?;
+        match problems.iter().any(|(text,)| text.contains("*** in database")) {
+            true => Err(error.into()),
+            false => Ok(Error::invalid(error.to_string())),
+        }
+    }
+
+    /// Like [`apply_once`](Self::apply_once), and applies the earlier commands again if SQLite has undone them.
+    fn apply_alone<C: Command>(
+        &self,
+        command: C,
+        context: &Context,
+        limits: Limits,
+    ) -> DatabaseResult<Applied<C>> {
+        let applied = self.apply_once(command, context, limits)?;
+        if self.db.is_autocommit() {
             self.execute(BEGIN)?;
-            for (command, context) in &self.accepted {
-                self.apply_once(rmp_serde::from_slice::<C>(command)?, context)?.map_err(|rejected| {
+            for (command, context, limits) in &self.accepted {
+                let (result, _) = self.apply_once(rmp_serde::from_slice::<C>(command)?, context, *limits)?;
+                split(result)?.map_err(|rejected| {
                     Error::invalid(format!("command {} is not deterministic: {rejected}", context.index))
                 })?;
             }
         }
-        Ok(response)
+        Ok(applied)
     }
 
     fn apply_once<C: Command>(
         &self,
         command: C,
         context: &Context,
-    ) -> rusqlite::Result<Result<C::Response, Rejected>> {
+        limits: Limits,
+    ) -> rusqlite::Result<Applied<C>> {
         self.clock.set(context.time);
         self.reset_counters()?;
         self.execute(SAVEPOINT)?;
-        let result = self.guard.run(Scope::Data, self.may_roll_back, || command.apply(&self.db, context));
-        let response = split(result.and_then(|response| {
-            if self.has_full_text {
-                self.execute(FLUSH_FULL_TEXT)?;
-            }
-            self.deferred_keys.iter().try_for_each(|keys| keys.check(&self.db))?;
-            Ok(response)
-        }))?;
+        let written =
+            self.indexed_time.tables().map(|it| Written { table: it.to_owned(), ..Written::default() });
+        let (meter, may_roll_back) = (Meter::new(limits), self.may_roll_back);
+        let run = Run { meter, may_roll_back, written: written.collect(), ..Run::default() };
+        let limit_values = |bytes| self.db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes);
+        let usual_limit = limits.value_bytes.map(limit_values).transpose()?;
+        let (result, run) = self.guard.run(run, || command.apply(&self.db, context));
+        usual_limit.map(limit_values).transpose()?;
+        let result = match result.and_then(|response| self.finish_command(context, &run).map(|()| response)) {
+            Err(Error::Failed(error)) if !is_ambiguous(&error) => return Err(error),
+            result => result,
+        };
         if !self.db.is_autocommit() {
-            if response.is_err() {
+            if result.is_err() {
                 self.execute(UNDO)?;
             }
             self.execute(RELEASE)?;
             // Any write fails if the command has ignored a damaged page.
             self.execute(RESET_CHANGES)?;
         }
-        Ok(response)
+        Ok((result, run.meter))
+    }
+
+    fn finish_command(&self, context: &Context, run: &Run) -> Result<()> {
+        if self.has_full_text {
+            self.execute(FLUSH_FULL_TEXT)?;
+        }
+        self.check_time(&self.indexed_time, context, &run.written)?;
+        self.deferred_keys.iter().try_for_each(|keys| keys.check(&self.db))?;
+        // An upsert moves a sequence without writing a row with that id.
+        if let Some(before) = &self.used_up_sequences {
+            let after = count_used_up_sequences(&self.db)?;
+            if after > before.get() && !has_old_rules(context) {
+                return Err(Error::invalid(format!("the row id {} would use up a sequence", i64::MAX)));
+            }
+            before.set(after);
+        }
+        Ok(())
+    }
+
+    fn check_time(&self, tables: &IndexedTime, context: &Context, written: &[Written]) -> Result<()> {
+        let used = self.clock.used();
+        if has_old_rules(context) {
+            tables.check_by_function(&used)
+        } else {
+            tables.check(&self.db, &used, written)
+        }
     }
 
     /// Hides what the connection remembers of earlier statements.
@@ -179,10 +301,11 @@ impl Writer {
         self.begin_last("PRAGMA ignore_check_constraints = ON")?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
-        let create = |sql: &str| self.change_schema(sql);
+        let create = |sql: &str| self.change_schema(Scope::Schema, sql);
         let mut import = Import::begin(&self.db, &create)?;
         source(&mut |rows| import.add(rows))?;
-        Ok(import.finish()?)
+        import.finish()?;
+        Ok(vacuum::pin_rowids(&self.db)?)
     }
 
     /// Runs the scripts that follow format `from`.
@@ -197,20 +320,36 @@ impl Writer {
         for (script, number) in scripts.iter().zip(from + 1..) {
             self.clock.set(context.time);
             self.reset_counters()?;
-            let result = self.change_schema(script).and_then(|()| {
-                self.execute(FLUSH_FULL_TEXT)?;
-                self.clock.load_schema(&schema::statements(&self.db)?)?;
-                schema::verify(&self.db)
-            });
-            if let Err(rejected) = split(result)? {
+            if let Err(rejected) = split(self.run_script(script, context))? {
                 return Ok(Err(format!("migration {number}: {rejected}")));
             }
         }
         Ok(Ok(()))
     }
 
-    fn change_schema(&self, sql: &str) -> Result<()> {
-        self.guard.run(Scope::Schema, true, || Ok(self.db.execute_batch(sql)?))
+    fn run_script(&self, script: &str, context: &Context) -> Result<()> {
+        match has_old_rules(context) {
+            true => self.change_schema(Scope::Schema, script),
+            false => self.change_schema(Scope::Script, &script::prepare(script)),
+        }?;
+        // The next script must not depend on whether it runs on the same connection.
+        self.db.execute_batch("PRAGMA legacy_alter_table = OFF")?;
+        let temporary = "SELECT type, name FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*'";
+        for (kind, name) in schema::select::<(String, String)>(&self.db, temporary, [])? {
+            self.db.execute_batch(&format!("DROP {kind} IF EXISTS temp.{}", schema::quote(&name)))?;
+        }
+        self.execute(FLUSH_FULL_TEXT)?;
+        schema::verify(&self.db)?;
+        if !self.clock.used().is_empty() {
+            self.check_time(&IndexedTime::load(&self.db)?, context, &[])?;
+        }
+        vacuum::pin_rowids(&self.db)
+    }
+
+    fn change_schema(&self, scope: Scope, sql: &str) -> Result<()> {
+        self.guard
+            .run(Run { scope, may_roll_back: true, ..Run::default() }, || Ok(self.db.execute_batch(sql)?))
+            .0
     }
 
     /// Begins again without foreign keys, which cannot be turned off inside a transaction.

@@ -2,7 +2,7 @@
 
 use autopilot_sqlite::RejectedKind::{Application, Constraint, Invalid};
 
-use crate::support::{Everything, Replica, assert_error};
+use crate::support::{Everything, Replica, application, assert_error};
 
 #[test]
 fn error_undoes_only_its_command() {
@@ -94,4 +94,19 @@ fn time_is_that_of_the_command() {
     ] {
         assert_eq!(replica.run(sql).unwrap(), expected);
     }
+}
+
+#[test]
+fn index_on_a_date_forbids_the_time_only_in_that_index() {
+    application!(
+        Dates,
+        "CREATE TABLE users (created DEFAULT (date('now'))); CREATE INDEX by_creation ON users (date(created));
+         CREATE TABLE days (day PRIMARY KEY) WITHOUT ROWID; CREATE INDEX by_day ON days (date(day));
+         CREATE TABLE log (what); CREATE TRIGGER copy AFTER INSERT ON log BEGIN INSERT INTO days VALUES (new.what); END"
+    );
+    let replica = Replica::<Dates>::new();
+    assert_eq!(replica.run("INSERT INTO users DEFAULT VALUES RETURNING created").unwrap(), "2001-09-09");
+    replica.run("INSERT INTO log VALUES (date())").unwrap();
+    assert_error(replica.run("UPDATE users SET created = 'NOW'"), "in an index");
+    assert_error(replica.run("INSERT INTO log VALUES ('now')"), "in an index");
 }

@@ -1,7 +1,8 @@
 //! Export and import.
 
 use autopilot_node::Durable;
-use autopilot_sqlite::{Rows, Sqlite};
+use autopilot_sqlite::rusqlite::Connection;
+use autopilot_sqlite::{Command, Rows, Sqlite};
 
 use crate::support::{Everything, Replica, application, assert_error};
 
@@ -47,4 +48,32 @@ fn failed_import_changes_nothing_and_frees_the_wal() {
         assert_eq!(replica.export(), before);
         assert_eq!(replica.dir.path().join("sqlite.db-wal").metadata().unwrap().len(), 0);
     }
+}
+
+#[test]
+fn vacuumed_file_is_as_good_as_any() {
+    fn check<C: Command<Response = String> + From<String>>() {
+        let [original, vacuumed] = [(); 2].map(|()| Replica::<C>::new());
+        let dir = vacuumed.close();
+        Connection::open(dir.path().join("sqlite.db")).unwrap().execute_batch("ANALYZE; VACUUM").unwrap();
+        let vacuumed = Replica::<C>::open(dir);
+        assert_eq!(vacuumed.read("SELECT name FROM sqlite_schema WHERE name GLOB 'sqlite_stat*'"), "");
+        assert_eq!([original.migrate(2), vacuumed.migrate(2)], [Ok(()), Ok(())]);
+        assert_eq!(vacuumed.export(), original.export());
+        vacuumed.import(original.export());
+    }
+    application!(
+        WithoutSequence,
+        "CREATE VIEW one AS SELECT 1; CREATE TABLE a (x); CREATE INDEX by_x ON a (x);
+         CREATE TABLE b (x, y); INSERT INTO b (rowid) VALUES (5)",
+        "ALTER TABLE b RENAME TO c; ALTER TABLE c DROP y; CREATE TABLE b (z)"
+    );
+    application!(
+        WithDroppedSequence,
+        "CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO a VALUES (1);
+         CREATE TABLE b (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO b VALUES (1); DROP TABLE a",
+        "ALTER TABLE b ADD x"
+    );
+    check::<WithoutSequence>();
+    check::<WithDroppedSequence>();
 }

@@ -3,8 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "these tests wait on a real clock")]
 
 mod batching;
+mod budget;
 mod commands;
 mod copies;
 mod files;
 mod migrations;
+mod plain;
 mod support;

@@ -13,14 +13,14 @@ application!(
      ALTER TABLE words RENAME TO texts",
     "DELETE FROM child; CREATE UNIQUE INDEX names ON parent (name)",
     "DELETE FROM parent",
-    "DELETE FROM child; COMMIT",
+    "DELETE FROM child; ROLLBACK",
     "CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)",
     "CREATE TABLE hidden (rowid, _rowid_, oid)",
     "CREATE INDEX days ON parent (date(name))",
     "ALTER TABLE parent ADD COLUMN day AS (date(name))",
     "UPDATE sqlite_sequence SET seq = 9223372036854775807",
     "CREATE TABLE t_content (a); CREATE VIRTUAL TABLE t USING fts5(a, content = t_content)",
-    "CREATE TRIGGER temp.t AFTER INSERT ON child BEGIN SELECT 1; END",
+    "CREATE TEMP TRIGGER t AFTER INSERT ON child BEGIN SELECT 1; END",
     "DROP TABLE _autopilot_checkpoint"
 );
 
@@ -43,8 +43,8 @@ fn rejected_migration_changes_nothing() {
         "transaction control",
         "rtree",
         "hide rowid",
-        "uses date()",
-        "uses date()",
+        "date() in an index",
+        "date() in a generated column",
         "largest row id",
         "t_content is reserved",
         "temporary",

@@ -59,11 +59,14 @@ application!(
      CREATE TRIGGER veto BEFORE UPDATE ON child WHEN new.n = 2 BEGIN SELECT raise(ROLLBACK, 'vetoed'); END;"
 );
 
-/// Runs each statement, and returns their rows. `try` ignores an error, and `reject` rejects the command.
+/// Runs each statement, and returns their rows. `try` ignores an error, `reject` rejects the command, and `loop` never ends.
 pub(crate) fn run_script(db: &Connection, script: &str) -> Result<String> {
     let run = |sql: &str| match sql.strip_prefix("try ") {
         Some(sql) => Ok(query(db, sql).unwrap_or_else(|_| "ignored".to_owned())),
         None if sql == "reject" => Err(Error::reject("no")),
+        None if sql == "loop" => loop {
+            db.execute_batch("SELECT 1").expect("the application sees no reason for an error");
+        },
         None if sql == "counters" => Ok(format!("{} {}", db.last_insert_rowid(), db.changes())),
         None => Ok(query(db, sql)?),
     };
@@ -95,6 +98,7 @@ pub(crate) fn context(format: u32) -> Context {
 pub(crate) struct Replica<C> {
     pub(crate) db: Sqlite<C>,
     pub(crate) dir: TempDir,
+    pub(crate) budget: Option<u32>,
 }
 
 impl<C: Command<Response = String> + From<String>> Replica<C> {
@@ -106,7 +110,7 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
     }
 
     pub(crate) fn open(dir: TempDir) -> Self {
-        Self { db: Sqlite::open(dir.path()).unwrap(), dir }
+        Self { db: Sqlite::open(dir.path()).unwrap(), dir, budget: Some(1_000_000) }
     }
 
     pub(crate) fn close(self) -> TempDir {
@@ -122,7 +126,9 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
 
     pub(crate) fn batch(&self, scripts: &[impl ToString]) -> Vec<Result<String, Rejected>> {
         let mut transaction = self.db.begin().unwrap();
-        let apply = |script| Sqlite::apply(&mut transaction, C::from(script), &context(1)).unwrap();
+        let mut context = context(1);
+        context.budget = self.budget;
+        let apply = |script| Sqlite::apply(&mut transaction, C::from(script), &context).unwrap();
         let responses = scripts.iter().map(ToString::to_string).map(apply).collect();
         self.db.commit(transaction, &[(b"key", Some(b"value"))]).unwrap();
         responses

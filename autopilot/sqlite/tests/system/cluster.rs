@@ -6,14 +6,13 @@ mod shop;
 
 use std::{fs, io};
 
-use autopilot_node::OnDisk;
 use autopilot_node::testing::TestCluster;
-use autopilot_node::testing::support::{bootstrap, keep_leader, quick_elections, tolerate_load, wait_until};
+use autopilot_node::testing::support::{bootstrap, keep_leader, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
-use autopilot_sqlite::{Command, Node, Sqlite, builder, read, write_backup};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use autopilot_sqlite::{Command, Node, builder, read, write_backup};
 
 use crate::support::{application, assert_error, query};
+use crate::{start, wait_for_note};
 
 const USERS: &str = "CREATE TABLE users (name)";
 application!(V1, USERS);
@@ -24,32 +23,9 @@ application!(
      CREATE TABLE migrated AS SELECT count(*) AS users, datetime('subsec') AS time FROM users"
 );
 
-/// Starts a cluster that elects a new leader quickly during an upgrade.
-async fn start_v1(nodes: u32) -> TestCluster<OnDisk<Sqlite<V1>>> {
-    let configure = |config: &mut _| {
-        tolerate_load(config);
-        quick_elections(config);
-    };
-    TestCluster::start_with(nodes, || builder("users"), configure).await
-}
-
-async fn wait_for_note<C: Command>(node: &Node<C>, part: &str) {
-    let has_note =
-        async || node.health().await.is_ok_and(|it| it.notes.iter().any(|it| it.text.contains(part)));
-    wait_until(part, has_note).await;
-}
-
-/// Sends a request such as `GET /readyz`, and returns the status and the body.
 async fn http<C: Command>(node: &Node<C>, request: &str, body: &[u8]) -> String {
-    let (address, length) = (node.addresses().http, body.len());
-    let head = format!(
-        "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
-    );
-    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    let mut response = String::new();
-    stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
-    stream.read_to_string(&mut response).await.unwrap();
-    format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1)
+    let (status, body) = crate::http(node.addresses().http, request, body).await;
+    format!("{status} {}", String::from_utf8_lossy(&body))
 }
 
 /// Converts a plain SQLite file that has had the first migration.
@@ -87,7 +63,7 @@ async fn shop_serves_and_rejects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
-    let mut cluster = start_v1(3).await;
+    let mut cluster = start(3, || builder::<V1>("users")).await;
     cluster.node(0).propose(&V1("INSERT INTO users VALUES ('a'), ('a')".into())).await.unwrap().unwrap();
     for index in 0..3 {
         cluster.upgrade(index, || builder::<V2>("users")).await;
@@ -121,7 +97,7 @@ async fn rejected_migration_runs_at_one_index_once_the_data_is_fixed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrected_migration_waits_until_all_servers_have_it() {
     application!(Corrected, USERS, "CREATE INDEX names ON users (name)");
-    let mut cluster = start_v1(2).await;
+    let mut cluster = start(2, || builder::<V1>("users")).await;
     cluster.upgrade(0, || builder::<Corrected>("users")).await;
     cluster.ready().await;
     cluster.upgrade(1, || builder::<V2>("users")).await;
@@ -135,7 +111,7 @@ async fn corrected_migration_waits_until_all_servers_have_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migration_waits_for_disk_space() {
-    let mut cluster = start_v1(1).await;
+    let mut cluster = start(1, || builder::<V1>("users")).await;
     // The duplicate holds the migration back until the new process has measured its disk.
     cluster.node(0).propose(&V1("INSERT INTO users VALUES ('a'), ('a')".into())).await.unwrap().unwrap();
     // A sparse file of 8 TiB, which counts as part of the database.

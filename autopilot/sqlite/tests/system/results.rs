@@ -1,0 +1,134 @@
+//! One server's result does not pass as the cluster's.
+
+use std::time::{Duration, SystemTime};
+
+use autopilot_node::testing::support::{TIMEOUT, bootstrap, tolerate_load, wait_until};
+use autopilot_sqlite::rusqlite::Connection;
+use autopilot_sqlite::{Command, Node, builder, read};
+
+use crate::support::{application, assert_error, query};
+use crate::{http, save_backup, start, wait_for_note};
+
+const PRICES: &str = "CREATE TABLE prices (price); INSERT INTO prices VALUES (5)";
+const TO_CENTS: &str = "UPDATE prices SET price = price * 100";
+const ENDLESS: &str = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
+application!(First, PRICES);
+
+async fn wait_for_rows<C: Command>(node: &Node<C>, sql: &'static str, expected: &str) {
+    let has_rows =
+        async || read(node, move |db| query(db, sql)).await.inspect(|it| assert_eq!(it, expected)).is_ok();
+    wait_until("a read", has_rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moved_script_is_refused_at_a_start_a_join_and_a_restore() {
+    application!(Deployed, PRICES, TO_CENTS);
+    application!(Merged, PRICES, "CREATE TABLE reviews (text)", TO_CENTS);
+    let mut cluster = start(1, || builder::<Deployed>("shop")).await;
+    let backup = save_backup(cluster.node(0).addresses().http).await;
+    let joining = cluster.add_with(|| builder::<Merged>("shop")).await;
+    wait_until("the refusal", async || {
+        let health = cluster.node(0).health().await;
+        health.is_ok_and(|health| health.locked_out.iter().any(|it| it.reason.contains("migration 2")))
+    })
+    .await;
+    cluster.stop(joining).await;
+    cluster.stop(0).await;
+    let merged = || builder::<Merged>("shop").configure(tolerate_load);
+    assert_error(merged().data_dir(cluster.data_dir(0)).start().await.map(drop), "migration 2");
+
+    let other = merged().data_dir(cluster.data_dir(2)).start().await.unwrap();
+    bootstrap(&[&other]).await;
+    other.ready().await.unwrap();
+    let (status, refusal) = http(other.addresses().http, "PUT /v1/snapshot", &backup).await;
+    assert!(status == 409 && String::from_utf8_lossy(&refusal).contains("migration 2"));
+    other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_whose_files_reject_a_migration_copy_the_one_that_ran_it() {
+    application!(Second, PRICES, "CREATE TABLE migrated AS SELECT unixepoch('subsec') AS time");
+    let mut cluster = start(3, || builder::<First>("shop")).await;
+    let mut upgraded = SystemTime::now();
+    for index in 0..3 {
+        cluster.stop(index).await;
+        if index > 0 {
+            let file = Connection::open(cluster.data_dir(index).join("sqlite.db")).unwrap();
+            file.execute_batch("CREATE TABLE migrated (time)").unwrap();
+        }
+        upgraded = SystemTime::now();
+        cluster.upgrade(index, || builder::<Second>("shop")).await;
+        cluster.ready().await;
+    }
+    let nodes: [&Node<Second>; 3] = [0, 1, 2].map(|index| cluster.node_as(index));
+    wait_until("the migration", async || {
+        for node in &nodes[1..] {
+            let _ = node.raft().transfer_leadership(Some(nodes[0].id().clone())).await;
+        }
+        nodes[0].format() == 2
+    })
+    .await;
+    for node in nodes {
+        wait_for_rows(node, "SELECT count(*) FROM migrated", "1").await;
+    }
+    let time = read(nodes[0], |db| db.query_one("SELECT time FROM migrated", [], |row| row.get(0))).await;
+    assert!(SystemTime::UNIX_EPOCH + Duration::from_secs_f64(time.unwrap()) >= upgraded);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_every_server_rejects_blocks_none() {
+    application!(Broken, "CREATE TABLE");
+    application!(Second, PRICES, TO_CENTS);
+    let mut cluster = start(3, || builder::<Broken>("shop")).await;
+    wait_for_note(cluster.node(0), "was rejected").await;
+    for index in 0..3 {
+        cluster.upgrade(index, || builder::<First>("shop")).await;
+        cluster.ready().await;
+    }
+    let node: &Node<First> = cluster.node_as(0);
+    wait_until("the migration", async || node.format() == 1).await;
+    cluster.upgrade(0, || builder::<Second>("shop")).await;
+    cluster.ready().await;
+    let node: &Node<Second> = cluster.node_as(0);
+    let restored = node.raft().current_metrics().restored_index;
+    assert_error(node.propose(&Second("DELETE FROM missing".into())).await.unwrap(), "no such table");
+    wait_for_rows(node, "SELECT * FROM prices", "5").await;
+    assert_eq!(node.raft().current_metrics().restored_index, restored);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn builds_agree_near_the_budget() {
+    let mut cluster = start(2, || builder::<First>("shop").command_budget(100_000)).await;
+    cluster.add_with(|| builder::<First>("shop").version("other").command_budget(130_000)).await;
+    cluster.ready().await;
+    let mut accepted = 0;
+    for rows in [8000, 4000, 2500, 100] {
+        let sql = format!("{ENDLESS} INSERT INTO prices SELECT count(*) FROM (SELECT i FROM n LIMIT {rows})");
+        accepted += u32::from(cluster.node(0).propose(&First(sql)).await.unwrap().is_ok());
+    }
+    assert!((2..4).contains(&accepted), "{accepted}");
+    for node in cluster.running() {
+        wait_for_rows(node, "SELECT count(*) - 1 FROM prices", &accepted.to_string()).await;
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_ends_when_its_caller_has_gone() {
+    let cluster = start(1, || builder::<First>("shop")).await;
+    let (events, mut seen) = tokio::sync::mpsc::channel(2);
+    let endless = read(cluster.node(0), move |db| {
+        let mut statement = db.prepare(&format!("{ENDLESS} SELECT count(*) FROM n"))?;
+        events.blocking_send("began").unwrap();
+        statement.exists([]).inspect_err(|_| events.blocking_send("ended").unwrap())
+    });
+    tokio::select! {
+        result = endless => panic!("{result:?}"),
+        _ = seen.recv() => {}
+    }
+    assert_eq!(tokio::time::timeout(TIMEOUT, seen.recv()).await, Ok(Some("ended")));
+    wait_for_rows(cluster.node(0), "SELECT * FROM prices", "5").await;
+    cluster.shutdown().await;
+}

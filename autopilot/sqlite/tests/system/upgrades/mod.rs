@@ -1,0 +1,323 @@
+//! Enumerates rolling upgrades under writes: each event at each stage, for each kind of state and of new build.
+//!
+//! Every server that answers a read must have every acknowledged write. By default each test runs one case, and together
+//! they cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N` the one with that number.
+
+mod builds;
+
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot_node::testing::TestCluster;
+use autopilot_node::testing::support::{tolerate_load, wait_until};
+use autopilot_node::{Node, OnDisk};
+use autopilot_sqlite::Sqlite;
+use futures_util::future::{BoxFuture, FutureExt, join_all};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use self::builds::{Build, CAREFUL, File, Insert, Memory, NEW_ONLY, OLD, UNDECLARED};
+use crate::support::assert_error;
+use crate::{http, save_backup, start};
+
+/// How long a client waits for a server that need not respond.
+const PATIENCE: Duration = Duration::from_secs(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// How many servers are upgraded, and to which one the event happens. After the third, the new format is in force.
+const STAGES: [(usize, usize); 5] = [(1, 0), (1, 2), (2, 1), (2, 2), (3, 0)];
+const EVENTS: [Event; 6] =
+    [Event::Join, Event::Crash, Event::LoseState, Event::Lag, Event::RollBack, Event::Restore];
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Join,
+    Crash,
+    LoseState,
+    Lag,
+    RollBack,
+    Restore,
+}
+
+/// A node of any build.
+trait Server: Send + Sync {
+    fn write(&self, number: u32) -> BoxFuture<'_, bool>;
+    fn numbers(&self) -> BoxFuture<'_, Option<Vec<u32>>>;
+    fn http(&self) -> SocketAddr;
+    fn is_migrated(&self) -> bool;
+    fn is_quarantined(&self) -> bool;
+}
+
+impl<B: Build> Server for Node<B> {
+    fn write(&self, number: u32) -> BoxFuture<'_, bool> {
+        async move { matches!(timeout(PATIENCE, self.propose(&number.into())).await, Ok(Ok(Ok(())))) }.boxed()
+    }
+
+    fn numbers(&self) -> BoxFuture<'_, Option<Vec<u32>>> {
+        async { timeout(PATIENCE, self.read(B::numbers)).await.ok()?.ok() }.boxed()
+    }
+
+    fn http(&self) -> SocketAddr {
+        self.addresses().http
+    }
+
+    fn is_migrated(&self) -> bool {
+        self.format() == 2
+    }
+
+    fn is_quarantined(&self) -> bool {
+        self.raft().current_metrics().quarantined
+    }
+}
+
+#[derive(Default)]
+struct Clients {
+    servers: Mutex<BTreeMap<usize, Arc<dyn Server>>>,
+    acknowledged: Mutex<Vec<u32>>,
+    /// Each write holds it, so a restore can tell which ones it may undo.
+    writing: tokio::sync::RwLock<()>,
+}
+
+impl Clients {
+    fn servers(&self) -> Vec<Arc<dyn Server>> {
+        self.servers.lock().values().cloned().collect()
+    }
+
+    /// Writes through each server in turn, for ever.
+    async fn write(self: Arc<Self>) {
+        let mut writes = tokio::task::JoinSet::new();
+        for number in 0..u32::MAX {
+            let (clients, servers) = (Arc::clone(&self), self.servers());
+            writes.spawn(async move {
+                if let Ok(_writing) = clients.writing.try_read()
+                    && servers[number as usize % servers.len()].write(number).await
+                {
+                    clients.acknowledged.lock().push(number);
+                }
+            });
+            sleep(WRITE_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_write(&self) {
+        let before = self.acknowledged.lock().len();
+        wait_until("a write", async || self.acknowledged.lock().len() > before).await;
+    }
+
+    /// Returns the numbers of each server, if all of them serve.
+    async fn check(&self) -> Option<Vec<Vec<u32>>> {
+        let (acknowledged, servers) = (self.acknowledged.lock().clone(), self.servers());
+        let lists = join_all(servers.iter().map(|server| server.numbers())).await;
+        for (index, list) in
+            lists.iter().enumerate().filter_map(|(index, list)| Some((index, list.as_ref()?)))
+        {
+            let lost: Vec<_> = acknowledged.iter().filter(|number| !list.contains(number)).collect();
+            assert!(lost.is_empty(), "n{index} serves without {lost:?}");
+        }
+        lists.into_iter().collect()
+    }
+
+    /// Checks the servers for a while. An operator who is not `patient` goes on although one of them does not serve.
+    async fn watch(&self, patient: bool) {
+        if patient {
+            wait_until("all servers serve", async || self.check().await.is_some()).await;
+            self.wait_for_write().await;
+        } else {
+            self.check().await;
+            sleep(PATIENCE).await;
+        }
+        self.check().await;
+    }
+}
+
+struct Upgrade<Old, New> {
+    cluster: TestCluster<Old>,
+    clients: Arc<Clients>,
+    is_careful: bool,
+    /// From before the upgrade, with the writes that it must have.
+    backup: (Vec<u8>, Vec<u32>),
+    new: PhantomData<New>,
+}
+
+impl<Old: Build, New: Build> Upgrade<Old, New> {
+    async fn launch<B: Build>(&mut self, index: usize) {
+        let builder = || B::builder().repair_at_start(true);
+        if index == self.clients.servers().len() {
+            self.cluster.add_with(builder).await;
+        } else {
+            self.cluster.upgrade(index, builder).await;
+        }
+        self.clients.servers.lock().insert(index, Arc::new(self.cluster.node_as::<B>(index).clone()));
+    }
+
+    async fn deploy(&mut self, index: usize, is_new: bool) {
+        if is_new {
+            self.launch::<New>(index).await
+        } else {
+            self.launch::<Old>(index).await
+        }
+        self.clients.watch(self.is_careful).await;
+    }
+
+    async fn play(&mut self, event: Event, (upgraded, index): (usize, usize)) {
+        let is_new = index < upgraded;
+        match event {
+            Event::Join => {
+                self.deploy(3, is_new).await;
+                if !is_new {
+                    self.deploy(3, true).await;
+                }
+                return;
+            }
+            Event::Lag => {
+                self.cluster.partition(&[index]);
+                self.clients.watch(false).await;
+                return self.cluster.heal();
+            }
+            Event::Restore => {
+                let _paused = self.clients.writing.write().await;
+                self.clients.acknowledged.lock().clone_from(&self.backup.1);
+                let address = self.clients.servers()[index].http();
+                let restore = async || http(address, "PUT /v1/snapshot", &self.backup.0).await.0 == 200;
+                return wait_until("the restore", restore).await;
+            }
+            Event::Crash => self.cluster.crash(index).await,
+            Event::LoseState => {
+                self.cluster.stop(index).await;
+                let directory = self.cluster.data_dir(index);
+                if ["sqlite.db", "list.db"]
+                    .iter()
+                    .all(|file| std::fs::remove_file(directory.join(file)).is_err())
+                {
+                    std::fs::remove_dir_all(directory.join("snapshots")).unwrap();
+                }
+            }
+            Event::RollBack if upgraded == 3 => {
+                self.cluster.stop(index).await;
+                let old = Old::builder().data_dir(self.cluster.data_dir(index)).configure(tolerate_load);
+                assert_error(old.start().await.map(drop), "format 2");
+            }
+            Event::RollBack if is_new => self.deploy(index, false).await,
+            // The whole upgrade is taken back, and begins again.
+            Event::RollBack => {
+                for step in 0..2 * upgraded {
+                    self.deploy(step % upgraded, step >= upgraded).await;
+                }
+                return;
+            }
+        }
+        self.deploy(index, is_new).await;
+    }
+
+    /// Follows the advice of `cannot-apply` if no server can apply the log any more.
+    async fn wait_for_format(&mut self) {
+        let clients = Arc::clone(&self.clients);
+        let all = |test: fn(&Arc<dyn Server>) -> bool| clients.servers().iter().all(test);
+        wait_until("the new format", async || all(|it| it.is_migrated()) || all(|it| it.is_quarantined()))
+            .await;
+        if !all(|it| it.is_migrated()) {
+            assert!(!self.is_careful);
+            println!("no server can apply the log");
+            let _paused = clients.writing.write().await;
+            self.deploy(2, false).await;
+            wait_until("the copies", async || clients.check().await.is_some()).await;
+            self.deploy(2, true).await;
+            wait_until("the new format", async || all(|it| it.is_migrated())).await;
+        }
+        clients.watch(true).await;
+    }
+
+    async fn run(is_careful: bool, event: Event, stage: (usize, usize)) {
+        let (cluster, clients) = (start(3, Old::builder).await, Arc::new(Clients::default()));
+        clients
+            .servers
+            .lock()
+            .extend((0..3).map(|index| (index, Arc::new(cluster.node(index).clone()) as _)));
+        let mut writer = tokio::task::JoinSet::new();
+        writer.spawn(Arc::clone(&clients).write());
+        clients.wait_for_write().await;
+        let mut backup = (Vec::new(), clients.acknowledged.lock().clone());
+        // A backup takes a snapshot, which would spare the other events their replay.
+        if matches!(event, Event::Restore) {
+            backup.0 = save_backup(cluster.node(0).addresses().http).await;
+        }
+        let mut this = Self { cluster, clients, is_careful, backup, new: PhantomData };
+        for upgraded in 1..=3 {
+            this.deploy(upgraded - 1, true).await;
+            if upgraded == 3 {
+                this.wait_for_format().await;
+            }
+            if upgraded == stage.0 {
+                this.play(event, stage).await;
+                this.clients.watch(is_careful || upgraded == 3).await;
+            }
+        }
+        writer.shutdown().await;
+        let agree =
+            async || this.clients.check().await.is_some_and(|lists| lists.iter().all(|it| *it == lists[0]));
+        wait_until("the replicas agree", agree).await;
+        for server in this.clients.servers() {
+            wait_until("readiness", async || http(server.http(), "GET /readyz", b"").await.0 == 200).await;
+        }
+        this.cluster.shutdown().await;
+    }
+}
+
+/// Each case has its own runtime, so that a failed one leaves no server behind.
+fn run_cases<Old: Build, New: Build>(build: u8, by_default: usize) {
+    let chosen =
+        std::env::var("UPGRADES").map_or(Some(by_default), |it| (it != "all").then(|| it.parse().unwrap()));
+    let cases = EVENTS.into_iter().flat_map(|event| STAGES.map(|stage| (event, stage))).enumerate();
+    let cases: Vec<_> = cases.filter(|(number, _)| chosen.is_none_or(|it| it == *number)).collect();
+    assert!(!cases.is_empty(), "there is no such case");
+    let fails = |(number, (event, stage)): &(usize, (Event, (usize, usize)))| {
+        println!("case {number}: {event:?} {stage:?}");
+        let run = Upgrade::<Old, New>::run;
+        std::panic::catch_unwind(|| {
+            tokio::runtime::Runtime::new().unwrap().block_on(run(build == CAREFUL, *event, *stage))
+        })
+        .is_err()
+    };
+    let failed: Vec<_> = cases.into_iter().filter(fails).collect();
+    assert!(failed.is_empty(), "{failed:?}");
+}
+
+type InFile<const BUILD: u8> = OnDisk<File<BUILD>>;
+type InSqlite<const BUILD: u8> = OnDisk<Sqlite<Insert<BUILD>>>;
+
+#[test]
+fn replicated_state_with_careful_build() {
+    run_cases::<Memory<OLD>, Memory<CAREFUL>>(CAREFUL, 17);
+}
+
+#[test]
+fn replicated_state_with_new_only_build() {
+    run_cases::<Memory<OLD>, Memory<NEW_ONLY>>(NEW_ONLY, 7);
+}
+
+#[test]
+fn durable_state_with_careful_build() {
+    run_cases::<InFile<OLD>, InFile<CAREFUL>>(CAREFUL, 27);
+}
+
+#[test]
+fn durable_state_with_new_only_build() {
+    run_cases::<InFile<OLD>, InFile<NEW_ONLY>>(NEW_ONLY, 20);
+}
+
+#[test]
+fn sqlite_state_with_careful_build() {
+    run_cases::<InSqlite<OLD>, InSqlite<CAREFUL>>(CAREFUL, 29);
+}
+
+#[test]
+fn sqlite_state_with_new_only_build() {
+    run_cases::<InSqlite<OLD>, InSqlite<NEW_ONLY>>(NEW_ONLY, 14);
+}
+
+#[test]
+fn sqlite_state_with_undeclared_build() {
+    run_cases::<InSqlite<OLD>, InSqlite<UNDECLARED>>(UNDECLARED, 4);
+}
