@@ -171,7 +171,11 @@ impl World {
             self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
             0 => self.corrupt_disk(node, TICK),
-            8 => self.servers[node].is_blocked = true,
+            8 => {
+                self.servers[node].is_blocked = true;
+                // A blocked server has no digest.
+                self.servers[node].recent_hashes.clear();
+            }
             7 => self.shorten_log(node),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
