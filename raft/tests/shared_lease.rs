@@ -74,3 +74,19 @@ async fn read_is_renewed_before_lease_expires() {
         assert!(read.is_by_lease() && read.is_valid());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn promise_outlasts_restarts_with_other_settings() {
+    let config = Config { lease_reads: true, election_timeout: Duration::from_secs(4), ..Config::default() };
+    let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
+    cluster.leader().await.raft.barrier().await.unwrap();
+    cluster.config = Config::default();
+    cluster.restart_all().await;
+    for is_promised in [true, false] {
+        let restarted = tokio::time::Instant::now();
+        cluster.restart_all().await;
+        cluster.leader().await.raft.barrier().await.unwrap();
+        assert_eq!(restarted.elapsed() >= Duration::from_secs(4), is_promised);
+        tokio::time::sleep(APPLY_TIME).await;
+    }
+}

@@ -30,6 +30,7 @@ impl RaftCore {
         let is_synced = self.writes.oldest().is_none() && self.writes.durable() >= self.log.last().index;
         Features(Features::OURS.0 | applied | if is_synced { Features::SYNCED.0 } else { 0 })
             .with_start_index(self.start_index)
+            .with_promise(self.lease.promise)
     }
 
     /// How long the state machine has been behind its target index, if that exceeds the limit. A leader that has not

@@ -61,7 +61,7 @@ impl RaftCore {
         self.reset_election_deadline();
         self.set_leader(None);
         self.leader_contact = None;
-        if !self.may_campaign() || self.is_persisting_vote() {
+        if !self.may_campaign() || self.is_persisting_vote() || self.keeps_earlier_promise() {
             return;
         }
         if self.config.pre_vote {

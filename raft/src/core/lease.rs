@@ -1,22 +1,67 @@
 //! Leader leases, which let a leader serve reads without a round trip.
 //!
-//! A server that responds to a leader promises not to vote for another server for one election timeout. The
+//! A server that responds to a leader says for how long it promises not to vote for another server. The
 //! promises of a quorum, shortened by the maximum clock drift, form the leader's lease. Each lease read
 //! carries the lease's expiry time. There is no lease while a user snapshot is about to replace the state.
+
+use std::time::Duration;
 
 use raft_types::{Server, ServerId, Term, Time};
 
 use super::io::{Effect, Outcome, RequestId, Sequence};
+use super::message::Promise;
 use super::quorum;
 use super::role::RoleState;
 use super::state::RaftCore;
+use crate::config::Config;
+
+pub(crate) fn promise_of(config: &Config) -> Promise {
+    if config.lease_reads { Promise::at_most(config.election_timeout) } else { Promise::default() }
+}
 
 impl RaftCore {
-    /// A restarted server has forgotten its promises, so it grants no votes for the maximum lease duration.
+    /// How long a restarted server must not vote. Store it before the first response after a start, and pass it to the next
+    /// start in [`Prefix::promise`](super::Prefix::promise). It falls once the promises of earlier processes have expired.
+    #[must_use]
+    pub fn longest_promise(&self) -> Duration {
+        let inherited = if self.keeps_earlier_promise() { self.lease.inherited } else { Duration::ZERO };
+        inherited.max(self.lease.promise.duration())
+    }
+
+    /// Makes no promises from now on. Call it if [`RaftCore::longest_promise`] cannot be stored.
+    pub fn withhold_promises(&mut self) {
+        self.lease.promise = Promise::default();
+    }
+
+    /// A restarted server has forgotten when it last responded, and to whom. A leader of release 0.1.3 counts on the whole
+    /// election timeout.
     pub(super) fn delay_votes_after_restart(&mut self) {
-        if self.config.lease_reads && self.hard_state.term > Term(0) {
-            self.lease.vote_after = self.now + self.config.election_timeout;
+        let own = if self.config.lease_reads { self.config.election_timeout } else { Duration::ZERO };
+        if self.hard_state.term > Term(0) {
+            self.lease.vote_after = self.now + own.max(self.lease.inherited);
         }
+    }
+
+    pub(super) fn keeps_earlier_promise(&self) -> bool {
+        self.now < self.lease.vote_after
+    }
+
+    pub(super) fn record_promise(&mut self, from: &ServerId, sequence: Sequence, promise: Promise) {
+        let promised = promise.duration();
+        if promised.is_zero() {
+            return;
+        }
+        // The previous leader's reads may rest on a promise of this length.
+        self.lease.reads_granted_until = self.lease.reads_granted_until.max(self.lease.elected + promised);
+        let usable = self.without_drift(promised.min(self.config.election_timeout));
+        if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) {
+            progress.record_promise(sequence, usable);
+        }
+    }
+
+    fn without_drift(&self, duration: Duration) -> Duration {
+        let drift = self.config.clock_drift_permille;
+        duration * (1000 - drift) / (1000 + drift)
     }
 
     /// Records a response to `leader`, whose lease may now depend on it.
@@ -30,17 +75,18 @@ impl RaftCore {
     /// from a server that was never elected ends no lease, so it does not end the promise either.
     pub(super) fn bound_by_lease(&self, candidate: &ServerId) -> bool {
         let promised = |(leader, until): &(ServerId, Time)| leader != candidate && self.now < *until;
-        self.now < self.lease.vote_after || self.lease.promised.as_ref().is_some_and(promised)
+        self.keeps_earlier_promise() || self.lease.promised.as_ref().is_some_and(promised)
     }
 
     /// Resets the lease for a new leader. The previous leader grants no lease reads after sending
-    /// `TimeoutNow`, but those it granted earlier outlive its leadership, by less than an election timeout on
-    /// any clock.
+    /// `TimeoutNow`, but those it granted earlier outlive its leadership, by less than the promises of its
+    /// quorum.
     pub(super) fn begin_lease(&mut self) {
         let leases = self.config.lease_reads;
         self.lease.revoked = self.lease.clock_behind;
-        self.lease.reads_granted_until =
-            if leases { self.now + self.config.election_timeout } else { Time::ZERO };
+        self.lease.elected = self.now;
+        let own = if leases { self.now + self.config.election_timeout } else { Time::ZERO };
+        self.lease.reads_granted_until = own.max(self.lease.vote_after);
     }
 
     pub(super) fn on_lease_read(&mut self, request: RequestId) {
@@ -58,8 +104,8 @@ impl RaftCore {
     /// `None` if this server is not the leader, cannot rely on its lease, or has
     /// [`Config::lease_reads`](crate::Config::lease_reads) disabled.
     ///
-    /// The lease lasts one election timeout, shortened by the maximum clock drift. It starts when the latest
-    /// requests acknowledged by a quorum were **sent**, because the responses may have been delayed.
+    /// The lease lasts as long as the promises of a quorum, and at most one election timeout, shortened by the maximum clock
+    /// drift. A promise starts when its request was **sent**, because the response may have been delayed.
     #[must_use]
     pub fn lease(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };
@@ -68,17 +114,13 @@ impl RaftCore {
         if !usable || self.is_restore_pending() || self.disk_stalled() {
             return None;
         }
-        let last_contact = |server: &Server| {
+        let promised_until = |server: &Server| {
             if server.id == self.me.id {
-                return self.now;
+                return self.now + self.without_drift(self.config.election_timeout);
             }
-            let responded =
-                leader.progress_for_quorum(server).filter(|progress| progress.acked_sequence > Sequence(0));
-            responded.map_or(Time::ZERO, |progress| progress.last_contact)
+            leader.progress_for_quorum(server).map_or(Time::ZERO, |progress| progress.promised_until)
         };
-        let sent = quorum::reached_by_quorum(self.configuration(), last_contact)?;
-        let drift = self.config.clock_drift_permille;
-        let lease = self.config.election_timeout * (1000 - drift) / (1000 + drift);
-        (sent > Time::ZERO).then(|| sent + lease)
+        let until = quorum::reached_by_quorum(self.configuration(), promised_until)?;
+        (until > Time::ZERO).then_some(until)
     }
 }

@@ -5,6 +5,8 @@
 //! responses are not mistaken for acknowledgements.
 #![allow(missing_docs, reason = "shared fields are documented on the enums")]
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use raft_types::{Configuration, EntryId, History, Incarnation, LogIndex, Term};
 
@@ -207,6 +209,27 @@ pub struct Features(pub u64);
 
 /// How many bits of [`Features`] are reserved for flags.
 const FLAG_BITS: u32 = 16;
+/// The highest five of them hold the code of a promise.
+const PROMISE_SHIFT: u32 = 11;
+
+/// How long a server votes for no other server after it has responded to a leader.
+///
+/// Code 0 is no promise. The others run from 31 ms to 5.6 s, with four steps for each doubling.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Promise(u8);
+
+impl Promise {
+    pub(crate) const MAX: Self = Self(31);
+
+    pub(crate) fn at_most(limit: Duration) -> Self {
+        (0..=Self::MAX.0).map(Self).rfind(|promise| promise.duration() <= limit).unwrap_or_default()
+    }
+
+    pub(crate) const fn duration(self) -> Duration {
+        let code = self.0 as u64;
+        Duration::from_micros(if code == 0 { 0 } else { (6250 * (4 + code % 4)) << (code / 4) })
+    }
+}
 
 impl Features {
     /// Supports joint consensus.
@@ -242,6 +265,14 @@ impl Features {
     #[must_use]
     pub const fn contains(self, flags: Self) -> bool {
         self.0 & flags.0 == flags.0
+    }
+
+    pub(super) const fn with_promise(self, promise: Promise) -> Self {
+        Self(self.0 | (promise.0 as u64) << PROMISE_SHIFT)
+    }
+
+    pub(super) const fn promise(self) -> Promise {
+        Promise((self.0 >> PROMISE_SHIFT).to_le_bytes()[0] & Promise::MAX.0)
     }
 
     /// Leaves out an index that does not fit.

@@ -76,6 +76,9 @@ pub use io::{
     Effect, Event, HardState, Input, Outcome, Peer, Refusal, ReplyToken, RequestId, Role, Sequence, Write,
     WriteId,
 };
+pub(crate) use lease::promise_of;
+#[cfg(feature = "tokio")]
+pub(crate) use message::Promise;
 pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, SnapshotMeta};
 pub use state::{Prefix, RaftCore};
 pub use status::{FollowerView, Status};
@@ -203,7 +206,7 @@ impl RaftCore {
             reported_cluster: None,
             election_deadline: now,
             successor_deadline: now,
-            lease: Lease::new(),
+            lease: Lease::new(promise_of(config), prefix.promise),
             log,
             cache: Cache::default(),
             commit: snapshot_last.index,
@@ -306,11 +309,12 @@ impl RaftCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), RestoreError> {
         let seed = rand::RngExt::random(&mut self.rng);
-        let mut prefix = Prefix::default();
+        let mut prefix = Prefix { promise: self.longest_promise(), ..Prefix::default() };
         prefix.fence.fences.clone_from(&self.integrity.record.fences);
         let mut core =
             Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;
         core.set_meeting_timeout(self.integrity.meeting_timeout);
+        core.lease.promise = self.lease.promise;
         core.cache.limit = self.cache.limit;
         // Responses to the old requests may still arrive.
         *self = Self {
@@ -336,8 +340,8 @@ impl RaftCore {
 
     /// Applies new settings, which the caller must have validated. Running timers keep their deadlines.
     ///
-    /// Settings that leases depend on keep their startup values, because other servers would not learn of the
-    /// change.
+    /// Settings that leases depend on keep their startup values, because the promise that follows from them is
+    /// stored at the start.
     pub fn reload(&mut self, config: &Config) {
         let Config { lease_reads, clock_drift_permille, election_timeout, .. } = self.config;
         self.config = Config { lease_reads, clock_drift_permille, ..config.clone() };
@@ -454,6 +458,7 @@ impl RaftCore {
             }
             Response::Append { success, last_log, features, .. } => {
                 self.record_features(from, features);
+                self.record_promise(from, sequence, features.promise());
                 self.record_follower_divergence(from, sequence, success, features);
                 if features.contains(Features::UNCONFIRMED) {
                     self.on_unconfirmed_append(from, sequence);

@@ -73,6 +73,8 @@ pub(super) struct Progress {
     pub(super) features: Features,
     /// When the latest acknowledged request was **sent**. The response may have been delayed.
     pub(super) last_contact: Time,
+    /// Until when it votes for no other server, by the leader's clock.
+    pub(super) promised_until: Time,
     /// The sequence number of the newest request that the follower has responded to.
     pub(super) acked_sequence: Sequence,
     /// When the latest heartbeat that it accepted was sent.
@@ -102,6 +104,7 @@ impl Progress {
             snapshot_transfer_index: None,
             features: Features(0),
             last_contact: now,
+            promised_until: Time::ZERO,
             acked_sequence: Sequence(0),
             last_heartbeat: None,
             round_trip: Latency::default(),
@@ -138,7 +141,7 @@ impl Progress {
     }
 
     /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Network latency then
-    /// does not count as unresponsiveness. Leases must use `last_contact` itself.
+    /// does not count as unresponsiveness.
     pub(super) fn adjusted_contact(&self, limit: Duration) -> Time {
         self.last_contact + self.round_trip.get().unwrap_or_default().min(limit)
     }
@@ -147,6 +150,13 @@ impl Progress {
     /// to wait for the previous request.
     pub(super) fn replication_time(&self) -> Duration {
         self.append_latency.get().unwrap_or_default() * 2
+    }
+
+    /// Records the promise in a response. It counts from when the request was sent.
+    pub(super) fn record_promise(&mut self, sequence: Sequence, duration: Duration) {
+        if let Some((sent, _)) = self.outstanding.get(&sequence) {
+            self.promised_until = self.promised_until.max(*sent + duration);
+        }
     }
 
     /// Records a response. Returns `None` if the request is no longer outstanding.

@@ -10,7 +10,7 @@ use super::configurations::Configurations;
 use super::fetch::Cache;
 use super::io::{Effect, HardState, Peer, RequestId, Sequence};
 use super::log::Log;
-use super::message::{Features, SnapshotMeta};
+use super::message::{Features, Promise, SnapshotMeta};
 use super::role::RoleState;
 use super::summary::LogSummary;
 use super::writes::Writes;
@@ -123,6 +123,9 @@ pub struct Prefix {
     pub summary: LogSummary,
     /// The stored [`RaftCore::fence_record`].
     pub fence: Record,
+    /// The stored [`RaftCore::longest_promise`]. Without it, a restart must not shorten `election_timeout` or turn off
+    /// `lease_reads`.
+    pub promise: Duration,
 }
 
 #[derive(Debug)]
@@ -248,6 +251,12 @@ pub(super) struct Integrity {
 /// This server's promises to leaders, and the state of its own lease while it leads.
 #[derive(Debug)]
 pub(super) struct Lease {
+    /// What this server promises in each response.
+    pub(super) promise: Promise,
+    /// The longest promise of an earlier process.
+    pub(super) inherited: Duration,
+    /// When this server last became leader.
+    pub(super) elected: Time,
     /// No vote is granted before this time, except in a leadership transfer.
     pub(super) vote_after: Time,
     /// The leader that this server last responded to, and until when that leader's lease may depend on the
@@ -263,8 +272,11 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub(super) const fn new() -> Self {
+    pub(super) const fn new(promise: Promise, inherited: Duration) -> Self {
         Self {
+            promise,
+            inherited,
+            elected: Time::ZERO,
             vote_after: Time::ZERO,
             promised: None,
             clock_behind: false,

@@ -123,12 +123,27 @@ impl Actor {
         self.advance_restore();
         self.expire_cluster_id_probes();
         self.handle_apply_stall();
+        self.shorten_stored_promise();
         self.step(Input::Tick);
         self.resubmit_deferred();
         self.drain_backlog();
         self.perform_effects();
         self.publish();
         self.repair.fence_replies.drain(..).for_each(|reply| drop(reply.send(Ok(()))));
+    }
+
+    /// Spares the next start the wait for an earlier process's promise. A failure costs only that wait.
+    fn shorten_stored_promise(&mut self) {
+        let promise = self.core.longest_promise();
+        if promise < self.stored_promise {
+            self.stored_promise = promise;
+            let snapshots = std::sync::Arc::clone(&self.snapshots);
+            self.jobs.run(async move {
+                if let Err(error) = snapshots.store_promise(promise) {
+                    warn!(%error, "cannot store the shorter promise");
+                }
+            });
+        }
     }
 
     /// The deadline of the next iteration if no input arrives.
@@ -514,7 +529,7 @@ impl Actor {
         let config = reloadable.applied_to(&self.config);
         config.validate()?;
         if config.lease_reads && config.election_timeout != self.config.election_timeout {
-            let bound = "unchanged while lease_reads is on: leases need the same value on every member";
+            let bound = "unchanged while lease_reads is on; restart the server to change it";
             return Err(ConfigError { name: "election_timeout", bound });
         }
         self.core.reload(&config);

@@ -1,13 +1,13 @@
 //! Reads the stores at start and decides whether the state machine must be restored.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_types::{EntryId, LogIndex};
 
 use super::rejoin;
 use crate::config::Config;
-use crate::core::{Persisted, Prefix, RestoreError, summary};
+use crate::core::{Persisted, Prefix, Promise, RestoreError, promise_of, summary};
 use crate::error::StartError;
 use crate::state_machine::persistence::{Persistence, RestoreFailure};
 use crate::state_machine::{SnapshotHeader, StateMachine};
@@ -26,6 +26,8 @@ pub(super) struct Resumed {
 /// The properties of the state machine and the log, as found at startup.
 pub(super) struct StorageInfo {
     pub(super) persistence: Persistence,
+    /// The promise that the next start would keep.
+    pub(super) promise: Duration,
     pub(super) reader: Option<Arc<dyn LogReader>>,
     pub(super) header: Option<Arc<dyn SnapshotHeader>>,
 }
@@ -65,12 +67,34 @@ pub(super) fn resume(
     {
         machine.configuration_committed(index, configuration);
     }
-    let prefix = Prefix { checkpoint: origin.checkpoint, summary, fence, ..Prefix::default() };
+    let (inherited, promise) = renew_promise(snapshots, config);
+    let prefix =
+        Prefix { checkpoint: origin.checkpoint, summary, fence, promise: inherited, ..Prefix::default() };
     // Only committed entries are ever applied.
     let persisted =
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
-    let storage = StorageInfo { persistence, reader, header };
+    let storage = StorageInfo { persistence, promise, reader, header };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
+}
+
+/// Raises the stored promise to that of these settings. Returns its old and its new value.
+fn renew_promise(snapshots: &dyn SnapshotStore, config: &Config) -> (Duration, Duration) {
+    let loaded = snapshots.load_promise().inspect_err(|error| {
+        tracing::warn!(%error, "this server does not vote for {:?}, in case a lease rests on it", Promise::MAX.duration());
+    });
+    let old = loaded.as_ref().copied().unwrap_or(Promise::MAX.duration());
+    let new = old.max(promise_of(config).duration());
+    if loaded.is_ok() && new == old {
+        return (old, old);
+    }
+    let stored = snapshots.store_promise(new);
+    if matches!(stored, Ok(true)) {
+        return (old, new);
+    }
+    let error =
+        stored.err().map_or_else(|| "the store lacks `store_promise`".to_owned(), |error| error.to_string());
+    tracing::warn!(error, "no lease can rest on this server until it restarts, so reads may need a quorum");
+    (old, Duration::ZERO)
 }
 
 /// Calls [`prepare`] with the newest origin that is intact. That may be an older snapshot, or none if the log is complete.

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex};
@@ -110,6 +111,7 @@ pub struct MemorySnapshots {
     /// The last entry of the snapshot that the state machine is recorded to hold.
     applied: Arc<Mutex<Option<EntryId>>>,
     fence: Arc<Mutex<Record>>,
+    promise: Arc<Mutex<Duration>>,
     retain: usize,
 }
 
@@ -121,6 +123,7 @@ impl MemorySnapshots {
             shared: Arc::default(),
             applied: Arc::default(),
             fence: Arc::default(),
+            promise: Arc::default(),
             retain: retain.max(RETAINED_MIN),
         }
     }
@@ -174,6 +177,15 @@ impl SnapshotStore for MemorySnapshots {
     fn store_fence(&self, record: &Record) -> Result<bool, StorageError> {
         self.fence.lock().unwrap_or_else(PoisonError::into_inner).clone_from(record);
         Ok(true)
+    }
+
+    fn store_promise(&self, promise: Duration) -> Result<bool, StorageError> {
+        *self.promise.lock().unwrap_or_else(PoisonError::into_inner) = promise;
+        Ok(true)
+    }
+
+    fn load_promise(&self) -> Result<Duration, StorageError> {
+        Ok(*self.promise.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn load_fence(&self) -> Result<Record, StorageError> {

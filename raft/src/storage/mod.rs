@@ -284,6 +284,24 @@ pub trait SnapshotStore: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Atomically and durably stores the server's [longest promise](crate::core::RaftCore::longest_promise). Returns false,
+    /// the default, if the store does not support that; no lease can then rest on this server.
+    ///
+    /// # Errors
+    /// The store holds the old value or the new one. The server promises no more than the old one.
+    fn store_promise(&self, promise: std::time::Duration) -> Result<bool, StorageError> {
+        let _ = promise;
+        Ok(false)
+    }
+
+    /// Returns the stored promise, or zero if none was stored.
+    ///
+    /// # Errors
+    /// It cannot be read. The server assumes the longest possible one.
+    fn load_promise(&self) -> Result<std::time::Duration, StorageError> {
+        Ok(std::time::Duration::ZERO)
+    }
+
     /// Returns the stored record of fences, or the default one if none was stored.
     ///
     /// # Errors

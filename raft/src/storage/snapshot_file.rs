@@ -21,12 +21,14 @@ pub(super) mod checkpoint;
 mod fence;
 mod incoming;
 mod meta;
+mod promise;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crc64fast::Digest;
 use raft_types::EntryId;
@@ -57,7 +59,7 @@ const APPLIED: &str = "applied";
 pub struct FileSnapshots {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
-    /// Where the fences are recorded: in the data directory if there is one, because a repair replaces `directory`.
+    /// Where the fences and the promise are recorded: in the data directory if there is one, because a repair replaces `directory`.
     fence_directory: PathBuf,
     retain: usize,
     /// Directories whose state was found to be corrupt. They are skipped from then on.
@@ -429,6 +431,14 @@ impl SnapshotStore for FileSnapshots {
         fence::store(&*self.fs, &self.fence_directory, record).map(|()| true)
     }
 
+    fn store_promise(&self, promise: Duration) -> Result<bool, StorageError> {
+        promise::store(&*self.fs, &self.fence_directory, promise).map(|()| true)
+    }
+
+    fn load_promise(&self) -> Result<Duration, StorageError> {
+        promise::load(&*self.fs, &self.fence_directory)
+    }
+
     fn load_fence(&self) -> Result<Record, StorageError> {
         fence::load(&*self.fs, &self.fence_directory)
     }
@@ -447,7 +457,7 @@ impl SnapshotStore for FileSnapshots {
 
 /// Whether this is the name of one of the store's files, or of its temporary file. Snapshots are directories.
 fn is_file(name: &str) -> bool {
-    name.starts_with(checkpoint::NAME) || name.starts_with(fence::NAMES[0])
+    [checkpoint::NAME, fence::NAMES[0], promise::NAME].iter().any(|own| name.starts_with(own))
 }
 
 fn entry_in_name(name: &str) -> Option<EntryId> {

@@ -7,6 +7,7 @@ mod crash_disk;
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use raft_types::EntryId;
 
@@ -178,6 +179,14 @@ impl<S: SnapshotStore> SnapshotStore for Faulty<S> {
 
     fn store_fence(&self, record: &crate::fence::Record) -> Result<bool, StorageError> {
         self.store.store_fence(record)
+    }
+
+    fn store_promise(&self, promise: Duration) -> Result<bool, StorageError> {
+        self.store.store_promise(promise)
+    }
+
+    fn load_promise(&self) -> Result<Duration, StorageError> {
+        self.store.load_promise()
     }
 
     fn load_fence(&self) -> Result<crate::fence::Record, StorageError> {

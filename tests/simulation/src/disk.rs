@@ -135,6 +135,8 @@ pub struct Disk {
     pub checkpoint: Option<EntryId>,
     /// The stored fences and conflict.
     pub fence: raft::fence::Record,
+    /// The stored promise.
+    pub promise: std::time::Duration,
     /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,
     /// When the last pending write completes.
@@ -176,6 +178,7 @@ impl Disk {
             snapshots: self.snapshots.clone(),
             checkpoint: self.checkpoint,
             fence: self.fence.clone(),
+            promise: self.promise,
             files: self.files.as_ref().map(Files::image),
             uncertain_writes: self.uncertain_writes.clone(),
             uncertain_snapshots: self.uncertain_snapshots.clone(),

@@ -29,6 +29,8 @@ pub struct Options {
     pub config: raft::Config,
     /// Servers whose pre-vote setting is the opposite of `config.pre_vote`.
     pub mixed_pre_vote: std::collections::BTreeSet<usize>,
+    /// Whether each process draws its own `lease_reads`, and an election timeout of at most that in `config`.
+    pub mixed_timeouts: bool,
     /// The message loss rate, per mille.
     pub loss: u32,
     /// The message duplication rate, per mille.
@@ -109,6 +111,30 @@ impl Options {
     /// The options of the random run with this seed.
     #[must_use]
     pub fn from_seed(seed: u64, events: u64) -> Self {
+        let mut options = Self::with_equal_timeouts(seed, events);
+        let config = &mut options.config;
+        if config.lease_reads && chance_per_mille(&mut stream(seed, "mixed timeouts"), 300) {
+            options.mixed_timeouts = true;
+            config.election_timeout *= 3;
+            config.disk_stall_limit = config.disk_stall_limit.max(config.election_timeout);
+        }
+        options
+    }
+
+    /// The Raft settings of one process of a server.
+    #[must_use]
+    pub fn config_of(&self, node: usize, generation: u64) -> raft::Config {
+        let mut config = self.config.clone();
+        config.pre_vote ^= self.mixed_pre_vote.contains(&node);
+        if self.mixed_timeouts {
+            let random = &mut stream(self.seed, &format!("timeouts {node} {generation}"));
+            config.election_timeout /= [1, 1, 2, 3, 3][random.random_range(0..5)];
+            config.lease_reads &= !chance_per_mille(random, 200);
+        }
+        config
+    }
+
+    fn with_equal_timeouts(seed: u64, events: u64) -> Self {
         let r = &mut stream(seed, "clusters");
         let base = Self::single_cluster(seed, events);
         match r.random_range(0..100) {
@@ -154,6 +180,7 @@ impl Options {
             bootstrap_all: chance_per_mille(r, 500),
             distinct_cluster_ids: true,
             config,
+            mixed_timeouts: false,
             mixed_pre_vote: {
                 let r = &mut stream(seed, "mixed pre-vote");
                 let mixed = chance_per_mille(r, 200);
@@ -218,7 +245,7 @@ impl Options {
     /// Only autopilot and operators change the membership.
     #[must_use]
     pub fn with_autopilot(seed: u64, events: u64) -> Self {
-        let base = Self::from_seed(seed, events);
+        let base = Self::with_equal_timeouts(seed, events);
         let mut random = stream(seed, "flown");
         let r = &mut random;
         let ms = Duration::from_millis;
@@ -317,6 +344,7 @@ impl Options {
             bootstrap_all: true,
             distinct_cluster_ids: false,
             config: raft::Config::default(),
+            mixed_timeouts: false,
             mixed_pre_vote: std::collections::BTreeSet::new(),
             loss: 0,
             duplicates: 0,

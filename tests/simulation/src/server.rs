@@ -171,6 +171,8 @@ pub struct SimServer {
     pub is_quarantined: bool,
     /// Whether it is [blocked](raft::repair::Blocked).
     pub is_blocked: bool,
+    /// That of the running process.
+    pub election_timeout: std::time::Duration,
     /// The attempts to repair its data, while that keeps it from starting.
     pub rejoin: Option<raft::repair::RejoinAttempts>,
     /// The rebuild in progress.
@@ -250,6 +252,7 @@ impl SimServer {
             repair_record: raft::repair::Record::default(),
             is_quarantined: false,
             is_blocked: false,
+            election_timeout: std::time::Duration::ZERO,
             rejoin: None,
             rebuild: None,
             is_apply_paused: false,

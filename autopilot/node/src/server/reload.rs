@@ -90,9 +90,9 @@ impl Reloader {
         let before = monitor.raft.reloadable_config();
         let mut requested = ReloadableConfig::from(&config.raft);
         if self.started.base.raft.lease_reads && requested.election_timeout != before.election_timeout {
-            // Leases require the same election timeout on all servers.
+            // The promise on which leases rest is stored at the start.
             requested.election_timeout = before.election_timeout;
-            needs_restart.push("raft.election_timeout, on all servers at once");
+            needs_restart.push("raft.election_timeout");
             if config.raft.validate().is_ok() && requested.applied_to(&config.raft).validate().is_err() {
                 requested.heartbeat_interval = before.heartbeat_interval;
                 needs_restart.push("raft.heartbeat_interval");

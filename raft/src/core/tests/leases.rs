@@ -168,3 +168,18 @@ fn restarted_server_withholds_votes_for_lease_duration() {
     assert!(!grants_vote(Time::from_millis(399), false));
     assert!(grants_vote(Time::from_millis(399), true));
 }
+
+#[test]
+fn lease_lasts_only_as_long_as_the_followers_promise() {
+    let mut cluster = with_leases();
+    cluster.cores.get_mut(&"a".into()).unwrap().config.election_timeout = Duration::from_secs(5);
+    cluster.advance(100);
+    let remaining = |cluster: &Cluster| cluster.core("a").lease().unwrap().since(cluster.now);
+    assert!((250..400).contains(&remaining(&cluster).as_millis()));
+    for (id, has_lease) in [("b", true), ("c", false)] {
+        cluster.cores.get_mut(&id.into()).unwrap().withhold_promises();
+        cluster.advance(400);
+        let read = lease(&mut cluster, "a");
+        assert_eq!(matches!(read, Some(Outcome::Read { .. })), !has_lease, "{read:?}");
+    }
+}

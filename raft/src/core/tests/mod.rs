@@ -234,6 +234,7 @@ fn with_leases() -> Cluster {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     for core in cluster.cores.values_mut() {
         core.config.lease_reads = true;
+        core.lease.promise = promise_of(&core.config);
     }
     cluster.advance(200);
     cluster

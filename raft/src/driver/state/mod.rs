@@ -54,6 +54,7 @@ pub(super) struct Actor {
     pub(super) jobs: Jobs,
     pub(super) disk: Disk,
     pub(super) repair: Repair,
+    pub(super) stored_promise: std::time::Duration,
     pub(super) apply: Apply,
     pub(super) persistence: Persistence,
     pub(super) snapshot_header: Option<Arc<dyn SnapshotHeader>>,
@@ -109,14 +110,17 @@ pub(super) struct Parts {
 impl Actor {
     /// Creates the actor, and the views through which the handle reads its state.
     pub(super) fn new(
-        core: RaftCore,
+        mut core: RaftCore,
         config: Config,
         seed: u64,
         parts: Parts,
     ) -> Result<(Self, Views), StorageError> {
         let reentry_guard = ReentryGuard::new();
         let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
-        let StorageInfo { persistence, reader, header } = storage;
+        let StorageInfo { persistence, promise, reader, header } = storage;
+        if promise < core.longest_promise() {
+            core.withhold_promises();
+        }
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
@@ -133,6 +137,7 @@ impl Actor {
             spare_effects: Vec::new(),
             disk: Disk::start(log_store, report_sender.clone(), &jobs)?,
             repair: Repair::default(),
+            stored_promise: promise,
             apply,
             persistence,
             snapshot_header: header,

@@ -63,6 +63,7 @@ impl World {
         let server = &mut self.servers[node];
         let mut prefix = Prefix::default();
         prefix.fence = server.disk.fence.clone();
+        prefix.promise = server.disk.promise;
         let applied = server.state_machine.last_applied;
         if self.options.log_cache_bytes.is_some() {
             let committed = persisted.entries.partition_point(|entry| entry.id.index <= persisted.commit);

@@ -366,11 +366,11 @@ impl World {
     }
 
     /// Takes a snapshot if a follower needs one, because there may be no further entries to trigger it. The same holds if
-    /// the server `has_ignored` a request, as it does while its log is full.
-    pub(super) fn snapshot_on_demand(&mut self, node: usize, has_ignored: bool) {
+    /// its log `may_be_full`, because the server has ignored a request or refused a proposal.
+    pub(super) fn snapshot_on_demand(&mut self, node: usize, may_be_full: bool) {
         let server = &self.servers[node];
         let on_demand = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
-        if (on_demand || has_ignored) && server.restoring == 0 {
+        if (on_demand || may_be_full) && server.restoring == 0 {
             self.maybe_snapshot(node);
         }
     }

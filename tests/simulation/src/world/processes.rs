@@ -39,9 +39,9 @@ impl World {
         }
         let local = self.servers[node].clock.local(self.now);
         let seed = self.options.seed.wrapping_mul(1_000_003) + self.scheduled_count;
-        let mut config = self.options.config.clone();
-        config.pre_vote ^= self.options.mixed_pre_vote.contains(&node);
         let server = &mut self.servers[node];
+        let config = self.options.config_of(node, server.generation);
+        server.election_timeout = config.election_timeout;
         server.generation += 1;
         server.is_quarantined = server.repair_record.diverged.is_some();
         server.log = server.disk.log.clone();

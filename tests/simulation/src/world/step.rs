@@ -24,7 +24,8 @@ impl World {
             return;
         }
         self.trace(|| format!("{} <- {input:?}", self.servers[node].peer.id));
-        let SimServer { core: Some(core), unconfirmed_writes, is_quarantined, .. } = &mut self.servers[node]
+        let SimServer { core: Some(core), unconfirmed_writes, is_quarantined, election_timeout, .. } =
+            &mut self.servers[node]
         else {
             return;
         };
@@ -52,8 +53,7 @@ impl World {
         let before = CoreState::of(core);
         let coverage_before = StateBefore::of(core);
         let input_copy = input.clone();
-        let stability_check =
-            stability::IncomingRequest::of(core, &input, local, self.options.config.election_timeout);
+        let stability_check = stability::IncomingRequest::of(core, &input, local, *election_timeout);
         let mut effects = Vec::new();
         core.step(local, input, &mut effects);
         if let Some(Err(message)) = stability_check.map(|check| check.check_handled(core, &effects)) {
@@ -64,10 +64,16 @@ impl World {
         }
         let spec_verdict =
             self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
-        let has_ignored = effects.iter().any(|effect| matches!(effect, Effect::Ignore { .. }));
+        let may_be_full = effects.iter().any(|effect| {
+            matches!(
+                effect,
+                Effect::Ignore { .. }
+                    | Effect::Resolve { outcome: Outcome::Refused(Refusal::Overloaded), .. }
+            )
+        });
         self.perform_effects(node, before, effects);
         self.store_fence(node);
-        self.snapshot_on_demand(node, has_ignored);
+        self.snapshot_on_demand(node, may_be_full);
         // With a stale clock reading, a server cannot know how long it has been without contact.
         if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
             self.check_time_bounds(node, before, local);
@@ -81,6 +87,7 @@ impl World {
     /// Random faults never fork the history, so only a scripted scenario may cause a fence or a conflict.
     fn store_fence(&mut self, node: usize) {
         let SimServer { core: Some(core), disk, peer, .. } = &mut self.servers[node] else { return };
+        disk.promise = core.longest_promise();
         if disk.fence != *core.fence_record() {
             disk.fence = core.fence_record().clone();
             if !self.options.fault_interval.is_zero() {

@@ -167,6 +167,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("leases::l03_l04_lease_ends_when_transfer_begins", &["lease-outlives-transfer"]),
     ("leases::l04_d15_successor_delays_restore_until_old_lease_expires", &["restore-during-lease"]),
     ("leases::l05_late_response_does_not_extend_lease", &["contact-counted-from-response"]),
+    ("leases::l06_lease_ends_with_the_promises_of_faster_followers", &["lease-ignores-promise"]),
     ("leases::l06_lease_tolerates_configured_clock_drift", &["lease-too-long"]),
     ("leases::l07_lease_expires_during_pause", &["lease-end-ignored"]),
     ("leases::l08_new_leader_has_no_lease_before_first_commit", &["lease-before-first-commit"]),

@@ -193,6 +193,26 @@ fn l06_lease_tolerates_configured_clock_drift() {
     }
 }
 
+#[test]
+fn l06_lease_ends_with_the_promises_of_faster_followers() {
+    let mut options = options(3);
+    options.config.election_timeout = seconds(4);
+    let mut world = World::new(options);
+    let leader = world.leader();
+    for node in (0..3).filter(|node| *node != leader) {
+        world.crash(node);
+        world.options.config.election_timeout = timeout();
+        world.start(node);
+        world.options.config.election_timeout = seconds(4);
+        world.run_for(seconds(5));
+    }
+    assert!(lease_read(&mut world, leader));
+    world.isolate(leader);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != leader && world.leads(node)));
+    assert!(world.leads(leader) && !holds_lease(&world, leader));
+    world.assert_converges();
+}
+
 /// By the rewound clock, the lease would outlast the next election. Heartbeats are postponed as well, so none is sent.
 #[test]
 fn l06_backward_clock_jump_voids_lease() {
