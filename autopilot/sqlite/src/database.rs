@@ -18,7 +18,7 @@ use crate::temp_dir::TempDir;
 use crate::view::{Pool, View};
 use crate::wal::{self, Wal};
 use crate::writer::Writer;
-use crate::{script, snapshot, vacuum};
+use crate::{pending, script, snapshot, vacuum};
 
 const CREATE: &str = "
     PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
@@ -156,8 +156,8 @@ impl<C: Command> Durable for Sqlite<C> {
         C::MIGRATIONS
     }
 
-    fn rejection(response: &Self::Response) -> Option<Rejection> {
-        response.as_ref().err()?.for_node()
+    fn rejection(response: &Self::Response, context: &Context) -> Option<Rejection> {
+        pending::classify(response.as_ref().err()?, pending::scripts::<C>(context))
     }
 
     fn interrupt_when(view: &View, is_abandoned: Arc<AtomicBool>) {

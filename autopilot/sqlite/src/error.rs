@@ -1,6 +1,6 @@
 //! Separates rejections, which are the same on every server, from the failures of one server.
 
-use autopilot_node::{FailureKind, Rejection};
+use autopilot_node::FailureKind;
 use rusqlite::ffi;
 use serde::{Deserialize, Serialize};
 
@@ -43,27 +43,6 @@ impl Rejected {
     /// Whether SQLite may end the transaction because of this error.
     pub(crate) fn explains_rollback(&self) -> bool {
         self.kind == RejectedKind::Constraint || self.is_too_big()
-    }
-
-    pub(crate) fn for_node(&self) -> Option<Rejection> {
-        const SCHEMA: [&str; 9] = [
-            "no such table:",
-            "no such column:",
-            "no such index:",
-            "has no column named",
-            "values were supplied",
-            "ON CONFLICT clause does not match",
-            "NOT NULL constraint failed",
-            "Invalid column ",
-            "because it is a view",
-        ];
-        match &*self.message {
-            OVER_BUDGET => Some(Rejection::Budget),
-            text => SCHEMA
-                .iter()
-                .any(|it| text.contains(it))
-                .then(|| Rejection::Schema(text.chars().take(200).collect())),
-        }
     }
 }
 

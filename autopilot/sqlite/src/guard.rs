@@ -2,6 +2,7 @@
 //!
 //! A refusal is recorded here, so it takes effect even if the application ignores the statement's error.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
@@ -14,6 +15,8 @@ use rusqlite::{Connection, ffi};
 use crate::budget::{Meter, STEPS_PER_TICK};
 use crate::error::{Error, OVER_BUDGET, RejectedKind, Result};
 use crate::schema::{CHECKPOINT, mentions};
+
+const QUOTING_MAX: usize = 256;
 
 /// With their numbers of arguments. They are replaced rather than denied, so that an unused column default is harmless.
 const LOCAL_FUNCTIONS: [(&str, i32); 8] = [
@@ -51,6 +54,8 @@ pub(crate) struct Run {
     pub(crate) meter: Meter,
     /// The tables whose writes are recorded.
     pub(crate) written: Vec<Written>,
+    /// Collects the first statements that have a double quote.
+    pub(crate) quoting: Option<BTreeSet<String>>,
     pub(crate) refusal: Option<String>,
     pub(crate) is_rolled_back: bool,
     /// A statement began after the rollback. What it saw depends on where the batch began.
@@ -72,6 +77,13 @@ impl Run {
                 self.has_continued = self.is_rolled_back;
                 self.may_roll_back = self.may_roll_back || mentions(sql, "rollback");
                 self.written.iter_mut().for_each(|it| it.is_named = it.is_named || mentions(sql, &it.table));
+                if let Some(all) = self
+                    .quoting
+                    .as_mut()
+                    .filter(|all| all.len() < QUOTING_MAX && sql.contains('"') && sql == statement.sql())
+                {
+                    all.insert(sql.to_owned());
+                }
                 self.meter.begin(&statement, sql);
             }
             TraceEvent::Profile(statement, _) => self.meter.end(&statement),

@@ -13,6 +13,7 @@ mod error;
 mod guard;
 mod index_check;
 mod indexed_time;
+mod pending;
 mod row;
 mod schema;
 mod script;

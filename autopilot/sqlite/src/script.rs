@@ -53,7 +53,7 @@ fn created(statement: &[&str], kind: &[&str]) -> Option<(String, String)> {
 }
 
 /// Splits SQL into quoted texts, comments, words and single characters.
-fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
     const DELIMITERS: [(&str, &str); 6] =
         [("'", "'"), ("\"", "\""), ("`", "`"), ("[", "]"), ("--", "\n"), ("/*", "*/")];
     let is_in_word = |it: char| it.is_alphanumeric() || it == '_';

@@ -3,7 +3,8 @@
 //! It applies commands to one schema. An import or a migration is its last transaction, so that no cached statement,
 //! setting or order of parsing distinguishes this server from one that has restarted.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use crate::deferred::DeferredKeys;
 use crate::error::{Error, OVER_BUDGET, Rejected, Result, split};
 use crate::guard::{Guard, Run, Scope, Written};
 use crate::indexed_time::IndexedTime;
+use crate::pending::{self, QuotedNames};
 use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
@@ -73,6 +75,8 @@ pub(crate) struct Writer {
     guard: Guard,
     clock: Clock,
     indexed_time: IndexedTime,
+    /// Loaded only while a migration is pending.
+    quoted_names: RefCell<Option<QuotedNames>>,
     /// How many are at their maximum; `None` without `AUTOINCREMENT`.
     used_up_sequences: Option<Cell<u32>>,
     deferred_keys: Option<DeferredKeys>,
@@ -106,6 +110,7 @@ impl Writer {
             guard,
             clock,
             indexed_time,
+            quoted_names: RefCell::default(),
             used_up_sequences,
             deferred_keys,
             has_full_text,
@@ -213,11 +218,14 @@ impl Writer {
         let written =
             self.indexed_time.tables().map(|it| Written { table: it.to_owned(), ..Written::default() });
         let (meter, may_roll_back) = (Meter::new(limits), self.may_roll_back);
-        let run = Run { meter, may_roll_back, written: written.collect(), ..Run::default() };
+        let pending = pending::scripts::<C>(context);
+        let quoting = (!pending.is_empty()).then(BTreeSet::new);
+        let run = Run { meter, may_roll_back, quoting, written: written.collect(), ..Run::default() };
         let limit_values = |bytes| self.db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes);
         let usual_limit = limits.value_bytes.map(limit_values).transpose()?;
         let (result, run) = self.guard.run(run, || command.apply(&self.db, context));
         usual_limit.map(limit_values).transpose()?;
+        let result = result.and_then(|response| self.check_quotes(&run, pending).map(|()| response));
         let result = match result.and_then(|response| self.finish_command(context, &run).map(|()| response)) {
             Err(Error::Failed(error)) if !is_ambiguous(&error) => return Err(error),
             result => result,
@@ -231,6 +239,14 @@ impl Writer {
             self.execute(RESET_CHANGES)?;
         }
         Ok((result, run.meter))
+    }
+
+    fn check_quotes(&self, run: &Run, pending: &[&str]) -> Result<()> {
+        for sql in run.quoting.iter().flatten() {
+            let names = self.quoted_names.take().map_or_else(|| QuotedNames::load(&self.db), Ok)?;
+            self.quoted_names.borrow_mut().insert(names).check(sql, pending)?;
+        }
+        Ok(())
     }
 
     fn finish_command(&self, context: &Context, run: &Run) -> Result<()> {

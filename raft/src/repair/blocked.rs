@@ -34,7 +34,9 @@ impl Blocked {
 pub enum MemberResult {
     /// It has rejected the entry, and continued.
     Rejected,
-    /// It is past the entry, and knows of no rejection.
+    /// It has applied the command without a rejection.
+    Accepted,
+    /// It is past the entry, and knows no result.
     Passed,
     /// It would reject the entry. An *author* runs a build for which the leader appended it.
     InDoubt { is_author: bool },
@@ -54,6 +56,20 @@ pub enum Resolution {
 }
 
 impl Resolution {
+    /// Resolves a rejection that correct builds give every day, so that only proof may block a server. `results` are those
+    /// of the members that run a build for the format in force.
+    #[must_use]
+    pub fn of_common(results: &BTreeMap<ServerId, MemberResult>) -> Self {
+        let any = |result| results.values().any(|it| *it == result);
+        if any(MemberResult::Accepted) {
+            Self::Block
+        } else if any(MemberResult::Behind) && !any(MemberResult::Rejected) {
+            Self::Wait
+        } else {
+            Self::Reject
+        }
+    }
+
     /// Resolves the doubt of the server `own`. `results` has the members that responded, including that server.
     ///
     /// Only an author can be the first to reject. Any number of other builds prove nothing, because the leader may have
@@ -69,7 +85,9 @@ impl Resolution {
         let is_in_doubt = |id| matches!(results.get(id), Some(MemberResult::InDoubt { .. }));
         let is_confirmed = configuration.voters().all(|it| results.contains_key(&it.id))
             || configuration.voters().filter(|it| is_in_doubt(&it.id)).count() >= configuration.quorum();
-        if any(MemberResult::Rejected) {
+        if any(MemberResult::Accepted) {
+            Self::Block
+        } else if any(MemberResult::Rejected) {
             Self::Reject
         } else if any(MemberResult::Passed) || !(any(AUTHOR) || any(MemberResult::Behind)) {
             Self::Block

@@ -59,6 +59,9 @@ pub struct View {
     pub digest_scan: Duration,
     /// The other members, if this server is [blocked](super::Blocked).
     pub blocked: Option<Vec<ServerId>>,
+    /// Whether it has applied commands with a build for a later format. Such builds may all be wrong in the same way, so
+    /// the state counts like a copy until a verification confirms it.
+    pub is_unproven: bool,
     /// The members' reports; `None` unless this server leads.
     pub members: Option<BTreeMap<ServerId, MemberCondition>>,
 }
@@ -162,6 +165,9 @@ impl Repair {
     pub fn observe(&mut self, view: View, effects: &mut Vec<Effect>) {
         if view.restored != self.view.restored {
             self.record.copied = Some(view.restored);
+        }
+        if view.is_unproven {
+            self.record.copied.get_or_insert_default();
         }
         self.record.snapshot = view.snapshot;
         self.record.superseded = view.superseded;

@@ -11,9 +11,23 @@ use tokio_util::sync::CancellationToken;
 
 use super::replicated::CommandIndex;
 
-/// A member that asks about an older rejection copies the state instead.
-const REMEMBERED_MAX: usize = 4096;
+/// Enough for a member that was down for its upgrade.
+const REMEMBERED_MAX: usize = 16_384;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// The rejection counts unless a member has accepted the command.
+    Common,
+    /// The rejection counts only if the members confirm it.
+    Rare { is_author: bool },
+}
+
+impl Doubt {
+    pub(crate) const fn result(self) -> MemberResult {
+        MemberResult::InDoubt { is_author: matches!(self, Self::Rare { is_author: true }) }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Doubts {
@@ -28,8 +42,10 @@ pub(crate) struct Doubts {
 struct State {
     /// The recent rejections that another member may doubt.
     rejected: VecDeque<CommandIndex>,
-    /// Where the apply thread waits, and whether this server is an author.
-    open: Option<(CommandIndex, bool)>,
+    /// The first and the last command for which those are complete.
+    known: Option<(CommandIndex, CommandIndex)>,
+    /// Where the apply thread waits.
+    open: Option<(CommandIndex, Doubt)>,
 }
 
 impl Doubts {
@@ -41,11 +57,16 @@ impl Doubts {
     }
 
     pub(super) fn record_rejection(&self, index: CommandIndex) {
-        let rejected = &mut self.state.lock().rejected;
+        let State { rejected, known, .. } = &mut *self.state.lock();
         if rejected.len() == REMEMBERED_MAX {
             rejected.pop_front();
+            *known = known.map(|(_, last)| (rejected[0], last));
         }
         rejected.push_back(index);
+    }
+
+    pub(super) fn record_applied(&self, index: CommandIndex) {
+        self.state.lock().known.get_or_insert((index, index)).1 = index;
     }
 
     /// Call it when the state is replaced, because another history may reuse the indexes.
@@ -54,25 +75,25 @@ impl Doubts {
     }
 
     /// Blocks, and returns whether the rejection is the cluster's result.
-    pub(super) fn confirm(&self, index: CommandIndex, is_author: bool, stopping: &CancellationToken) -> bool {
+    pub(super) fn confirm(&self, index: CommandIndex, doubt: Doubt, stopping: &CancellationToken) -> bool {
         let mut state = self.state.lock();
-        state.open = Some((index, is_author));
+        state.open = Some((index, doubt));
         self.opened.notify_one();
         while state.open.is_some() && !stopping.is_cancelled() {
             if Arc::strong_count(&self.recovery) > 1 {
                 state.open = None;
-                return is_author;
+                return doubt != Doubt::Rare { is_author: false };
             }
             self.resolved.wait_for(&mut state, STOP_POLL_INTERVAL);
         }
         state.rejected.back() == Some(&index)
     }
 
-    /// Waits until a rejection is in doubt, and returns it with this server's result.
-    pub(crate) async fn next(&self) -> (CommandIndex, MemberResult) {
+    /// Waits until a rejection is in doubt.
+    pub(crate) async fn next(&self) -> (CommandIndex, Doubt) {
         loop {
-            if let Some((index, is_author)) = self.state.lock().open {
-                return (index, MemberResult::InDoubt { is_author });
+            if let Some(open) = self.state.lock().open {
+                return open;
             }
             self.opened.notified().await;
         }
@@ -91,7 +112,10 @@ impl Doubts {
         let state = self.state.lock();
         match state.open {
             _ if state.rejected.contains(&index) => Some(MemberResult::Rejected),
-            Some((open, is_author)) if open == index => Some(MemberResult::InDoubt { is_author }),
+            _ if state.known.is_some_and(|(first, last)| (first..=last).contains(&index)) => {
+                Some(MemberResult::Accepted)
+            }
+            Some((open, doubt)) if open == index => Some(doubt.result()),
             Some((open, _)) if open > index => Some(MemberResult::Passed),
             _ => None,
         }

@@ -115,8 +115,8 @@ pub trait Durable: Send + Sync + 'static {
 
     /// Recognizes a response that rejects a command which another build may accept. During an upgrade, the node asks the
     /// other servers before such a response counts.
-    fn rejection(response: &Self::Response) -> Option<Rejection> {
-        let _ = response;
+    fn rejection(response: &Self::Response, context: &Context) -> Option<Rejection> {
+        let _ = (response, context);
         None
     }
 
@@ -135,8 +135,10 @@ pub trait Durable: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// The command does not fit the schema, for this reason. It may have been written for a later one.
+    /// It needs a later schema, for this reason. That counts only if the other servers confirm it.
     Schema(String),
+    /// It does not fit the data, for example because of a constraint. That counts unless another server has accepted it.
+    Data(String),
     /// It needs more than [`Context::budget`].
     Budget,
 }

@@ -21,6 +21,7 @@ use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, Digester, EntryId, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
+use super::doubts::Doubt;
 use super::format_change::FormatChange;
 use super::migration::{Migrate, Migration};
 use super::packed::{self, PACKED};
@@ -200,7 +201,9 @@ impl<M: Migrate> Envelope<M> {
                 None => return Ok(true),
             },
         };
-        self.progress.confirm_rejection(CommandIndex::first_in(at.index), is_author, &reason).map(|()| false)
+        self.progress
+            .confirm_rejection(CommandIndex::first_in(at.index), Doubt::Rare { is_author }, &reason)
+            .map(|()| false)
     }
 }
 

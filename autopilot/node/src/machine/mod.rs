@@ -7,6 +7,7 @@ pub mod control;
 
 pub(crate) mod codec;
 pub(crate) mod command_meta;
+pub(crate) mod doubts;
 pub(crate) mod envelope;
 pub(crate) mod format_change;
 pub(crate) mod in_memory;
@@ -18,7 +19,6 @@ pub(crate) mod store;
 pub(crate) mod typed;
 pub(crate) mod work;
 
-mod doubts;
 mod durable;
 mod pauses;
 mod replicated;

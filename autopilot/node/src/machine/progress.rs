@@ -13,7 +13,7 @@ use raft::repair::Blocked;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::doubts::Doubts;
+use super::doubts::{Doubt, Doubts};
 use super::migration::Migrations;
 use super::pauses::Pauses;
 use super::replicated::{CommandIndex, Context, MissingApply};
@@ -53,6 +53,8 @@ pub(crate) struct Progress {
     pub(crate) format_index: AtomicU64,
     /// Whether a command of another build was applied since the state was loaded.
     pub(crate) has_other_build: AtomicBool,
+    /// Whether this build has applied a command before its own format was in force. The repair task clears it afterwards.
+    pub(crate) has_early_commands: AtomicBool,
     /// Whether the last command had no budget.
     pub(crate) lacks_budget: AtomicBool,
     pub(crate) stopping: CancellationToken,
@@ -79,7 +81,7 @@ impl Progress {
     pub(super) fn block(&self, index: LogIndex, reason: &str) -> io::Error {
         let text = format!(
             "cannot apply log index {index}: {reason}; nothing is lost: it copies the state of a server that can, and if \
-             none can, start the previous version on one"
+             none can, start the previous version"
         );
         tracing::error!("this server {text}");
         *self.blocked.lock() = Some(text.clone());
@@ -90,11 +92,11 @@ impl Progress {
     pub(super) fn confirm_rejection(
         &self,
         index: CommandIndex,
-        is_author: bool,
+        doubt: Doubt,
         reason: &str,
     ) -> io::Result<()> {
         let previous = self.obstacle.lock().replace("it waits for the other servers to confirm a rejection");
-        let is_confirmed = self.doubts.confirm(index, is_author, &self.stopping);
+        let is_confirmed = self.doubts.confirm(index, doubt, &self.stopping);
         *self.obstacle.lock() = previous;
         if is_confirmed { Ok(()) } else { Err(self.block(index.log_index(), reason)) }
     }

@@ -55,7 +55,7 @@ pub(crate) trait Store: Send + 'static {
 
     fn required_format(command: &Self::Command) -> u32;
 
-    fn rejection(_: &Self::Response) -> Option<Rejection> {
+    fn rejection(_: &Self::Response, _: &Context) -> Option<Rejection> {
         None
     }
 

@@ -20,6 +20,7 @@ use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateM
 use serde::de::DeserializeOwned;
 
 use super::command_meta::{CommandMeta, LeaderMeta};
+use super::doubts::Doubt;
 use super::durable::Rejection;
 use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
@@ -124,23 +125,21 @@ impl Applier {
     fn check_rejection(&self, rejection: Rejection, is_author: bool) -> io::Result<()> {
         let Self { progress, index, .. } = self;
         let format = progress.format();
-        match rejection {
-            Rejection::Schema(reason) if format < self.format => {
-                let reason =
-                    format!("a command of this build does not fit the schema of format {format} ({reason})");
-                let confirmed = progress.confirm_rejection(*index, is_author, &reason);
-                confirmed.inspect_err(|_| *progress.unsupported.lock() = Some((format, reason)))
+        let (doubt, reason) = match rejection {
+            Rejection::Schema(reason) if format < self.format => (Doubt::Rare { is_author }, reason),
+            Rejection::Data(reason) if format < self.format => (Doubt::Common, reason),
+            Rejection::Budget if !is_author => {
+                let reason = "a command of another build is near or over its budget";
+                return progress.confirm_rejection(*index, Doubt::Rare { is_author }, reason);
             }
-            Rejection::Budget if !is_author => progress.confirm_rejection(
-                *index,
-                false,
-                "a command of another build is near or over its budget",
-            ),
-            Rejection::Schema(_) | Rejection::Budget => {
+            _ => {
                 progress.doubts.record_rejection(*index);
-                Ok(())
+                return Ok(());
             }
-        }
+        };
+        let reason = format!("a command of this build does not fit the schema of format {format} ({reason})");
+        let confirmed = progress.confirm_rejection(*index, doubt, &reason);
+        confirmed.inspect_err(|_| *progress.unsupported.lock() = Some((format, reason)))
     }
 
     fn decode_and_apply<S: Store>(&mut self, target: &mut S::Target, entry: &Entry) -> io::Result<Bytes> {
@@ -151,9 +150,10 @@ impl Applier {
         if let Err(reason) = self.progress.check_format(S::required_format(&command)) {
             // The proposer has checked the format too, but the restore of a backup may have overtaken it.
             return match is_same_build {
-                true => {
-                    self.progress.confirm_rejection(index, true, &reason).map(|()| error_response(&reason))
-                }
+                true => self
+                    .progress
+                    .confirm_rejection(index, Doubt::Rare { is_author: true }, &reason)
+                    .map(|()| error_response(&reason)),
                 false => Err(self.progress.block(entry.id.index, &reason)),
             };
         }
@@ -166,7 +166,14 @@ impl Applier {
         let (format, time) = (self.progress.format(), time_of(self.unix_ms));
         let context = Context { index, term: entry.id.term, format, time, budget };
         let response = S::apply(target, command, &context)?;
-        S::rejection(&response).map_or(Ok(()), |rejection| self.check_rejection(rejection, is_author))?;
+        S::rejection(&response, &context)
+            .map_or(Ok(()), |rejection| self.check_rejection(rejection, is_author))?;
+        if S::IS_ON_DISK {
+            self.progress.doubts.record_applied(index);
+        }
+        if format < self.format {
+            self.progress.has_early_commands.store(true, Ordering::Release);
+        }
         let response = encode_response(&response, meta.map(|_| index));
         if let Some(recording) = &self.progress.recording {
             recording.lock().push(&entry.data, context, &response);

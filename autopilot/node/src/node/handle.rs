@@ -96,6 +96,11 @@ impl<S> Node<S> {
 
     /// Adds the likely cause to a `NoLeader` error.
     pub(super) fn explain_error(&self, error: ApiError) -> ApiError {
+        if error == raft::ReadError::Quarantined.into()
+            && let Some(reason) = &*self.server.replica.progress.blocked.lock()
+        {
+            return ApiError::Unavailable(format!("this server {reason}"));
+        }
         if error != ApiError::NoLeader {
             return error;
         }

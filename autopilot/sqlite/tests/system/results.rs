@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use autopilot_node::testing::support::{TIMEOUT, bootstrap, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
-use autopilot_sqlite::{Command, Node, builder, read};
+use autopilot_sqlite::{Command, Context, Node, builder, read};
 
 use crate::support::{application, assert_error, query};
 use crate::{http, save_backup, start, wait_for_note};
@@ -130,5 +130,76 @@ async fn read_ends_when_its_caller_has_gone() {
     }
     assert_eq!(tokio::time::timeout(TIMEOUT, seen.recv()).await, Ok(Some("ended")));
     wait_for_rows(cluster.node(0), "SELECT * FROM prices", "5").await;
+    cluster.shutdown().await;
+}
+
+/// The new build knows only the new schema, and SQLite misses no table or column in its statements.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Subtle<const IS_NEW: bool>(usize);
+
+impl<const IS_NEW: bool> Command for Subtle<IS_NEW> {
+    type Response = ();
+    const MIGRATIONS: &[&str] = [
+        "CREATE TABLE t (n, code, legacy NOT NULL); INSERT INTO t VALUES (0, 1, 0)",
+        "ALTER TABLE t RENAME code TO sku; ALTER TABLE t DROP legacy",
+    ]
+    .split_at(1 + IS_NEW as usize)
+    .0;
+
+    fn apply(self, db: &Connection, _: &Context) -> autopilot_sqlite::Result<()> {
+        let statements = [
+            ["UPDATE t SET n = 1 WHERE code = 1", r#"UPDATE t SET n = 1 WHERE "sku" = 1"#],
+            ["INSERT INTO t (n, legacy) VALUES (1, 0)", "INSERT INTO t (n) VALUES (1)"],
+            ["INSERT INTO t (n, legacy) VALUES (1, 0)", "INSERT OR IGNORE INTO t (n) VALUES (1)"],
+        ];
+        Ok(db.execute_batch(statements[self.0][usize::from(IS_NEW)])?)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quoted_column_or_constraint_loses_no_write() {
+    for command in 0..2 {
+        let mut cluster = start(1, || builder::<Subtle<false>>("shop")).await;
+        cluster.add_with(|| builder::<Subtle<true>>("shop")).await;
+        cluster.ready().await;
+        cluster.node(0).propose(&Subtle(command)).await.unwrap().unwrap();
+        wait_for_rows::<Subtle<true>>(cluster.node_as(1), "SELECT sum(n) FROM t", "1").await;
+        wait_for_note(cluster.node(0), "cannot serve the format in force").await;
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_builds_do_not_outvote_the_server_that_has_a_write() {
+    let mut cluster = start(3, || builder::<Subtle<false>>("shop")).await;
+    for index in 0..3 {
+        if index == 2 {
+            cluster.node(2).propose(&Subtle(2)).await.unwrap().unwrap();
+            cluster.ready().await;
+        }
+        cluster.upgrade(index, || builder::<Subtle<true>>("shop")).await;
+        cluster.ready().await;
+    }
+    let last: &Node<Subtle<true>> = cluster.node_as(2);
+    wait_until("the migration", async || last.format() == 2).await;
+    wait_until("the report", async || last.verify().await.is_ok_and(|it| it.result.code == "no-majority"))
+        .await;
+    wait_for_rows(last, "SELECT sum(n) FROM t", "1").await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn careful_build_replays_ordinary_rejections_alone() {
+    const NAMES: &str = "CREATE TABLE users (name NOT NULL)";
+    application!(Old, NAMES);
+    application!(Careful, NAMES, "CREATE INDEX names ON users (name)");
+    let mut cluster = start(1, || builder::<Old>("shop")).await;
+    for sql in ["INSERT INTO users VALUES (NULL)", "SELECT * FROM missing"] {
+        cluster.node(0).propose(&Old(sql.into())).await.unwrap().unwrap_err();
+    }
+    cluster.crash(0).await;
+    std::fs::remove_file(cluster.data_dir(0).join("sqlite.db")).unwrap();
+    cluster.upgrade(0, || builder::<Careful>("shop")).await;
+    wait_for_rows::<Careful>(cluster.node_as(0), "SELECT count(*) FROM users", "0").await;
     cluster.shutdown().await;
 }

@@ -246,8 +246,8 @@ impl<D: Durable> Store for DiskStore<D> {
         D::required_format(command)
     }
 
-    fn rejection(response: &D::Response) -> Option<Rejection> {
-        D::rejection(response)
+    fn rejection(response: &D::Response, context: &Context) -> Option<Rejection> {
+        D::rejection(response, context)
     }
 
     fn apply_failed(&mut self, command: &str, error: io::Error) -> io::Error {

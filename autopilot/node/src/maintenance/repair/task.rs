@@ -1,6 +1,7 @@
 //! Drives the repair core: feeds it what this server observes, and performs its effects.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot::Supervisor;
@@ -104,6 +105,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
     let mut effects = Vec::new();
     let conditions = metrics.configuration.all_servers().map(|server| condition(&server.id));
     let others = metrics.configuration.all_servers().map(|it| it.id.clone()).filter(|id| id != raft.id());
+    let is_early = replica.progress.format() < replica.application.format;
     let view = View {
         now: raft.now(),
         unix_ms: unix_ms(),
@@ -118,6 +120,7 @@ async fn observe(replica: &Replica, repair: &mut Repair) -> Vec<Effect> {
         digest_pause: replica.progress.pauses.digest.get(),
         digest_scan: replica.progress.pauses.digest_scan.get(),
         blocked: is_blocked.then(|| others.collect()),
+        is_unproven: replica.progress.has_early_commands.fetch_and(is_early, Ordering::AcqRel),
         members: (metrics.role == Role::Leader).then(|| conditions.collect()),
     };
     repair.observe(view, &mut effects);

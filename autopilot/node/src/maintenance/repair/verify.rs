@@ -329,7 +329,7 @@ impl Verifier {
             _ => (
                 notes::NO_MAJORITY,
                 format!(
-                    "{differ}, because no majority agrees, not counting fresh copies; fix apply if it is not deterministic, then name the sound replica: autopilot operator raft verify --keep NAME"
+                    "{differ}, because no majority agrees, not counting fresh copies or servers that were upgraded under writes; fix apply if it is not deterministic, then name the sound replica, which after an upgrade is usually the one upgraded last: autopilot operator raft verify --keep NAME"
                 ),
             ),
         };
