@@ -212,6 +212,9 @@ impl Site {
         command.args(
             (shape.policy == Policy::ReadReplicas && index >= shape.voters).then_some("--read-replica"),
         );
+        command.args(
+            (shape.mixed_timeouts && index.is_multiple_of(2)).then_some("--raft-election-timeout=1200ms"),
+        );
         self.add_tls_flags(command, name, &self.root);
     }
 

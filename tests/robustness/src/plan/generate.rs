@@ -297,6 +297,8 @@ fn shape(random: &mut Random, has_previous: bool) -> Shape {
         release,
         sync_ms: weighted(&[(0, 14), (150, 1), (600, 1)], random),
         round_trip_ms: weighted(&[(0, 14), (80, 1), (250, 1)], random),
+        // The clone leaves the rest of a seed's plan as it is. The previous release needs equal timeouts.
+        mixed_timeouts: random.clone().random_ratio(1, 2) && is_node && release.is_none(),
         flags: BTreeMap::new(),
     }
 }

@@ -36,6 +36,8 @@ pub struct Shape {
     pub sync_ms: u32,
     /// The round trip between any two servers.
     pub round_trip_ms: u32,
+    /// Whether every other server has three times the election timeout.
+    pub mixed_timeouts: bool,
     /// Further flags by server name, for handwritten plans.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub flags: BTreeMap<String, Vec<String>>,
@@ -160,6 +162,7 @@ impl Shape {
             (self.tls, "tls"),
             (self.tokens, "tokens"),
             (self.locks, "locks"),
+            (self.mixed_timeouts, "mixed-timeouts"),
             (self.sync_ms > 0, "slow-disks"),
             (self.round_trip_ms > 0, "distant"),
         ];

@@ -154,9 +154,9 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
 
     async fn deploy(&mut self, index: usize, is_new: bool) {
         if is_new {
-            self.launch::<New>(index).await
+            self.launch::<New>(index).await;
         } else {
-            self.launch::<Old>(index).await
+            self.launch::<Old>(index).await;
         }
         self.clients.watch(self.is_careful).await;
     }
@@ -276,7 +276,7 @@ fn run_cases<Old: Build, New: Build>(build: u8, by_default: usize) {
         println!("case {number}: {event:?} {stage:?}");
         let run = Upgrade::<Old, New>::run;
         std::panic::catch_unwind(|| {
-            tokio::runtime::Runtime::new().unwrap().block_on(run(build == CAREFUL, *event, *stage))
+            tokio::runtime::Runtime::new().unwrap().block_on(run(build == CAREFUL, *event, *stage));
         })
         .is_err()
     };
