@@ -234,7 +234,6 @@ impl Directory {
         for backup in backups {
             let Key { index, cluster, .. } = backup.key;
             let branch = match (&position, &backup.lineage) {
-                (_, Some(lineage)) if lineage.cluster_name != self.name => None,
                 (Position::Disputed, _) => None,
                 // A repair at startup may need the space, and cannot tell which branch is its own.
                 (Position::Starting, _) => (cluster_name(cluster) == self.cluster).then_some(Branch::Forked),

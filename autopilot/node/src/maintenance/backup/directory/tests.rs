@@ -194,7 +194,6 @@ fn backups_of_other_clusters_and_of_servers_that_are_ahead_stay() {
     let (_dir, directory) = directory(1, None, "");
     let unrelated = ClusterId::bootstrapped(8 << 32);
     for index in [1, 2] {
-        add(&directory, branch(1, index), Some("staging"));
         add(&directory, branch(1, index).in_cluster(Some(unrelated)), None);
         add_old(&directory, ORIGIN.successor(0), index);
         add(&directory, branch(1, 20 + index), None);
@@ -203,7 +202,17 @@ fn backups_of_other_clusters_and_of_servers_that_are_ahead_stay() {
     move_to(&directory, branch(1, 20));
     directory.prune(None).unwrap();
     assert!(directory.expendable().is_empty() && !directory.give_way().unwrap());
-    assert_eq!(indexes(&directory).len(), 9);
+    assert_eq!(indexes(&directory).len(), 7);
+}
+
+#[test]
+fn backups_from_before_a_rename_are_pruned() {
+    let (_dir, directory) = directory(1, None, "");
+    add(&directory, branch(1, 1), Some("earlier"));
+    add(&directory, branch(1, 20), None);
+    move_to(&directory, branch(1, 20));
+    directory.prune(None).unwrap();
+    assert_eq!(indexes(&directory), [20]);
 }
 
 #[test]
