@@ -113,7 +113,7 @@ pub struct Config {
     /// Stop the server once its removal from the cluster is committed. Default false: it keeps running as a
     /// passive follower that can be added again.
     pub shutdown_on_remove: bool,
-    /// A leader steps down if a disk write takes longer than this, so that a server with a working disk can
+    /// A leader steps down if a write or read of its log takes longer than this, so that a server with a working disk can
     /// take over. It also steps down if it commits nothing for twice as long, while a quorum of the other voters responds
     /// and has nothing to write. Default 5 s.
     pub disk_stall_limit: Duration,

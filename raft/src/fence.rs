@@ -1,18 +1,20 @@
-//! Decides which of two related clusters continues. It reads no clock and does no I/O.
+//! Decides which of two sides continues. It reads no clock and does no I/O.
 //!
-//! After a recovery, the original cluster may still run. A *fence* stops one of the two: its servers keep their data, but
-//! do not lead, vote or acknowledge. When servers meet, each shows its [`Side`]. For each pair of clusters, both keep the
-//! fence with the highest [`Reason`], so all servers agree in whatever order they meet.
+//! A recovery or rolled-back disks can leave two *sides*, whose logs begin alike and then differ. A *fence* stops one of
+//! them: its servers keep their data, but do not lead, vote or acknowledge. When servers meet, each shows its [`Side`], and
+//! [`Side::after_meeting`] gives the verdict. Both keep the fence with the highest [`Reason`], so all servers agree in
+//! whatever order they meet. Without proof there is no fence, until an operator [chooses](Side::kept).
 //!
-//! A server fences itself when a member responds as part of a recovered cluster. For everything else, the application
-//! passes the result of `Raft::side` to `Raft::meet` of other servers, as `autopilot-node` does.
+//! The application passes the result of `Raft::side` to `Raft::meet` of other servers, at least of those in
+//! `Metrics::rivals`, as `autopilot-node` does. If it does not, a server is fenced once a member refuses it as part of a
+//! cluster that [replaces](Side::replaces) its own.
 
 use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId};
 use serde::{Deserialize, Serialize};
 
 const FENCES_MAX: usize = 32;
 
-/// The decision between two related clusters.
+/// The decision between two sides. After a rollback, both have the same cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Fence {
@@ -31,7 +33,7 @@ pub struct Fence {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Reason {
-    /// It was recovered at a new address that the other cluster, which has a quorum, does not know.
+    /// The other cluster has a quorum. This one was recovered at an address unknown to it, or has never had a leader.
     Moved,
     /// It was replaced by a recovery, at a member's or a join address.
     Recovered,
@@ -65,6 +67,23 @@ pub struct Side {
     pub has_leader: bool,
     /// The fences that it knows.
     pub fences: Vec<Fence>,
+    /// The number of entries after `history`; `None` if it is unknown.
+    #[serde(default)]
+    pub(crate) uncommitted: Option<u64>,
+    /// See [`RaftCore::conflict`](crate::core::RaftCore::conflict).
+    #[serde(default)]
+    pub(crate) conflict: Option<LogIndex>,
+    #[serde(default)]
+    pub(crate) choice: Option<Choice>,
+}
+
+/// An operator's choice between sides with the same cluster id. Their ids cannot tell them apart, so each server derives
+/// its own fence from this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Choice {
+    /// As in [`Reason::Chosen`].
+    number: u32,
+    kept: History,
 }
 
 /// How another server was met.
@@ -92,11 +111,47 @@ pub struct Record {
     pub(crate) conflict: Option<LogIndex>,
     /// The history of the snapshot that replaces all other data as soon as it is stored.
     pub(crate) rejoining: Option<History>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) choice: Option<Choice>,
+}
+
+impl Record {
+    /// What still applies once the server's data is replaced.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn for_new_data(&self) -> Self {
+        let fences = self.fences.iter().filter(|it| !it.is_within_cluster()).cloned().collect();
+        Self { fences, choice: self.choice.clone(), ..Self::default() }
+    }
+
+    /// The index of an entry of this server that another side of its cluster is known to lack.
+    pub(crate) fn disputed_index(&self) -> Option<LogIndex> {
+        let fence = self.fences.iter().find(|it| it.is_within_cluster());
+        self.conflict.or_else(|| Some(fence?.split.as_ref()?.at))
+    }
+}
+
+impl Split {
+    fn between(fenced: &History, continuing: &History) -> Option<Self> {
+        let at = fenced.parts_at(continuing)?;
+        let recovery = continuing.fork_from(fenced).filter(|fork| fork.parent == fenced.cluster());
+        Some(Self {
+            at,
+            fenced_entries: fenced.entries_from(at),
+            continuing_entries: continuing.entries_from(at),
+            recovered_on: recovery.map(|fork| fork.servers.clone()).unwrap_or_default(),
+        })
+    }
 }
 
 impl Fence {
     pub(crate) const fn recovered(fenced: ClusterId, continues: ClusterId) -> Self {
         Self { fenced, continues, reason: Reason::Recovered, split: None }
+    }
+
+    /// Whether both sides have the same cluster id.
+    #[must_use]
+    pub fn is_within_cluster(&self) -> bool {
+        self.fenced == self.continues
     }
 
     fn involves(&self, cluster: ClusterId) -> bool {
@@ -124,8 +179,9 @@ impl Fence {
 
     /// Adds this fence to those of a server of the cluster `own`, unless one of them outranks it.
     pub(crate) fn merge_into(self, fences: &mut Vec<Self>, own: ClusterId) {
-        let rank = |it: &Self| (it.reason, it.continues, it.split.is_some());
-        if self.fenced == self.continues {
+        // Two opposite fences of equal rank prove nothing, so each side keeps the one that lets it continue.
+        let rank = |it: &Self| (it.reason, it.continues == own, it.split.is_some());
+        if self.is_within_cluster() {
             return;
         }
         match fences.iter_mut().find(|it| it.involves(self.fenced) && it.involves(self.continues)) {
@@ -143,7 +199,7 @@ impl Side {
     /// Describes a server of an earlier release, which knows no fences.
     #[must_use]
     pub const fn new(history: History, has_leader: bool) -> Self {
-        Self { history, has_leader, fences: Vec::new() }
+        Self { history, has_leader, fences: Vec::new(), uncommitted: None, conflict: None, choice: None }
     }
 
     /// The fence that stops this server, if any.
@@ -152,16 +208,47 @@ impl Side {
         self.fences.iter().find(|it| Some(it.fenced) == self.history.cluster())
     }
 
-    /// Whether the two belong to different clusters with a common origin.
+    /// Whether the two are different sides with a common origin.
     #[must_use]
     pub fn is_relative(&self, other: &Self) -> bool {
-        self.yielding_to(other).is_some()
+        self.yielding_to(other).is_some() || self.is_other_branch(other)
     }
 
-    /// Returns this side after meeting a server of the same or of a related cluster.
+    /// Whether this side was recovered from `cluster`, and has had a leader since. No other recovery stops a cluster.
+    #[must_use]
+    pub fn replaces(&self, cluster: ClusterId) -> bool {
+        let has_led = self.has_leader || self.uncommitted > Some(0) || !self.history.ends_with_recovery();
+        has_led && self.descends_from(cluster)
+    }
+
+    /// Whether the two know the same fences and choices.
+    #[must_use]
+    pub fn has_same_verdicts(&self, other: &Self) -> bool {
+        self.fences == other.fences && self.choice == other.choice
+    }
+
+    /// Whether this server may have acknowledged writes that the other side lacks.
+    #[must_use]
+    pub fn may_have_unique_writes(&self, other: &Self) -> bool {
+        let split = self.history.parts_at(&other.history);
+        self.conflict.is_some() || split.is_some_and(|at| self.entries_at_most(at) != Some(0))
+    }
+
+    /// The number of entries in the log from `index` on; `None` if it is unknown. A crash loses the latest commit index,
+    /// so all of them may have been acknowledged.
+    #[must_use]
+    pub fn entries_at_most(&self, index: LogIndex) -> Option<u64> {
+        Some(
+            LogIndex(self.history.last().index.0.saturating_add(self.uncommitted?))
+                .ahead_of(index.previous()),
+        )
+    }
+
+    /// Returns this side after meeting a server of the same or of another side.
     #[must_use]
     pub fn after_meeting(mut self, other: &Self, contact: Contact) -> Self {
         let Some(own) = self.history.cluster() else { return self };
+        self.obey(other.choice.clone(), own);
         for fence in other.fences.iter().cloned().chain(self.decide(other, contact)) {
             match fence.is_disproved_by(&self.history) {
                 true if self.has_leader => fence.reversed(Reason::Copy).merge_into(&mut self.fences, own),
@@ -178,10 +265,14 @@ impl Side {
     #[must_use]
     pub fn kept(mut self, others: &[Self]) -> Self {
         let Some(own) = self.history.cluster() else { return self };
-        let known = self.fences.iter().chain(others.iter().flat_map(|other| &other.fences));
-        let choices =
-            known.filter_map(|it| if let Reason::Chosen(number) = it.reason { Some(number) } else { None });
-        let reason = Reason::Chosen(choices.max().unwrap_or(0).saturating_add(1));
+        let latest = others.iter().chain([&self]).filter_map(Self::latest_choice).max();
+        let number = latest.unwrap_or(0).saturating_add(1);
+        let reason = Reason::Chosen(number);
+        if self.fences.iter().any(Fence::is_within_cluster)
+            || others.iter().any(|it| self.is_other_branch(it))
+        {
+            self.obey(Some(Choice { number, kept: self.history.clone() }), own);
+        }
         let met = others.iter().filter_map(|other| self.yielding_to(other));
         let lifted: Vec<Fence> =
             met.chain(self.fences.iter().filter(|it| it.fenced == own).cloned()).collect();
@@ -191,40 +282,89 @@ impl Side {
         self
     }
 
+    /// The fence that the two histories justify. Only the original has the proof and knows its addresses, so it decides,
+    /// and the recovered side adopts the result.
     fn decide(&self, other: &Self, contact: Contact) -> Option<Fence> {
         let yielding = self.yielding_to(other)?;
-        if contact.is_at_known_address {
-            // Of two clusters that were recovered separately, the one with a leader continues, or else the higher id.
-            let wins_tie = other.has_leader
-                && if self.has_leader { yielding.continues > yielding.fenced } else { contact.has_lasted };
-            let is_later = (yielding.continues.generations_after(yielding.fenced)?, wins_tie) > (0, false);
-            let can_serve =
-                other.fence().is_none_or(|it| it.reason == Reason::Moved && it.involves(yielding.fenced));
-            return (is_later && can_serve).then_some(yielding);
-        }
+        let own = yielding.fenced;
         if self.has_leader && yielding.is_disproved_by(&self.history) {
             return Some(yielding.reversed(Reason::Copy));
         }
+        if contact.is_at_known_address && other.replaces(own) {
+            let can_serve = other.fence().is_none_or(|it| it.reason == Reason::Moved && it.involves(own));
+            return can_serve.then_some(yielding);
+        }
         // If the other cluster was recovered in place, this one may be the copy.
         let has_moved = |it: &Self, from: &Self| it.history.forks_from(&from.history).any(|fork| fork.moved);
-        let is_original = has_moved(other, self) && !has_moved(self, other);
-        (self.has_leader && is_original && contact.has_lasted).then(|| yielding.reversed(Reason::Moved))
+        let is_stray = !contact.is_at_known_address && has_moved(other, self) && !has_moved(self, other);
+        let is_abandoned = other.descends_from(own) && !other.replaces(own);
+        (self.has_leader && contact.has_lasted && (is_stray || is_abandoned))
+            .then(|| yielding.reversed(Reason::Moved))
     }
 
-    /// The fence by which this side would yield; `None` unless the two are relatives.
+    /// Keeps the later of two choices, and fences this server if its history has forked from the chosen one.
+    fn obey(&mut self, choice: Option<Choice>, own: ClusterId) {
+        let rank = |choice: &Option<Choice>| {
+            let choice = choice.as_ref().filter(|it| it.kept.cluster() == Some(own))?;
+            Some((choice.number, !are_branches(&self.history, &choice.kept)))
+        };
+        if rank(&choice) > rank(&self.choice) {
+            self.choice = choice;
+            self.fences.retain(|it| !it.is_within_cluster());
+        }
+        if let Some(Choice { number, kept }) = &self.choice
+            && are_branches(&self.history, kept)
+            && !self.fences.iter().any(Fence::is_within_cluster)
+        {
+            let split = Split::between(&self.history, kept);
+            self.fences.push(Fence { fenced: own, continues: own, reason: Reason::Chosen(*number), split });
+        }
+    }
+
+    fn latest_choice(&self) -> Option<u32> {
+        let number = |it: &Fence| if let Reason::Chosen(number) = it.reason { Some(number) } else { None };
+        self.fences.iter().filter_map(number).chain(self.choice.as_ref().map(|it| it.number)).max()
+    }
+
+    fn descends_from(&self, cluster: ClusterId) -> bool {
+        // A recovery by a release without histories shows only in the id.
+        let is_unrecorded =
+            self.history.clusters().next().and_then(|it| it.generations_after(cluster)) > Some(0);
+        is_unrecorded || self.history.clusters().rev().skip(1).any(|it| it == cluster)
+    }
+
+    /// Whether the two have the same cluster id, and different logs.
+    fn is_other_branch(&self, other: &Self) -> bool {
+        // The entry of a conflict may be uncommitted or too old for a history, and then shows in no comparison.
+        let conflicts = |it: &Self, with: &Self| {
+            let is_shared = |at| {
+                at <= it.history.last().index
+                    && matches!(it.history.compare(&with.history), Relation::Same | Relation::Behind)
+            };
+            with.has_leader && it.conflict.is_some_and(|at| !is_shared(at))
+        };
+        self.history.cluster() == other.history.cluster()
+            && (are_branches(&self.history, &other.history)
+                || conflicts(self, other)
+                || conflicts(other, self))
+    }
+
+    /// The fence by which this side would yield; `None` unless the two are different clusters with a common origin.
     fn yielding_to(&self, other: &Self) -> Option<Fence> {
         let (own, theirs) = (&self.history, &other.history);
         let (fenced, continues) = (own.cluster()?, theirs.cluster()?);
-        let recovery = theirs.fork_from(own).filter(|fork| fork.parent == Some(fenced));
-        let split = own.parts_at(theirs).map(|at| Split {
-            at,
-            fenced_entries: own.entries_from(at),
-            continuing_entries: theirs.entries_from(at),
-            recovered_on: recovery.map(|fork| fork.servers.clone()).unwrap_or_default(),
-        });
         let are_relatives = fenced != continues && own.compare(theirs) != Relation::Unrelated;
-        are_relatives.then_some(Fence { fenced, continues, reason: Reason::Recovered, split })
+        are_relatives
+            .then(|| Fence { split: Split::between(own, theirs), ..Fence::recovered(fenced, continues) })
     }
+}
+
+/// Whether two histories of one cluster have different committed entries.
+fn are_branches(one: &History, other: &History) -> bool {
+    one.cluster() == other.cluster()
+        && !one.is_tentative()
+        && !other.is_tentative()
+        && matches!(one.compare(other), Relation::Forked { .. })
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@
 //! **Without a restart**, `Raft::recover` does the same on a running server, and `Raft::join_recovered` moves the other
 //! survivors to its cluster.
 
-pub(crate) mod kept_log;
+pub(crate) mod remains;
 mod short_log;
 
 use std::fmt;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
 use raft::recovery::{ShortLog, accept_short_log};
-use raft::repair::KeptLog;
+use raft::repair::Remains;
 use raft::storage::{
     DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
 };
@@ -355,13 +355,35 @@ fn linked_stores_stay_in_place_through_interrupted_repairs() {
 }
 
 #[test]
-fn kept_log_knows_its_terms_and_what_is_committed() {
+fn history_of_a_log_is_readable_around_a_flipped_bit() {
     let fs = populated_disk();
-    let mut committing = append(3, 13..=14, 10);
-    committing.commit = Some(LogIndex(12));
-    start(&fs).unwrap().0.write(&[vote(3, "a"), append(2, 11..=12, 10), committing]).unwrap();
-    let mut directory = directory(&fs).unwrap();
-    let mut log = directory.log(LogOptions::default()).unwrap();
-    let kept = KeptLog::read(&mut log, &directory.snapshots(2).unwrap()).unwrap().unwrap();
-    assert_eq!((kept.committed, kept.history.last()), (EntryId::new(2, 12), EntryId::new(3, 14)));
+    let mut log = start(&fs).unwrap().0;
+    log.write(&[vote(3, "a"), append(2, 11..=12, 10)]).unwrap();
+    for index in 13..=18 {
+        let mut write = append(3, index..=index, 10);
+        write.commit = Some(LogIndex(index - 1));
+        log.write(&[write]).unwrap();
+    }
+    drop(log);
+    let read = |fs: &MemoryFileSystem| {
+        let mut directory = directory(fs).unwrap();
+        let mut log = directory.log(LogOptions::default()).unwrap();
+        Remains::read(&mut log, &directory.snapshots(2).unwrap()).unwrap()
+    };
+    let intact = read(&fs);
+    let whole = &intact.committed[0];
+    assert_eq!((whole.last(), intact.log.unwrap().1.last()), (EntryId::new(3, 17), EntryId::new(3, 18)));
+    for path in files(&fs, Path::new("data/log")) {
+        for offset in (0..fs.content(&path).unwrap().len() as u64).step_by(7) {
+            let damaged = fs.image();
+            damaged.flip(&path, offset, 1);
+            let parts = read(&damaged).committed;
+            let case = format!("{} at {offset}: {parts:?}", path.display());
+            assert!(parts.iter().any(|it| it.last() >= EntryId::new(3, 15)), "{case}");
+            assert!(
+                parts.iter().all(|it| it.last() <= whole.last() && it.parts_at(whole).is_none()),
+                "{case}"
+            );
+        }
+    }
 }

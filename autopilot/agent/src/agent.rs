@@ -104,7 +104,7 @@ impl Agent {
         self.0.storage_failed().await;
     }
 
-    /// Resolves if an older running server has the same id. See [`Node::duplicate_id`].
+    /// Resolves if another running server is the member with this id. See [`Node::duplicate_id`].
     pub async fn duplicate_id(&self) -> String {
         self.0.duplicate_id().await
     }

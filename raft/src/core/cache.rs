@@ -80,7 +80,15 @@ impl RaftCore {
         let wanted = self.read_aheads().filter_map(|read_ahead| read_ahead.wanted);
         let (_, from) = wanted.filter(|(_, index)| uncached.contains(index)).min()?;
         self.cache.in_flight = Some(Fetch { id: self.take_sequence(), from, through });
+        self.cache.started = self.now;
         self.cache.in_flight
+    }
+
+    /// Whether a fetch has taken longer than [`disk_stall_limit`](crate::Config::disk_stall_limit). Until it returns, this
+    /// server does not lead.
+    #[must_use]
+    pub fn is_fetch_stalled(&self) -> bool {
+        self.cache.in_flight.is_some() && self.now.since(self.cache.started) > self.config.disk_stall_limit
     }
 
     /// Takes the result of a fetch: at least its first entry. Call [`RaftCore::step`] next.

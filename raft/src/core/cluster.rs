@@ -113,10 +113,10 @@ impl RaftCore {
     pub fn learn_from_refusal(&mut self, member: &ServerId, remote: Option<ClusterId>) -> bool {
         let is_successor =
             |remote: &ClusterId| self.cluster().and_then(|own| remote.generations_after(own)) > Some(0);
-        if let Some(successor) =
-            remote.filter(is_successor).filter(|_| self.configuration().server(member).is_some())
+        if let Some((server, successor)) =
+            self.configuration().server(member).zip(remote.filter(is_successor))
         {
-            self.on_refused_by_successor(successor);
+            self.on_refused_by_successor(Peer::new(member.clone(), server.address.clone()), successor);
         }
         let local = self.configuration();
         let missed_id = remote.is_some_and(|remote| match local.raw_cluster_id() {

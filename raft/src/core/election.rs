@@ -37,6 +37,7 @@ impl RaftCore {
 
     pub(super) fn run_timers(&mut self) {
         self.expire_follower_reads();
+        self.forget_silent_rivals();
         if matches!(self.role, RoleState::Leader(_)) {
             self.run_leader_timers();
         } else if self.now >= self.election_deadline {
@@ -93,9 +94,10 @@ impl RaftCore {
         self.hard_state.voted_for.is_some() && !self.writes.hard_state_durable()
     }
 
-    /// Whether the oldest unfinished write is older than the limit.
+    /// Whether a write or a read of the log has taken longer than the limit.
     pub(super) fn disk_stalled(&self) -> bool {
         self.writes.oldest().is_some_and(|since| self.now.since(since) > self.config.disk_stall_limit)
+            || self.is_fetch_stalled()
     }
 
     /// Increments the term and votes for itself. Vote requests are sent only once both are durable; otherwise
@@ -265,6 +267,8 @@ impl RaftCore {
             Self::TRANSFERRED
         } else if term > self.hard_state.term {
             "another server has a higher term"
+        } else if self.is_fetch_stalled() {
+            "a read of its log has not finished within disk_stall_limit"
         } else if self.disk_stalled() {
             "a write to its log has not finished within disk_stall_limit"
         } else if self.commit_stalled() {

@@ -88,6 +88,8 @@ pub(super) struct Cache {
     pub(super) limit: Option<usize>,
     pub(super) is_pinned: bool,
     pub(super) in_flight: Option<Fetch>,
+    /// When the last fetch began.
+    pub(super) started: Time,
     /// The entry that could not be read, and how many times in a row.
     pub(super) failures: Option<(LogIndex, u32)>,
     pub(super) retry_at: Time,

@@ -4,7 +4,6 @@ use raft_types::{EntryId, LogIndex, Term};
 
 use super::io::{Effect, Peer, ReplyToken, Role};
 use super::message::{Entry, ExpectedPeer, Features, Response};
-use super::role::RoleState;
 use super::state::RaftCore;
 
 /// The fields common to all requests from a leader.
@@ -19,18 +18,18 @@ pub(super) struct RequestHeader {
 
 impl RaftCore {
     /// Accepts the sender as leader. Returns false, after rejecting or dropping the request, if its term is
-    /// stale or already has another leader.
+    /// stale or it is a [rival](super::rivals).
     pub(super) fn follow(&mut self, header: RequestHeader, refusal: Response) -> bool {
         let RequestHeader { from, term, expected_peer, reply } = header;
         let had_no_state = self.has_no_state();
-        if term < self.hard_state.term {
-            self.respond_after_hard_state(reply, refusal);
+        if self.ignores_leader(&from.id, term) {
+            self.record_rival(from);
+            self.record_contest();
+            self.out.push(Effect::Ignore { reply });
             return false;
         }
-        let has_other_leader = self.leader.as_ref().is_some_and(|leader| leader.id != from.id);
-        if term == self.hard_state.term && (has_other_leader || matches!(self.role, RoleState::Leader(_))) {
-            // A term has one leader, so the sender belongs to another cluster.
-            self.out.push(Effect::Ignore { reply });
+        if term < self.hard_state.term {
+            self.respond_after_hard_state(reply, refusal);
             return false;
         }
         // The leader's read lease may depend on this server's response.

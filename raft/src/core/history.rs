@@ -118,18 +118,23 @@ impl RaftCore {
     /// continues from the newest. If not, pass the request to the core without storing anything.
     #[must_use]
     pub fn accepts_snapshot(&self, meta: &SnapshotMeta) -> bool {
-        self.conflict_with(meta).is_none()
+        let has_all_entries =
+            || matches!(self.compare_with(&meta.history()), Relation::Same | Relation::Behind);
+        self.conflict_with(meta).is_none() && (self.conflict().is_none() || has_all_entries())
     }
 
     pub(super) fn conflict_with(&self, meta: &SnapshotMeta) -> Option<LogIndex> {
         let theirs = meta.history();
         // Servers that were bootstrapped separately may have used the same terms.
         let reused = self.history.reused_term(&theirs).filter(|_| theirs.cluster() == self.cluster());
-        // The cluster id was checked with the request, and may have been assigned since the snapshot.
-        reused.or(match self.history().in_cluster(theirs.cluster()).compare(&theirs) {
+        reused.or(match self.compare_with(&theirs) {
             Relation::Forked { at } if !self.may_hold_uncommitted_restore() => Some(at),
-            Relation::Same | Relation::Behind => None,
-            _ => self.conflict(),
+            _ => None,
         })
+    }
+
+    fn compare_with(&self, snapshot: &History) -> Relation {
+        // The cluster id was checked with the request, and may have been assigned since the snapshot.
+        self.history().in_cluster(snapshot.cluster()).compare(snapshot)
     }
 }

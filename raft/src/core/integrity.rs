@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId, Term};
+use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId};
 
 use super::landmark;
 use super::message::SnapshotMeta;
@@ -24,34 +24,45 @@ impl RaftCore {
         }
     }
 
-    /// Lets a leader continue for this long after a member has refused it as part of a recovered cluster, so that it
-    /// can [meet](RaftCore::meet) that member first. Default: zero.
+    /// Gives this server that long to [meet](RaftCore::meet) a member that refuses it as part of a recovered cluster.
+    /// Without a meeting, it is then fenced. Default: zero.
     pub const fn set_meeting_timeout(&mut self, timeout: Duration) {
         self.integrity.meeting_timeout = timeout;
     }
 
-    pub(super) fn on_refused_by_successor(&mut self, successor: ClusterId) {
-        let since = *self.integrity.refused_since.get_or_insert(self.now);
-        if !self.is_ready() || self.now.since(since) >= self.integrity.meeting_timeout {
-            self.supersede(successor);
+    /// The cluster id with which to refuse a request from the cluster `sender`. The id of a later generation fences a
+    /// sender that holds no meetings, so it is withheld unless this side [replaces](Side::replaces) the sender's.
+    #[must_use]
+    pub fn cluster_for_refusal(&self, sender: Option<ClusterId>) -> Option<ClusterId> {
+        let is_unproven = |own: &ClusterId| {
+            sender.is_some_and(|it| own.generations_after(it) > Some(0) && !self.side().replaces(it))
+        };
+        // A fenced server stops the other members too, even if they cannot reach the cluster that continues.
+        match self.superseded_by() {
+            Some(continuing) => [self.cluster(), Some(continuing)].contains(&sender).then_some(continuing),
+            None => self.cluster().filter(|own| !is_unproven(own)),
         }
     }
 
     /// What this server shows when it meets another.
     #[must_use]
     pub fn side(&self) -> Side {
-        let has_leader = self.leader.is_some() && self.conflict().is_none();
-        Side { history: self.history(), has_leader, fences: self.integrity.record.fences.clone() }
+        let Record { fences, conflict, choice, .. } = self.integrity.record.clone();
+        let has_leader = self.leader.is_some() && conflict.is_none();
+        let uncommitted = Some(self.log.last().index.ahead_of(self.commit));
+        Side { history: self.history(), has_leader, fences, uncommitted, conflict, choice }
     }
 
     /// Sets or lifts fences, given another server's side. Call [`RaftCore::step`] next.
     pub fn meet(&mut self, other: &Side, contact: Contact) {
-        let fences = self.side().after_meeting(other, contact).fences;
-        if fences != self.integrity.record.fences {
-            self.integrity.record.fences = fences;
-            self.integrity.refused_since = None;
-            self.stop_if_fenced();
+        let side = self.side().after_meeting(other, contact);
+        if other.history.cluster() == self.cluster() && side.is_relative(other) {
+            self.record_contest();
         }
+        self.record_meeting(other.history.cluster());
+        self.integrity.record.fences = side.fences;
+        self.integrity.record.choice = side.choice;
+        self.stop_if_fenced();
     }
 
     pub(super) fn stop_if_fenced(&mut self) {
@@ -104,7 +115,7 @@ impl RaftCore {
     }
 
     /// The index of an entry that differs from the leader's, although it is committed or has the same term. A majority
-    /// must have lost data, so this server keeps its own, until a leader has that entry.
+    /// must have lost data, so this server keeps its own and ignores that leader, until another has the entry.
     #[must_use]
     pub const fn conflict(&self) -> Option<LogIndex> {
         self.integrity.record.conflict
@@ -130,7 +141,7 @@ impl RaftCore {
 
     pub(super) fn record_conflict(&mut self, index: LogIndex) {
         self.integrity.record.conflict.get_or_insert(index);
-        self.integrity.confirmed = Term(0);
+        self.abandon_leader();
     }
 
     /// The index at which a snapshot from elsewhere last replaced the state; zero if none has since the start.

@@ -12,7 +12,7 @@
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], `state`, this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
-//! `follower_read`, `lease`, `snapshot`, `compaction`, `cache`, `restore`, `history`, `integrity`.
+//! `follower_read`, `lease`, `snapshot`, `compaction`, `cache`, `restore`, `history`, `integrity`, `rivals`.
 //!
 //! # Names in etcd's raft and the MIT labs
 //!
@@ -56,6 +56,7 @@ mod progress;
 mod quorum;
 mod read;
 mod restore;
+mod rivals;
 mod role;
 mod snapshot;
 mod state;
@@ -309,8 +310,8 @@ impl RaftCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), RestoreError> {
         let seed = rand::RngExt::random(&mut self.rng);
-        let mut prefix = Prefix { promise: self.longest_promise(), ..Prefix::default() };
-        prefix.fence.fences.clone_from(&self.integrity.record.fences);
+        let fence = self.integrity.record.for_new_data();
+        let prefix = Prefix { promise: self.longest_promise(), fence, ..Prefix::default() };
         let mut core =
             Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;
         core.set_meeting_timeout(self.integrity.meeting_timeout);

@@ -112,8 +112,10 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return;
         }
-        if let Some(index) = self.conflict_with(&meta) {
-            self.record_conflict(index);
+        if !self.accepts_snapshot(&meta) {
+            if let Some(index) = self.conflict_with(&meta) {
+                self.record_conflict(index);
+            }
             self.out.push(Effect::Ignore { reply });
             return;
         }

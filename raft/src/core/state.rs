@@ -241,11 +241,24 @@ pub(super) struct Integrity {
     /// The fence in the record that stops this server.
     pub(super) fence: Option<Fence>,
     pub(super) meeting_timeout: Duration,
-    /// When a member first refused this server as part of a recovered cluster.
-    pub(super) refused_since: Option<Time>,
+    pub(super) rivals: BTreeMap<ServerId, Rival>,
+    /// Until then, another side is taken to have this cluster's id.
+    pub(super) contested_until: Time,
     /// The current leader has confirmed the marks up to this term.
     pub(super) confirmed: Term,
     pub(super) restored: LogIndex,
+}
+
+/// A server that may belong to another side.
+#[derive(Debug)]
+pub(super) struct Rival {
+    pub(super) peer: Peer,
+    /// When it is forgotten.
+    pub(super) until: Time,
+    /// The term in which it leads with a log that conflicts with this server's.
+    pub(super) forked_in: Option<Term>,
+    /// The recovered cluster for which it refuses this server, and since when without a meeting.
+    pub(super) successor: Option<(ClusterId, Time)>,
 }
 
 /// This server's promises to leaders, and the state of its own lease while it leads.

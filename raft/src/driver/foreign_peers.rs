@@ -28,12 +28,8 @@ impl Actor {
     ) {
         let peer_cluster =
             expected_peer.map(ExpectedPeer::raw_cluster_id).filter(|id| *id != 0).map(ClusterId);
-        if let Some(successor) = self.core.superseded_by() {
-            // This stops the other members too, even if they cannot reach the successor, and never stops the successor.
-            return responder.refuse(Some(successor));
-        }
-        responder.refuse(self.core.cluster());
-        if peer_cluster.is_some() || !self.is_learning_cluster_id(&from.id) {
+        responder.refuse(self.core.cluster_for_refusal(peer_cluster));
+        if self.core.fence().is_none() && (peer_cluster.is_some() || !self.is_learning_cluster_id(&from.id)) {
             self.report_foreign_peer(from, peer_cluster);
         }
     }

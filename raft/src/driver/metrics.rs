@@ -73,6 +73,12 @@ pub struct Metrics {
     /// The index of a committed entry that differs from the leader's, because a majority has lost data. If set, it keeps
     /// its data and follows no further.
     pub conflict: Option<LogIndex>,
+    /// The servers that may belong to [another side](crate::fence): leaders that it ignores, and members that refuse it.
+    pub rivals: Vec<Peer>,
+    /// Whether it has recently come across another side with the same cluster id. Any member may belong to that.
+    pub contested: bool,
+    /// Whether a read of its log has taken longer than `disk_stall_limit`. It does not lead until that returns.
+    pub log_read_stalled: bool,
     /// The index at which a snapshot from elsewhere last replaced its state; zero if none has since its start.
     pub restored_index: LogIndex,
     /// How far its log reached when it started. Only a restart raises it.
@@ -94,7 +100,7 @@ impl Metrics {
             self.configuration_index,
             self.configuration_committed,
         );
-        let faults = (self.storage_failed, self.quarantined, &self.fence, self.conflict);
+        let faults = (self.storage_failed, self.quarantined, &self.fence, self.conflict, &self.rivals);
         (leadership, members, faults, self.restored_index)
     }
 
@@ -257,6 +263,9 @@ pub(super) fn collect_metrics(
         superseded_by: core.superseded_by(),
         fence: core.fence().cloned(),
         conflict: core.conflict(),
+        rivals: core.rivals().cloned().collect(),
+        contested: core.is_contested(),
+        log_read_stalled: core.is_fetch_stalled(),
         restored_index: core.restored_index(),
         start_index: core.start_index(),
     }

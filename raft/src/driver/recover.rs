@@ -19,7 +19,7 @@ use super::state::{Actor, Membership};
 use super::{rejoin, repair};
 use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
 use crate::error::{RepairError, SnapshotError, format_cluster_id};
-use crate::fence::Record;
+use crate::fence::{Record, Side};
 use crate::recovery;
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::{Persistence, RestoreFailure};
@@ -72,8 +72,8 @@ impl Raft {
         self.repair(Action::Recover(Recovery { expected, source })).await
     }
 
-    /// Discards the log and the state of a server that is [fenced](crate::fence) or has a
-    /// [conflict](crate::Metrics::conflict), and continues from a snapshot of the other side, with a new incarnation.
+    /// Discards the log and the state of a server that has no leader of its own history, for example because it is
+    /// [fenced](crate::fence), and continues from a snapshot of the other side, with a new incarnation.
     /// The leader must add the server if it is not a member. `expected` is this server's
     /// [last entry](crate::Metrics::last); `meta` and `state` come from [`Raft::open_snapshot`] on the other side.
     ///
@@ -121,10 +121,13 @@ impl Actor {
             Source::OtherSide { meta, .. } => (&meta.configuration, true),
         };
         let is_rejoin = matches!(source, Source::OtherSide { .. });
-        let is_to_fenced = core.fence_record().fences.iter().any(|it| Some(it.fenced) == members.cluster());
+        let is_own_side = matches!(source, Source::OtherSide { meta, .. }
+            if !core.side().is_relative(&Side::new(meta.history(), true)));
+        let fences = core.fence_record().for_new_data().fences;
+        let is_to_fenced = fences.iter().any(|it| Some(it.fenced) == members.cluster());
         let refusals = [
             (core.leader().is_some() && core.conflict().is_none(), "this server has a leader"),
-            (is_rejoin && core.fence().is_none() && core.conflict().is_none(), "this server is not fenced"),
+            (is_own_side && core.fence().is_none() && core.conflict().is_none(), "this server is not fenced"),
             (is_rejoin && is_to_fenced, "the snapshot belongs to a fenced cluster"),
             (core.last() != *expected, "the log of this server has changed"),
             (members.validate().is_err(), "the configuration is invalid"),

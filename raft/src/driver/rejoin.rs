@@ -55,6 +55,6 @@ pub(super) fn complete(
         }
         rewritten => rewritten?,
     }
-    record.conflict = None;
+    *record = record.for_new_data();
     snapshots.store_fence(record).map(|_| Some(state))
 }

@@ -27,12 +27,6 @@ use crate::transport::{ResumeOffset, SnapshotState};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Actor {
-    /// Whether the sender may be the leader: it has a higher term, or no other leader is known.
-    fn is_from_leader(&self, from: &Peer, request: &Request) -> bool {
-        let newer = request.term().is_some_and(|term| term > self.core.term());
-        newer || self.core.leader().is_none_or(|leader| leader.id == from.id)
-    }
-
     /// Stores a snapshot in the background; the core sees the request once it is durable. One at a time: a
     /// newer leader's snapshot replaces an older leader's, and other senders must retry.
     pub(super) fn receive_snapshot(&mut self, mut incoming: IncomingSnapshot) {
@@ -51,7 +45,7 @@ impl Actor {
         // In these cases the core can respond without the state. Storing nothing ensures that it is not
         // mistaken for the newest snapshot later.
         let is_accepted = self.core.accepts_peer(from, *expected_peer) && self.core.accepts_snapshot(meta);
-        if stale || is_committed || !is_accepted || !self.is_from_leader(from, request) {
+        if stale || is_committed || !is_accepted || self.core.ignores_leader(&from.id, term) {
             let IncomingSnapshot { from, request, expected_peer, responder, .. } = incoming;
             self.on_request(from, request, expected_peer, responder);
             return;

@@ -2,6 +2,8 @@ use raft_types::EntryId;
 
 use super::*;
 
+mod combinations;
+
 const ORIGIN: ClusterId = ClusterId::bootstrapped(7 << 32);
 const KNOWN: Contact = Contact::new(true, false);
 
@@ -80,16 +82,6 @@ fn unrelated_cluster_changes_nothing() {
     let original = original(10, true);
     let stranger = stranger.kept(std::slice::from_ref(&original));
     assert_eq!(outcome(&original, &stranger, Contact::new(true, true)), [None, None]);
-}
-
-#[test]
-fn separate_recovery_with_a_leader_continues_or_else_the_higher_id() {
-    let low = recovered(false);
-    let mut high = Side::new(low.history.clone().in_cluster(Some(ORIGIN.successor(1 << 8))), true);
-    assert_eq!(outcome(&low, &high, KNOWN), [Some(Reason::Recovered), None]);
-    high.has_leader = false;
-    assert_eq!(outcome(&low, &high, KNOWN), [None, None]);
-    assert_eq!(outcome(&low, &high, Contact::new(true, true)), [None, Some(Reason::Recovered)]);
 }
 
 #[test]

@@ -21,4 +21,4 @@ pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};
 
-pub use crate::recovery::kept_log::KeptLog;
+pub use crate::recovery::remains::Remains;

@@ -8,7 +8,7 @@ use raft_types::{ClusterId, History, Relation, ServerId, Time};
 
 use super::sources::{Failure, PATIENCE_MAX, Sources};
 use crate::core::{RestoreError, SnapshotMeta};
-use crate::recovery::kept_log::KeptLog;
+use crate::recovery::remains::Remains;
 
 /// How long a rejoin waits for a source. After that the start fails, and a process supervisor has to repeat it.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,8 +20,7 @@ const ERRORS_MAX: usize = 32;
 /// In a rejoin, a server that cannot start from its own data copies another's state. This is what is left of its data.
 #[derive(Clone, Debug)]
 pub struct Rejoin {
-    /// The log, if it is intact.
-    pub log: Option<KeptLog>,
+    pub remains: Remains,
     /// A directory from an early release does not record its cluster.
     pub cluster: Option<ClusterId>,
     /// This server and those that it knew.
@@ -33,7 +32,7 @@ impl Rejoin {
     /// Otherwise it has forgotten its promises: it needs the state of a leader with a quorum, and a new incarnation.
     #[must_use]
     pub const fn keeps_log(&self) -> bool {
-        self.log.is_some()
+        self.remains.log.is_some()
     }
 
     /// # Errors
@@ -46,23 +45,28 @@ impl Rejoin {
         if !is_own_cluster {
             return Err("it belongs to another cluster");
         }
-        let Some(log) = &self.log else { return Ok(()) };
-        if conflicts(log, &meta.history()) {
+        if conflicts(&self.remains, &meta.history()) {
             return Err(
                 "its history has forked from this server's log, which may hold the only copy of some writes; to \
                         join it without them, keep this data directory and start with an empty one",
             );
         }
-        RestoreError::check(log.base, meta.last).map_err(|_| "its state is older than this server's log")
+        let Some((base, _)) = self.remains.log else { return Ok(()) };
+        RestoreError::check(base, meta.last).map_err(|_| "its state is older than this server's log")
     }
 }
 
 /// A snapshot may replace an uncommitted tail, unless a term was used twice.
-fn conflicts(log: &KeptLog, snapshot: &History) -> bool {
-    let mut committed = log.history.clone().in_cluster(snapshot.cluster());
-    committed.truncate_after(log.committed);
-    log.history.reused_term(snapshot).is_some()
-        || matches!(committed.compare(snapshot), Relation::Forked { .. })
+fn conflicts(Remains { log, committed, disputed }: &Remains, snapshot: &History) -> bool {
+    let relation = |part: &History| part.clone().in_cluster(snapshot.cluster()).compare(snapshot);
+    let includes = |index| {
+        committed
+            .iter()
+            .any(|it| it.last().index >= index && matches!(relation(it), Relation::Same | Relation::Behind))
+    };
+    log.as_ref().is_some_and(|(_, history)| history.reused_term(snapshot).is_some())
+        || committed.iter().any(|part| matches!(relation(part), Relation::Forked { .. }))
+        || disputed.is_some_and(|index| !includes(index))
 }
 
 /// Decides which source a rejoin asks next, and when it gives up.
@@ -171,10 +175,24 @@ mod tests {
             (EntryId::new(1, 10), (3, 7), true),
             (EntryId::new(1, 10), (2, 7), false),
         ] {
-            let log = KeptLog { base: EntryId::new(1, 5), history: history(&[(1, 5), (2, 6)]), committed };
-            let rejoin = Rejoin { log: Some(log), cluster: None, known: vec!["a".into()] };
+            let log = history(&[(1, 5), (2, 6)]);
+            let mut part = log.clone();
+            part.truncate_after(committed);
+            let remains =
+                Remains { log: Some((EntryId::new(1, 5), log)), committed: vec![part], disputed: None };
+            let rejoin = Rejoin { remains, cluster: None, known: vec!["a".into()] };
             let meta = SnapshotMeta::new(history(&[(1, 5), second_term, (4, 8)]), &members, LogIndex(1));
             assert_eq!(rejoin.check(&meta).is_ok(), is_accepted, "{committed} {second_term:?}");
+        }
+    }
+
+    #[test]
+    fn damaged_log_with_a_conflict_needs_proof_that_the_snapshot_has_that_entry() {
+        let snapshot = history(&[(1, 5), (2, 6)]);
+        for (disputed, is_refused) in [(None, false), (Some(10), false), (Some(11), true)] {
+            let remains =
+                Remains { log: None, committed: vec![history(&[(1, 5)])], disputed: disputed.map(LogIndex) };
+            assert_eq!(conflicts(&remains, &snapshot), is_refused, "{disputed:?}");
         }
     }
 

@@ -29,6 +29,7 @@ mod preallocation;
 mod record;
 mod recovery;
 mod rewrite;
+mod salvage;
 mod segment;
 mod watermark;
 

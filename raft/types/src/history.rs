@@ -207,6 +207,12 @@ impl History {
         Self { cluster, ..self }
     }
 
+    /// Whether the last entry is that of a recovery, so that no leader has added one since.
+    #[must_use]
+    pub fn ends_with_recovery(&self) -> bool {
+        self.forks.last().is_some_and(|fork| self.last.index.ahead_of(fork.last.index) <= 1)
+    }
+
     /// Whether the last entry may be a restore that never commits.
     #[must_use]
     pub const fn is_tentative(&self) -> bool {

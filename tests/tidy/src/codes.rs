@@ -102,3 +102,12 @@ fn literal_codes_are_detected() {
     let text = r#"Finding::new("a", t); faults.set("key", "b-c", t); ("d-e", t); Reason::new(code, t); // ("f-g", t)"#;
     assert_eq!(literal_codes(&Source { path: "x.rs".into(), text: text.into() }), ["a", "b-c", "d-e"]);
 }
+
+#[test]
+fn manual_has_every_status_in_order() {
+    let (source, page) = (read("autopilot/node/src/cluster/status.rs"), read("docs/reference/status.md"));
+    let texts =
+        source.lines().filter(|line| line.trim().starts_with("Self::")).filter_map(|it| it.split('"').nth(1));
+    let rows: Vec<_> = texts.map(|text| page.find(&format!("| `{text}` |")).expect(text)).collect();
+    assert!(rows.len() > 10 && rows.is_sorted(), "{rows:?}");
+}

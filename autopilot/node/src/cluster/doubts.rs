@@ -18,6 +18,7 @@ use crate::cluster::read::staleness;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::fetch;
 use crate::cluster::reports::report::TIMEOUT;
+use crate::cluster::status::Status;
 use crate::machine::CommandIndex;
 use crate::machine::doubts::Doubt;
 use crate::machine::migration::Stage;
@@ -71,7 +72,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             Resolution::of(&cluster.id, &configuration, &results)
         } {
             Resolution::Wait => {
-                tokio::time::sleep(if is_common { COMMON_RETRY_PAUSE } else { RETRY_PAUSE }).await
+                tokio::time::sleep(if is_common { COMMON_RETRY_PAUSE } else { RETRY_PAUSE }).await;
             }
             resolution => progress.doubts.resolve(index, resolution == Resolution::Reject),
         }
@@ -95,7 +96,7 @@ async fn ask(cluster: &ClusterClient, id: &ServerId, index: CommandIndex) -> Opt
 fn own_result(Replica { raft, progress, .. }: &Replica, index: CommandIndex) -> MemberResult {
     // A rejection is recorded before the applied index moves, so that is read first.
     let metrics = raft.current_metrics();
-    if metrics.quarantined || metrics.storage_failed || metrics.conflict.is_some() {
+    if Status::of_data(&metrics) != Status::Serving || metrics.storage_failed {
         return MemberResult::Unable;
     }
     let is_migrating = progress.migrations.latest().is_some_and(|it| it.stage == Stage::Running);

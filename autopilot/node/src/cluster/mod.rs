@@ -14,3 +14,4 @@ pub(crate) mod peer_client;
 pub(crate) mod proposer;
 pub(crate) mod replica;
 pub(crate) mod reports;
+pub(crate) mod status;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Reply};
 use raft::core::Role;
-use raft::fence::{Fence, Reason, Split};
 use raft::{Raft, ReadError};
+
+use super::status::{self, Status};
 
 /// Consul's header for the requested mode: `leader`, `consistent` or `stale`.
 pub(crate) const EFFECTIVE_CONSISTENCY: &str = "x-consul-effective-consistency";
@@ -47,42 +48,17 @@ pub(crate) fn local<T>(raft: &Raft, query: impl FnOnce() -> T) -> Result<T, ApiE
 
 pub(crate) fn check_sound(raft: &Raft) -> Result<(), ApiError> {
     let metrics = raft.current_metrics();
-    match &metrics.fence {
-        Some(fence) => Err(ApiError::Unavailable(fenced(fence))),
-        None if metrics.quarantined => Err(ReadError::Quarantined.into()),
-        None => Ok(()),
+    match Status::of_data(&metrics) {
+        // An operator may want to see the data of a conflict before choosing.
+        Status::Serving | Status::Conflict { is_intact: true } => Ok(()),
+        _ => Err(status::explain_data("this server", &metrics)
+            .map_or_else(|| ReadError::Quarantined.into(), ApiError::Unavailable)),
     }
 }
 
 /// Whether the local state is intact, but is not served because of a fence. An operator can still back it up.
 pub(crate) fn is_only_fenced(raft: &Raft) -> bool {
-    let metrics = raft.current_metrics();
-    metrics.fence.is_some() && !metrics.quarantined
-}
-
-/// Explains a fence, and what an operator can do.
-pub(crate) fn fenced(Fence { continues, reason, split, .. }: &Fence) -> String {
-    let cause = match reason {
-        Reason::Recovered => format!("its cluster was recovered as cluster {continues}"),
-        Reason::Chosen(_) => format!("an operator chose cluster {continues}"),
-        _ => format!("it was recovered from data of cluster {continues}, which still has a quorum"),
-    };
-    let split = split.as_ref().map_or_else(String::new, |Split { at, fenced_entries, continuing_entries, .. }| {
-        format!(
-            "; from index {at} on, this side had committed at least {fenced_entries} entries and that one at least \
-             {continuing_entries} when they met"
-        )
-    });
-    let more = match reason {
-        Reason::Recovered => "; if the recovery was interrupted, repeat it",
-        Reason::Chosen(_) => "",
-        _ => "; to use a copy on its own, stop it and run `operator raft detach`",
-    };
-    format!(
-        "this server is fenced and keeps its data, because {cause}{split}. Against it, `autopilot snapshot save --stale FILE` \
-         saves a backup, `operator raft rejoin` sets its data aside and joins that cluster, and `operator raft keep` stops \
-         that cluster so that this side continues{more}"
-    )
+    Status::of_data(&raft.current_metrics()) == Status::Fenced { is_intact: true }
 }
 
 /// Runs `query` once the state has the requested consistency. It may run twice; the last result is returned.

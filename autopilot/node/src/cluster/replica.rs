@@ -9,6 +9,7 @@ use raft::{Raft, ServerId};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::client::ClusterClient;
+use crate::cluster::status::{self, Status};
 use crate::config::AgentConfig;
 use crate::config::application::Application;
 use crate::machine::control::Control;
@@ -19,8 +20,6 @@ use crate::network::address::Addresses;
 use crate::system::disk::budget::Budget;
 use crate::system::memory::MemoryBudget;
 use crate::system::tasks::spawn_blocking;
-
-pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
 
 pub(crate) struct Replica {
     pub(crate) application: Application,
@@ -34,32 +33,38 @@ pub(crate) struct Replica {
     pub(crate) budget: Arc<Budget>,
     pub(crate) memory: Arc<MemoryBudget>,
     pub(crate) cluster: Arc<ClusterClient>,
+    /// Describes a server of another side that had a leader when this one last met it.
+    pub(crate) other_side: Mutex<Option<String>>,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
     pub(crate) halted: CancellationToken,
 }
 
 impl Replica {
-    /// Returns why this server cannot serve requests, if the cause lies with itself and not with the cluster.
-    pub(crate) fn fault(&self) -> Option<&'static str> {
-        let metrics = self.raft.current_metrics();
-        let faults = [
-            (self.progress.failure.get().is_some(), "the state machine has failed"),
-            (metrics.storage_failed, "storage has failed"),
-            (
-                metrics.superseded_by.is_some(),
-                "it is fenced: its cluster was replaced in a recovery, or is a copy",
-            ),
-            (metrics.conflict.is_some(), "its committed entries conflict with the leader's"),
-            (
-                self.progress.unsupported().is_some(),
-                "its build cannot apply the commands of the format in force",
-            ),
-            (self.progress.blocked.lock().is_some(), "it cannot apply a committed entry"),
-            (metrics.quarantined, QUARANTINED),
-        ];
-        let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));
-        fault.or(*self.progress.stall_reason.lock())
+    /// This server's status, whatever its place in the cluster.
+    pub(crate) fn status(&self) -> Status {
+        let (metrics, progress) = (self.raft.current_metrics(), &self.progress);
+        match Status::of_data(&metrics) {
+            _ if progress.failure.get().is_some() => Status::StateMachineFailed,
+            _ if metrics.storage_failed => Status::StorageFailed,
+            status if status.awaits_choice() => status,
+            _ if metrics.leader.is_none() && self.other_side.lock().is_some() => Status::Disputed,
+            _ if progress.unsupported().is_some() => Status::Unsupported,
+            _ if progress.blocked.lock().is_some() => Status::Blocked,
+            Status::Serving if metrics.log_read_stalled => {
+                Status::Stalled("a read of its log does not finish")
+            }
+            Status::Serving => progress.stall_reason.lock().map_or(Status::Serving, Status::Stalled),
+            status => status,
+        }
+    }
+
+    /// Explains a status that [awaits a choice](Status::awaits_choice).
+    pub(crate) fn explain_choice(&self) -> Option<String> {
+        match self.status() {
+            Status::Disputed => self.other_side.lock().as_deref().map(status::explain_dispute),
+            _ => status::explain_data("this server", &self.raft.current_metrics()),
+        }
     }
 
     /// The error of a call that ends because the server has [halted](Self::halted).

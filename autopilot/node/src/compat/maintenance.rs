@@ -43,6 +43,11 @@ pub(crate) async fn introduction(
     })
 }
 
+/// Release 0.1.3 cannot be fenced by a side with its own cluster id. It does not show the end of its log either.
+pub(crate) fn knows_choices(side: &Side) -> bool {
+    side.entries_at_most(side.history.last().index).is_some()
+}
+
 /// Whether a member's error comes from its state machine. Earlier releases say so only in these words, and as leaders
 /// look for them.
 pub(crate) fn is_digest_failure(text: &str) -> bool {

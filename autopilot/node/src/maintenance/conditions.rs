@@ -12,8 +12,9 @@ use futures_util::future::join_all;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::backup_status::BackupStatus;
 use crate::cluster::reports::fetch::fetch;
+use crate::cluster::status::{self, Status};
 use crate::maintenance::backup::schedule::Schedule;
-use crate::maintenance::recovery::relatives::Relatives;
+use crate::maintenance::recovery::relatives::{Kinship, Relatives};
 use crate::maintenance::repair::handle::Repairer;
 use crate::system::notes;
 
@@ -60,16 +61,18 @@ impl Conditions {
         Some(format!("no backup has succeeded for {age}, and one is due every {interval}"))
     }
 
+    fn log_conflict(&self) -> Option<String> {
+        let (name, metrics) = (&self.replica.config.node_name, self.replica.raft.current_metrics());
+        match Status::of_data(&metrics) {
+            Status::Conflict { .. } => status::explain_data(name, &metrics),
+            _ => self.relatives.describe(name, Kinship::Rollback),
+        }
+    }
+
     /// Returns the findings about this server's data, apart from its quarantine.
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
-        let Replica { raft, budget, config, .. } = &*self.replica;
+        let Replica { budget, config, .. } = &*self.replica;
         let name = &config.node_name;
-        let conflict = raft.current_metrics().conflict.map(|index| format!(
-            "acknowledged writes are missing: the leader lacks the entry {index} of {name}, which has committed up to {} and \
-             keeps its data; against {name}, run `operator raft keep` to continue with that data, or `operator raft rejoin` \
-             to set it aside",
-            raft.current_metrics().commit_index
-        ));
         let evidence = budget.newest_evidence.lock().clone().map(|path| {
             format!(
                 "{name} keeps data from before a repair, such as {}; check the machine, then delete it",
@@ -83,9 +86,9 @@ impl Conditions {
             )
         });
         let findings = [
-            (notes::LOG_CONFLICT, conflict),
+            (notes::LOG_CONFLICT, self.log_conflict()),
             (notes::OLD_DATA, evidence),
-            (notes::RELATED_CLUSTER, self.relatives.warning.lock().clone()),
+            (notes::RELATED_CLUSTER, self.relatives.describe(name, Kinship::Recovery)),
             (notes::DATA_SET_ASIDE, set_aside),
         ];
         findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))
@@ -103,8 +106,8 @@ impl Conditions {
             ),
             (
                 "autopilot_log_conflict",
-                "1 if the leader lacks entries that are committed on this server, else 0",
-                self.replica.raft.current_metrics().conflict.is_some().into(),
+                "1 if this server and another of its cluster have committed different entries, else 0",
+                self.log_conflict().is_some().into(),
             ),
         ];
         if backup.interval_ms > 0 {

@@ -26,9 +26,10 @@ use crate::network::gossip::Members;
 
 use crate::cluster::formats;
 use crate::cluster::membership::departure::Stage;
-use crate::cluster::membership::{duplicate_id, no_leader};
+use crate::cluster::membership::no_leader;
 use crate::cluster::proposer::{Fence, Proposer};
 use crate::machine::{Controlled, Raw};
+use crate::maintenance::recovery::duplicate_id;
 use crate::network::security::caller::client_address;
 use crate::server::Server;
 use crate::server::reload::log_refusal;
@@ -322,7 +323,7 @@ impl<S> Node<S> {
         }
     }
 
-    /// Resolves with advice for the operator once an older running server turns out to have the same id. Call
+    /// Resolves with advice for the operator once another running server turns out to be the member with this id. Call
     /// [`Node::stop`] then. Cancel safe.
     pub async fn duplicate_id(&self) -> String {
         duplicate_id::detect(&self.server.replica).await

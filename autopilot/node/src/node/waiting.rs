@@ -7,8 +7,8 @@ use autopilot_operator::http::ApiError;
 use raft::LogIndex;
 
 use super::Node;
-use crate::cluster::membership::readiness;
 use crate::cluster::proposer::{DEADLINE, RETRY_PAUSE};
+use crate::cluster::status::Status;
 
 /// How often a wait checks that this server still follows its cluster.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ impl<S> Node<S> {
                 }
                 // Without this, a partitioned or quarantined server would wait as if nothing had changed.
                 let is_idle = tokio::time::timeout(CONTACT_INTERVAL, changed).await.is_err();
-                if (is_idle && readiness::not_ready(membership).is_some())
+                if (is_idle && membership.status() != Status::Serving)
                     || crate::cluster::read::check_sound(self.raft()).is_err()
                 {
                     self.linearizable_read().await?;

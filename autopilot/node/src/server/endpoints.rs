@@ -159,7 +159,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
     let unreachable = compat::leader_unreachable_in_term(&membership.cluster);
     let application = BTreeMap::from([
         ("format_in_force", membership.replica.progress.format().to_string()),
-        ("stalled", membership.replica.fault().unwrap_or_default().to_owned()),
+        ("stalled", membership.replica.status().cause().unwrap_or_default().to_owned()),
         ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =

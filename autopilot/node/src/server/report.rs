@@ -29,7 +29,7 @@ impl Reporter {
         let Replica { application, config, raft, progress, .. } = &*self.replica;
         let ClusterClient { id, reports, .. } = &*self.replica.cluster;
         let mut member = MemberReport::with_round_trips(reports.round_trips.lock().clone());
-        member.not_ready = self.replica.fault().map(str::to_owned);
+        member.not_ready = self.replica.status().cause().map(str::to_owned);
         member.low_disk_space = self.disk.local_shortage();
         member.security = self.monitor.posture().by_name();
         member.build = Some(application.build_id);

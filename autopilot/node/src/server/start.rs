@@ -280,6 +280,7 @@ async fn start_replica(
         budget,
         memory: MemoryBudget::new(settings.memory_budget()),
         restore_trial,
+        other_side: Mutex::default(),
         stopping: progress.stopping.clone(),
     });
     let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };

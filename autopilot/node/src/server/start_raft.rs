@@ -125,7 +125,7 @@ impl RaftStart {
         }
         Ok(builder
             .config(crate::system::memory::fit_raft(self.config.raft.clone(), self.memory_budget))
-            .meeting_timeout(crate::maintenance::recovery::meeting::TIMEOUT)
+            .meeting_timeout(crate::maintenance::recovery::meeting::PATIENCE)
             .log_store(directory.log(volume::log_options(directory.path())).map_err(failed)?)
             .snapshots(directory.snapshots(self.config.raft.snapshots_retained).map_err(failed)?)
             .transport(SharedTransport::new(Arc::clone(&self.transport), Arc::clone(&self.partition)))

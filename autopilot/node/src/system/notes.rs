@@ -62,9 +62,8 @@ pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
 /// A server cannot compute the digest of its state, or keeps timing out, so it is not compared.
 /// Remedy: fix the reported error.
 pub(crate) const DIGEST_FAILS: &str = "digest-fails";
-/// The leader lacks an entry that a server has committed, so acknowledged writes are missing.
-/// Remedy: against that server, run `operator raft keep` to continue with its data, or `operator raft rejoin` to set it
-/// aside.
+/// Servers of this cluster have committed different entries, so each side may lack acknowledged writes.
+/// Remedy: choose a side with `operator raft keep`, and move the other servers to it with `operator raft rejoin`.
 pub(crate) const LOG_CONFLICT: &str = "log-conflict";
 /// A server keeps data from before a repair.
 /// Remedy: check the machine, then delete the named files.

@@ -286,6 +286,27 @@ fn server_keeps_committed_entries_that_the_leader_lacks() {
     core.step(Time::from_millis(1), install, &mut Vec::new());
     assert_eq!((core.conflict(), core.last()), (Some(LogIndex(2)), EntryId::new(2, 2)));
 
-    append(&mut core, Some(LOCAL_CLUSTER.0), EntryId::new(2, 2), vec![]);
+    assert_eq!(core.leader(), None);
+
+    let append = Request::Append { term: Term(9), prev: core.last(), entries: vec![], commit: LogIndex(2) };
+    core.step(
+        Time::from_millis(2),
+        Input::request(Peer::new("c", "c:1"), append, ReplyToken(3), None),
+        &mut Vec::new(),
+    );
     assert_eq!(core.conflict(), None);
+}
+
+#[test]
+fn each_recovered_cluster_gets_its_own_time_for_a_meeting() {
+    let cluster = ClusterId::bootstrapped(7 << 32);
+    let mut core = restored_core(cluster.0, 2);
+    core.set_meeting_timeout(Duration::from_secs(1));
+    for (millis, hash, is_fenced) in
+        [(0, 1, false), (900, 1, false), (1100, 2, false), (2000, 2, false), (2100, 2, true)]
+    {
+        core.step(Time::from_millis(millis), Input::Tick, &mut Vec::new());
+        core.learn_from_refusal(&"b".into(), Some(cluster.successor(hash << 8)));
+        assert_eq!(core.fence().is_some(), is_fenced, "at {millis} ms");
+    }
 }

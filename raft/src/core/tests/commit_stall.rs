@@ -43,3 +43,24 @@ fn leader_stays_if_the_others_could_not_commit_either() {
         assert_eq!((cluster.leader().as_str(), cluster.core("a").term()), ("a", term), "fault {number}");
     }
 }
+
+#[test]
+fn leader_whose_log_read_hangs_gives_way_until_it_returns() {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(2000);
+    let leader = cluster.leader();
+    let id = ServerId::from(&*leader);
+    let core = cluster.cores.get_mut(&id).unwrap();
+    let entries = core.entries(LogIndex(1), LogIndex(1), usize::MAX);
+    core.set_cache_limit(0);
+    core.read_committed(Consumer::Application, LogIndex(1), LogIndex(1), usize::MAX);
+    let fetch = core.next_fetch().expect("the entry is only on disk");
+    cluster.advance(4000);
+    assert_eq!(cluster.leader(), leader);
+    cluster.advance(4000);
+    assert_ne!(cluster.leader(), leader);
+    let core = cluster.cores.get_mut(&id).unwrap();
+    assert!(!core.may_campaign());
+    core.fetched(fetch, Ok(entries)).unwrap();
+    assert!(core.may_campaign());
+}

@@ -90,7 +90,10 @@ fn snapshot_conflicting_with_committed_entries_is_ignored() {
     let mut effects = Vec::new();
     let input = Input::request(Peer::new("a", "a:1"), request, reply, None);
     cluster.cores.get_mut(&ServerId::from("b")).expect("a server").step(cluster.now, input, &mut effects);
-    assert!(matches!(effects[..], [Effect::Ignore { reply: to }] if to == reply), "{effects:?}");
+    assert!(
+        matches!(effects[..], [Effect::Notify(_), Effect::Ignore { reply: to }] if to == reply),
+        "{effects:?}"
+    );
     let core = cluster.core("b");
     assert_eq!(((core.last(), core.commit_index()), core.snapshot()), (before, None));
 }

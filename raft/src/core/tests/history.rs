@@ -86,3 +86,48 @@ fn follower_keeps_its_entries_exactly_if_the_majority_was_rolled_back() {
         }
     }
 }
+
+/// `a` and `b` return to disks from before `d` and `e` joined, and hold this many elections among themselves. The other three
+/// hold one.
+fn two_quorums(elections: usize) -> Cluster {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &["d", "e"]);
+    cluster.advance(2000);
+    let images = ["a", "b"].map(|id| (id, disk(cluster.core(id))));
+    for id in ["d", "e"] {
+        cluster.change(&cluster.leader(), voter(id));
+        cluster.advance(500);
+    }
+    let elect = |cluster: &mut Cluster, side: &[&str]| {
+        cluster.isolated = cluster.cores.keys().filter(|id| !side.contains(&id.as_str())).cloned().collect();
+        side.iter().for_each(|id| restart(cluster, id));
+        cluster.request(side[0], |_| Input::Campaign);
+        cluster.propose(side[0]);
+        cluster.advance(10);
+    };
+    elect(&mut cluster, &["c", "d", "e"]);
+    images.into_iter().for_each(|(id, image)| start(&mut cluster, id, image));
+    (0..elections).for_each(|_| elect(&mut cluster, &["a", "b"]));
+    cluster.isolated.clear();
+    cluster
+}
+
+#[test]
+fn each_of_two_quorums_keeps_a_leader_of_its_own_history() {
+    for elections in 1..=3 {
+        let mut cluster = two_quorums(elections);
+        cluster.advance(10_000);
+        let terms = |cluster: &Cluster| Vec::from_iter(cluster.cores.values().map(RaftCore::term));
+        let settled = terms(&cluster);
+        cluster.advance(60_000);
+        assert_eq!(terms(&cluster), settled, "after {elections} elections");
+        for side in [&["a", "b"][..], &["c", "d", "e"]] {
+            let leader = cluster.core(side[0]).leader().expect("a leader").id.to_string();
+            assert!(side.contains(&leader.as_str()), "{leader} leads {side:?}");
+            cluster.propose(&leader);
+            cluster.advance(100);
+            let last = cluster.core(&leader).last();
+            assert!(side.iter().all(|id| cluster.core(id).history().last() == last));
+            assert!(cluster.core(side[0]).rivals().len() > 0, "{side:?} has not noticed the other side");
+        }
+    }
+}

@@ -5,6 +5,15 @@ use crate::driver::state::Actor;
 
 impl Actor {
     fn log_integrity(&mut self) {
+        let rivals = self.core.rivals().len();
+        if std::mem::replace(&mut self.repair.logged_rivals, rivals) < rivals {
+            let servers: Vec<_> = self.core.rivals().map(|peer| peer.id.as_str()).collect();
+            tracing::warn!(
+                ?servers,
+                "these servers may have another history, after a recovery or a rollback"
+            );
+            self.publisher.mark_changed();
+        }
         let current = (self.core.superseded_by(), self.core.conflict());
         if std::mem::replace(&mut self.repair.logged, current) == current {
             return;
@@ -12,7 +21,7 @@ impl Actor {
         self.publisher.mark_changed();
         match current {
             (Some(successor), _) => {
-                tracing::error!(%successor, "this server is fenced, because the other side of a recovery continues; it keeps its data");
+                tracing::error!(%successor, "this server is fenced, because another side of its cluster continues; it keeps its data");
             }
             (_, Some(index)) => {
                 tracing::error!(%index, "the leader lacks entries that are committed here, so a majority has lost data; this server keeps its own");

@@ -31,6 +31,7 @@ pub(in crate::driver) struct Repair {
     pub(in crate::driver) is_blocked: bool,
     /// The successor and the conflict that were last logged.
     pub(in crate::driver) logged: (Option<ClusterId>, Option<LogIndex>),
+    pub(in crate::driver) logged_rivals: usize,
     /// The record that was last passed to the store, and when to pass it again.
     pub(in crate::driver) stored_fence: (Record, Option<Time>),
     /// The calls of this event loop iteration that may have changed a fence.

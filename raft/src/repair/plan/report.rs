@@ -1,5 +1,6 @@
 //! What a server tells the one that coordinates a recovery.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use raft_types::{Configuration, EntryId, Incarnation, ServerAddress, ServerId};
@@ -55,6 +56,21 @@ impl Report {
         };
         ids.is_some_and(|(own, theirs)| own.generations_after(theirs).is_some())
             || (!self.is_same_cluster(other) && (follows(self, other) || follows(other, self)))
+    }
+
+    /// Compares two processes with one id; the greater one stays. The later of their configurations decides.
+    #[must_use]
+    pub fn compare_claims(&self, other: &Self) -> Ordering {
+        let claim = |it: &Self, rival: &Self| {
+            let members = if rival.last > it.last { &rival.configuration } else { &it.configuration };
+            let has_vote = it.has_data() && members.is_voter_as(&it.id, it.incarnation);
+            (
+                has_vote,
+                members.server(&it.id).is_some_and(|listed| listed.address == it.address),
+                it.has_data(),
+            )
+        };
+        claim(self, other).cmp(&claim(other, self))
     }
 
     pub(super) const fn recoveries(&self) -> u64 {

@@ -145,3 +145,25 @@ fn fenced_recovery_is_not_resumed() {
         "a"
     );
 }
+
+#[test]
+fn process_that_the_later_configuration_lists_keeps_its_id() {
+    let member = report('a', "ABC", 1, (2, 10));
+    let elsewhere = |it: Report| Report { address: "elsewhere".into(), ..it };
+    let mut outdated = elsewhere(report('a', "ABC", 1, (2, 5)));
+    outdated.configuration = outdated.configuration.with(Server::voter("a", "elsewhere"));
+    let empty = report('a', "", 0, (0, 0));
+    let rejoined = Report { incarnation: Incarnation(7), ..elsewhere(report('a', "ABC", 1, (2, 11))) };
+    for (stays, exits) in [
+        (member.clone(), elsewhere(member.clone())),
+        (member.clone(), outdated),
+        (member.clone(), rejoined),
+        (elsewhere(member), empty.clone()),
+        (empty, elsewhere(report('a', "aBC", 1, (2, 10)))),
+    ] {
+        assert!(
+            stays.compare_claims(&exits).is_gt() && exits.compare_claims(&stays).is_lt(),
+            "{stays:?} {exits:?}"
+        );
+    }
+}

@@ -157,12 +157,16 @@ pub(super) fn read(bytes: &[u8], sequence: u64, offset: u64) -> Result<Frame, &'
 /// Whether a later frame records that the invalid frame at `offset` was durable. `bytes` is the rest of the
 /// segment from `offset` on.
 pub(super) fn was_synced(bytes: &[u8], sequence: u64, offset: u64) -> bool {
-    // If the header is valid, skip the body: it is client data and could imitate a frame.
-    let next = header(bytes, sequence, offset)
-        .map_or(ALIGNMENT, |header| HEADER_LEN + header.length.next_multiple_of(ALIGNMENT));
-    (next..bytes.len()).step_by(ALIGNMENT).any(|at| {
+    (invalid_length(bytes, sequence, offset)..bytes.len()).step_by(ALIGNMENT).any(|at| {
         header(&bytes[at..], sequence, offset + at as u64).is_some_and(|header| header.synced > offset)
     })
+}
+
+/// The distance from an invalid frame to where the next one may begin.
+pub(super) fn invalid_length(bytes: &[u8], sequence: u64, offset: u64) -> usize {
+    // If the header is valid, skip the body: it is client data and could imitate a frame.
+    header(bytes, sequence, offset)
+        .map_or(ALIGNMENT, |header| HEADER_LEN + header.length.next_multiple_of(ALIGNMENT))
 }
 
 pub(super) fn is_zeroed(bytes: &[u8]) -> bool {

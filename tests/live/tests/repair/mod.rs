@@ -6,6 +6,7 @@ mod damage;
 mod divergence;
 mod recovery;
 mod sides;
+mod status;
 
 use std::path::{Path, PathBuf};
 

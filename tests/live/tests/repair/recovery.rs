@@ -44,14 +44,14 @@ fn one_of_three_recovers(app: App) {
             cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json().to_string();
         (health.matches("has stopped serving").count() == 2).then_some(()).ok_or(health)
     });
-    wait_for_refusal(&cluster.agents[1], &["--yes"], "recovered on n1 without this server");
+    wait_for_refusal(&cluster.agents[1], &["--yes"], "operator raft rejoin");
     cluster.agents[0].kill();
     cluster.agents[1].kill();
     cluster.agents[2].kill();
     cluster.restart(1);
     let readiness =
         cluster.agents[1].request("GET", "/readyz", b"").and_then(|it| it.ok()).expect_err("not ready");
-    assert!(readiness.contains("replaced in a recovery"), "{readiness}");
+    assert!(readiness.contains("it is fenced"), "{readiness}");
     cluster.restart(0);
     wait_for("the rejoin", || cluster.agents[1].cli(&["operator", "raft", "rejoin"]));
     cluster.agents[0].kill();

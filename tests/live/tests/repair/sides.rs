@@ -3,20 +3,21 @@
 use std::path::Path;
 use std::process::Command;
 
+use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 
-use super::{App, files_matching, flip_bit};
+use super::{App, damage_log, files_matching, flip_bit};
 
 /// Runs a command that `advice` names.
-fn follow(agent: &Agent, advice: &str, command: &str, arguments: &[&str]) {
+pub(super) fn follow(agent: &Agent, advice: &str, command: &str, arguments: &[&str]) {
     assert!(advice.contains(command), "{advice}");
     let words: Vec<&str> = command.split(' ').chain(arguments.iter().copied()).collect();
     wait_for(command, || agent.cli(&words));
 }
 
-fn wait_for_fence(agent: &Agent) -> String {
+pub(super) fn wait_for_fence(agent: &Agent) -> String {
     wait_for("the fence", || match agent.request("GET", "/v1/operator/autopilot/state", b"")?.ok() {
-        Err(text) if text.contains("from index") => Ok(text),
+        Err(text) if text.contains("is fenced") && text.contains("from index") => Ok(text),
         other => Err(format!("{other:?}")),
     })
 }
@@ -76,37 +77,54 @@ fn mistaken_recovery_of_a_durable_state_is_undone() {
     mistaken_recovery_is_undone(App::Notes);
 }
 
-/// The first two servers are rolled back. Returns the writes that they and the third have, and the health report.
+fn save_image(Agent { data, .. }: &Agent) {
+    let copied = Command::new("cp").arg("-a").arg(data).arg(data.with_extension("image")).status();
+    assert!(copied.expect("cp runs").success());
+}
+
+fn roll_back(Agent { data, .. }: &Agent) {
+    std::fs::remove_dir_all(data).expect("failed to remove");
+    std::fs::rename(data.with_extension("image"), data).expect("failed to rename");
+}
+
+fn wait_for_conflict(agent: &Agent) -> String {
+    wait_for("the conflict", || {
+        let health = agent.request("GET", "/v1/operator/autopilot/health", b"")?.json().to_string();
+        if health.contains("log-conflict") { Ok(health) } else { Err(health) }
+    })
+}
+
+/// Waits until `/readyz` has this status, and returns its way out from the manual.
+pub(super) fn way_out(agent: &Agent, status: &str) -> &'static str {
+    wait_for(status, || {
+        let body = agent.request("GET", "/readyz", b"")?.body;
+        if body.trim_end().strip_prefix("not ready: ") == Some(status) { Ok(()) } else { Err(body) }
+    });
+    let mut rows = include_str!("../../../../docs/reference/status.md").lines();
+    rows.find(|row| row.starts_with(&format!("| `{status}` |")))
+        .and_then(|row| row.split('|').nth(3))
+        .expect("a row")
+}
+
+/// The first two servers are rolled back. Returns the writes that they and the third have, and the advice for the third.
 fn rolled_back(app: App) -> (Cluster, [usize; 2], String) {
     let mut cluster = app.start(3);
     let before = app.write_up_to(&cluster.agents[0], 5);
     cluster.agents.iter_mut().for_each(Agent::kill);
-    for Agent { data, .. } in &cluster.agents[..2] {
-        let copied = Command::new("cp").arg("-a").arg(data).arg(data.with_extension("image")).status();
-        assert!(copied.expect("cp runs").success());
-    }
+    cluster.agents[..2].iter().for_each(save_image);
     // With two running servers, the third has every write.
     (1..3).for_each(|server| cluster.restart(server));
     let after = app.write_up_to(&cluster.agents[2], 20);
     cluster.agents[1..].iter_mut().for_each(Agent::kill);
     for server in 0..2 {
-        let data = &cluster.agents[server].data;
-        std::fs::remove_dir_all(data).expect("failed to remove");
-        std::fs::rename(data.with_extension("image"), data).expect("failed to rename");
+        roll_back(&cluster.agents[server]);
         cluster.restart(server);
     }
     let before = app.write_up_to(&cluster.agents[0], before + 2);
     cluster.restart(2);
-    let health = wait_for("the conflict", || {
-        let health =
-            cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json().to_string();
-        if health.contains("log-conflict") && health.contains("against n3") {
-            Ok(health)
-        } else {
-            Err(health)
-        }
-    });
-    (cluster, [before, after], health)
+    wait_for_conflict(&cluster.agents[0]);
+    let advice = way_out(&cluster.agents[2], "its committed entries conflict with the leader's");
+    (cluster, [before, after], advice.to_owned())
 }
 
 #[test]
@@ -132,4 +150,53 @@ fn intact_server_rejoins_after_a_rollback_and_its_data_stays_usable() {
     std::fs::write(agent.data.join("detach"), "").expect("failed to write the file");
     cluster.restart(2);
     App::Agent.assert_write_count(&cluster, intact);
+}
+
+#[test]
+fn repair_keeps_the_only_copy_of_writes() {
+    let (mut cluster, [majority, _], _) = rolled_back(App::Agent);
+    let agent = &mut cluster.agents[2];
+    agent.kill();
+    damage_log(agent);
+    // As if the damage had come before the server met the others.
+    for path in files_matching(&agent.data, "fence") {
+        std::fs::remove_file(path).expect("failed to remove");
+    }
+    let error = String::from_utf8(run(&mut agent.command()).stderr).expect("text");
+    assert!(error.contains("keep this data directory and start with an empty one"), "{error}");
+    assert!(files_matching(&agent.data, "damaged").is_empty());
+    agent.data.set_extension("new");
+    cluster.restart(2);
+    App::Agent.assert_write_count(&cluster, majority);
+}
+
+/// The first server returns to a disk from when it was the only one.
+#[test]
+fn operator_chooses_between_two_quorums_with_one_cluster_id() {
+    const FENCED: &str = "it is fenced: another side of its cluster continues";
+    let (app, mut cluster) = (App::Agent, App::Agent.start(1));
+    cluster.agents[0].kill();
+    save_image(&cluster.agents[0]);
+    cluster.restart(0);
+    cluster.add("n2", &[]);
+    cluster.add("n3", &[]);
+    cluster.wait_until_stable();
+    cluster.agents[0].kill();
+    app.write_up_to(&cluster.agents[1], 20);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    roll_back(&cluster.agents[0]);
+    cluster.restart(0);
+    app.write_up_to(&cluster.agents[0], 2);
+    (1..3).for_each(|server| cluster.restart(server));
+
+    let [advice, _] = [0, 1].map(|server| wait_for_conflict(&cluster.agents[server]));
+    let intact = app.write_up_to(&cluster.agents[1], 25);
+    assert!(app.write_up_to(&cluster.agents[0], 3) < 20);
+    follow(&cluster.agents[0], &advice, "operator raft keep", &["--yes"]);
+    way_out(&cluster.agents[1], FENCED);
+    restart(&mut cluster, 1..3);
+    follow(&cluster.agents[1], way_out(&cluster.agents[1], FENCED), "operator raft keep", &["--yes"]);
+    follow(&cluster.agents[0], way_out(&cluster.agents[0], FENCED), "operator raft rejoin", &[]);
+    restart(&mut cluster, 0..1);
+    app.assert_write_count(&cluster, intact);
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::core::{SnapshotMeta, Write};
-use raft::repair::KeptLog;
+use raft::repair::Remains;
 use raft::storage::{
     DataDirectory, FileLog, FileSnapshots, FileSystem, LogOptions, LogReader, LogStore, Recovered, Scrubber,
     SnapshotStore, StorageError, StoredFile, StoredKind,
@@ -339,12 +339,12 @@ impl Files {
         file.sync_data()
     }
 
-    /// Describes a stopped server's log; `None` if it is damaged.
+    /// Describes what is readable on a stopped server.
     #[must_use]
-    pub fn kept_log(&self) -> Option<KeptLog> {
+    pub fn remains(&self) -> Option<Remains> {
         let mut directory = DataDirectory::open_on(Arc::new(self.fs.image()), DATA_DIR).ok()?;
         let mut log = directory.log(LogOptions::default()).ok()?;
-        KeptLog::read(&mut log, &directory.snapshots(RETAIN).ok()?).ok()?
+        Remains::read(&mut log, &directory.snapshots(RETAIN).ok()?).ok()
     }
 
     /// Stores another server's snapshot beside the intact log of a stopped server.

@@ -43,7 +43,7 @@ impl World {
         let disk = &self.servers[node].disk;
         let (_, configuration) = disk.log.configuration(disk.newest_snapshot().map(|it| &it.meta));
         let rejoin = Rejoin {
-            log: disk.files.as_ref().and_then(Files::kept_log),
+            remains: disk.files.as_ref().and_then(Files::remains).unwrap_or_default(),
             // A separately bootstrapped server has its own id until a leader replaces its first entry.
             cluster: configuration.cluster().filter(|_| !self.options.distinct_cluster_ids),
             known: self.servers.iter().map(|server| server.id().clone()).collect(),

@@ -391,6 +391,13 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
         configuration_index: LogIndex(1),
         ..own.clone()
     };
+    // The follower ignores a conflicting leader until it restarts, and then sees that the real log matches.
+    let end_conflict = |world: &mut World| {
+        world.crash(follower);
+        world.start(follower);
+        world.run_for(seconds(1));
+        assert_eq!(world.core(follower).conflict(), None);
+    };
     for index in [commit_index, commit_index.previous(), own.last.index] {
         world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: conflicting(index) });
         world.run_for(seconds(1) / 100);
@@ -399,6 +406,7 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
             "the snapshot must not be acknowledged: {:?}",
             world.injected_responses
         );
+        end_conflict(&mut world);
     }
     // Likewise for an append request that conflicts with a compacted entry.
     let base = world.servers[follower].log.last_compacted;
@@ -412,9 +420,7 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
     world.run_for(seconds(1) / 100);
     assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
     assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
-    // The follower accepts snapshots again once the leader's log is seen to match.
-    commit(&mut world, leader, 1);
-    world.wait_for("the conflict ends", |world| world.core(follower).conflict().is_none());
+    end_conflict(&mut world);
     world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: own });
     world.run_for(seconds(1) / 100);
     assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));

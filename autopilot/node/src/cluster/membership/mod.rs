@@ -3,7 +3,6 @@
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;
 pub(crate) mod departure;
-pub(crate) mod duplicate_id;
 pub(crate) mod endpoints;
 pub(crate) mod gossip_sync;
 pub(crate) mod leader;

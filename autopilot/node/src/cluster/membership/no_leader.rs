@@ -18,8 +18,8 @@ impl Membership {
 
 /// Returns the cause and the remedy; `None` if the client can only wait.
 pub(crate) fn cause(membership: &Membership) -> Option<String> {
-    if let Some(fence) = &membership.cluster.raft.current_metrics().fence {
-        return Some(crate::cluster::read::fenced(fence));
+    if let Some(explanation) = membership.replica.explain_choice() {
+        return Some(explanation);
     }
     let members = membership.cluster.members.list();
     let configuration = membership.cluster.raft.configuration().configuration;

@@ -19,6 +19,7 @@ use raft::{ClusterId, Raft, Role};
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
 use crate::cluster::read::{EFFECTIVE_CONSISTENCY, READ_BY};
+use crate::cluster::status::Status;
 use crate::compat::cluster::responses;
 use crate::machine::work;
 use crate::network::gossip::{ClusterMismatch, Liveness, MemberView, Members};
@@ -214,7 +215,7 @@ impl LeaderClient {
                 }
                 Leader::Remote(_) | Leader::Unknown => ApiError::NoLeader,
             };
-            let is_fenced = self.raft.current_metrics().fence.is_some();
+            let is_fenced = matches!(Status::of_data(&self.raft.current_metrics()), Status::Fenced { .. });
             // Only the server that first received the request retries, so that waits do not add up.
             if hops(&call) > 0 || is_fenced || budget.is_exhausted(attempt_started, Instant::now()) {
                 return Err(failure);

@@ -63,7 +63,7 @@ pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId, peer: &Peer) -
     let mut member = MemberReport::with_round_trips(round_trips_of(cluster, id, peer).await);
     member.format = text("/DebugConfig/Format").and_then(|text| text.parse().ok()).unwrap_or(0);
     member.build = text("/DebugConfig/Build").and_then(|text| text.parse().ok());
-    let quarantined = quarantine.as_ref().map(|_| crate::cluster::replica::QUARANTINED);
+    let quarantined = quarantine.as_ref().and(crate::cluster::status::Status::Quarantined.cause());
     member.not_ready = quarantined.or(text("/Stats/application/stalled")).map(str::to_owned);
     member.security = Posture::deserialize(&description["Stats"]["security"]).unwrap_or_default().by_name();
     let pushed = &cluster.reports.pushed;

@@ -19,6 +19,7 @@ use super::directory::{Directory, lineage_file_of, marker_of};
 use super::lineage::{Lineage, Position};
 use super::{Meta, archive, command, unpack};
 use crate::cluster::replica::Replica;
+use crate::cluster::status::Status;
 use crate::system::disk::budget::Backups;
 use crate::system::disk::volume;
 use crate::system::files;
@@ -141,7 +142,7 @@ impl Attempts {
 pub(super) async fn update_position(raft: &Raft, directory: &Directory) -> bool {
     let side = raft.side().await;
     let metrics = raft.current_metrics();
-    let side = side.ok().filter(|_| metrics.superseded_by.is_none() && metrics.conflict.is_none());
+    let side = side.ok().filter(|_| !Status::of_data(&metrics).awaits_choice());
     let is_undisputed = side.is_some();
     *directory.position.lock() = side.map_or(Position::Disputed, |side| Position::At(Box::new(side.history)));
     is_undisputed

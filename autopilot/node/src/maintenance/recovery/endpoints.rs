@@ -10,15 +10,17 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use raft::repair::plan::{self, Action, Plan, Report};
 use raft::repair::{Failure, PATIENCE_MAX};
-use raft::{EntryId, History, Relation, RepairError, ServerAddress, ServerId};
+use raft::{EntryId, History, RepairError, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::introduction::Introduction;
 use super::relatives::Relatives;
 use super::{meeting, report, set_aside, summary};
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
+use crate::cluster::status;
 use crate::maintenance::backup::archive;
 use crate::maintenance::repair::download::Download;
 use crate::maintenance::repair::events::{Events, Repair};
@@ -100,6 +102,12 @@ impl Recoverer {
         })
     }
 
+    pub(super) async fn ask_all(&self, peers: Vec<Peer>) -> Vec<(Peer, Introduction)> {
+        let calls =
+            peers.into_iter().map(async |peer| meeting::ask(&self.replica, &peer).await.map(|it| (peer, it)));
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
     pub(super) fn begin(&self) -> Result<MutexGuard<'_, ()>, ApiError> {
         self.running
             .try_lock()
@@ -110,9 +118,21 @@ impl Recoverer {
     async fn plan(&self, call: &Call) -> Result<(Plan, RecoveryPlan), ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
         let responses = report::collect(&self.replica).await;
-        let plan = plan::decide(&self.replica.cluster.id, &responses, &declared_lost)
-            .map_err(|reason| refused(&reason))?;
-        let summary = summary::of(&plan, &responses);
+        let plan = plan::decide(&self.replica.cluster.id, &responses, &declared_lost);
+        let choice = self.replica.explain_choice().filter(|_| !plan.as_ref().is_ok_and(|plan| plan.resumes));
+        if let Some(choice) = &choice
+            && self.ask_all(self.relatives.peers()).await.iter().any(|(_, it)| it.serves())
+        {
+            return Err(refused(&format!(
+                "a recovery would add a third side; {}",
+                choice.trim_end_matches(status::REPEAT)
+            )));
+        }
+        let plan = plan.map_err(|reason| refused(&reason))?;
+        let mut summary = summary::of(&plan, &responses);
+        summary.warnings.extend(choice.map(|_| {
+            "This server has met another side of its cluster, whose own writes will be missing.".to_owned()
+        }));
         Ok((plan, summary))
     }
 
@@ -212,13 +232,10 @@ impl Recoverer {
         Ok(())
     }
 
-    /// Says where the old data is. Committed entries that the source lacks may exist nowhere else, so they must be kept.
+    /// Says where the old data is. Entries that the source lacks may exist nowhere else, so they must be kept.
     async fn save_before_join(&self, source: &Peer) -> Result<String, Failure> {
         let source = meeting::ask(&self.replica, source).await.ok_or("the source does not respond")?;
-        if !matches!(
-            self.replica.raft.side().await?.history.compare(&source.side.history),
-            Relation::Forked { .. }
-        ) {
+        if !self.replica.raft.side().await?.may_have_unique_writes(&source.side) {
             return Ok(old_state::save(&self.replica).await);
         }
         Ok(format!("its old data is in {}", self.set_data_aside().await?.display()))

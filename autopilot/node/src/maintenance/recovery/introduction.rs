@@ -18,3 +18,9 @@ pub(crate) struct Introduction {
     pub(crate) is_fenced: bool,
     pub(crate) side: Side,
 }
+
+impl Introduction {
+    pub(super) const fn serves(&self) -> bool {
+        self.side.has_leader && !self.is_fenced
+    }
+}

@@ -16,8 +16,10 @@ use crate::cluster::replica::Replica;
 use crate::compat::maintenance as compat;
 
 const PATH: &str = "/v1/agent/side";
-/// The limit for one exchange, and for how long a leader continues while it tries to meet a recovered member.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit for one exchange.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server continues while a recovered member refuses it and cannot be met, as with other tokens.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// The limit for each of the two steps in which a leader gathers its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,12 +53,11 @@ impl Meeting {
         let raft = &replica.raft;
         let own = raft.side().await.map_err(|_| replica.halted_error())?;
         let eventual = own.clone().after_meeting(&self.side, Contact::new(self.is_at_known_address, true));
-        if eventual.fences == own.fences {
-            return Ok(own);
-        }
         let metrics = raft.current_metrics();
         let leader = metrics.leader.as_ref().and_then(|leader| replica.cluster.peer(&leader.id));
-        if metrics.role == Role::Leader {
+        if eventual.fences == own.fences {
+            // There is nothing to prove.
+        } else if metrics.role == Role::Leader {
             record_proof(replica).await;
         } else if let Some(leader) = leader.filter(|_| !self.is_forwarded)
             && let Some(decided) = (Self { is_forwarded: true, ..self.clone() }).send(replica, &leader).await
@@ -104,12 +105,14 @@ pub(super) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
 }
 
 async fn introduce(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let meeting = match call.method {
-        Method::POST => serde_json::from_slice(&call.body)
-            .map_err(|error| ApiError::BadRequest(format!("Failed to parse the side: {error}")))?,
-        _ => Meeting::default(),
+    let side = match call.method {
+        Method::POST => {
+            let meeting: Meeting = serde_json::from_slice(&call.body)
+                .map_err(|error| ApiError::BadRequest(format!("Failed to parse the side: {error}")))?;
+            meeting.hold(&replica).await?
+        }
+        _ => replica.raft.side().await.map_err(|_| replica.halted_error())?,
     };
-    let side = meeting.hold(&replica).await?;
     let introduction = Introduction {
         id: replica.cluster.id.clone(),
         name: replica.config.node_name.clone(),

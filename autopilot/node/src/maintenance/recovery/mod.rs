@@ -1,6 +1,7 @@
 //! Recovery from quorum loss. `raft::repair::plan` and `raft::fence` make the decisions.
 
 pub(crate) mod detach;
+pub(crate) mod duplicate_id;
 pub(crate) mod endpoints;
 pub(crate) mod introduction;
 pub(crate) mod meeting;

@@ -1,4 +1,4 @@
-//! Meets the servers from the other side of a recovery that gossip or Raft comes across, and tells this cluster's servers
+//! Meets the servers of another side that gossip or Raft comes across, and tells this cluster's servers
 //! about the fences that result.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft::fence::{Contact, Fence, Side};
-use raft::{LogIndex, Observation, ServerId};
+use raft::fence::Side;
+use raft::{LogIndex, ServerId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::introduction::Introduction;
@@ -18,10 +18,11 @@ use super::meeting::{self, Meeting};
 use super::{report, set_aside};
 use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
+use crate::cluster::status::{Status, entries};
 use crate::network::gossip::{Liveness, RELATIVES_MAX};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// After this time, a [`Contact`] has lasted.
+/// After this time, a [contact](raft::fence::Contact) has lasted.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// How often a leader records acknowledgements while its log grows.
 const RECORD_INTERVAL: Duration = Duration::from_secs(30);
@@ -30,10 +31,24 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(crate) struct Relatives {
     /// Those that responded in the last round.
-    pub(super) peers: Mutex<Vec<Peer>>,
-    pub(crate) warning: Mutex<Option<String>>,
+    met: Mutex<Vec<Relative>>,
     /// The newest directory with data from before a rejoin.
     pub(crate) set_aside: Mutex<Option<PathBuf>>,
+}
+
+/// What has separated two sides. Only a recovery changes the cluster id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kinship {
+    Recovery,
+    Rollback,
+}
+
+/// A server of another side.
+struct Relative {
+    peer: Peer,
+    kinship: Kinship,
+    introduction: Introduction,
+    description: String,
 }
 
 /// When each relative was first seen, and whether gossip knows its address, by id and HTTP address.
@@ -41,7 +56,26 @@ type Watched = BTreeMap<(String, SocketAddr), (Instant, bool)>;
 
 impl Relatives {
     pub(crate) fn ids(&self) -> BTreeSet<ServerId> {
-        self.peers.lock().iter().filter_map(|peer| Some(peer.id.as_deref()?.into())).collect()
+        self.met.lock().iter().map(|it| it.introduction.id.clone()).collect()
+    }
+
+    pub(super) fn peers(&self) -> Vec<Peer> {
+        self.met.lock().iter().map(|it| it.peer.clone()).collect()
+    }
+
+    /// The text of the finding that the server `name` raises. Both sides raise it.
+    pub(crate) fn describe(&self, name: &str, kinship: Kinship) -> Option<String> {
+        let met = self.met.lock();
+        let servers: Vec<_> =
+            met.iter().filter(|it| it.kinship == kinship).map(|it| &*it.description).collect();
+        let cause = if kinship == Kinship::Recovery { "recovery" } else { "rollback" };
+        (!servers.is_empty()).then(|| {
+            format!(
+                "{name} meets the other side of a {cause}: {}. `operator raft keep` chooses the side of the server that it is \
+                 run against, and `operator raft rejoin` then moves a server of the other side to it, setting its data aside",
+                servers.join("; ")
+            )
+        })
     }
 
     /// Runs until the server stops.
@@ -51,38 +85,35 @@ impl Relatives {
 
     async fn watch(&self, replica: &Replica) {
         let mut watched = Watched::new();
-        let mut refusals = replica.raft.observe(|it| matches!(it, Observation::OtherCluster { .. }));
+        let mut changes = replica.raft.status_changes();
         loop {
             tokio::select! {
                 () = sleep(INTERVAL) => {}
-                Some(Observation::OtherCluster { server, .. }) = refusals.next() => {
-                    let members = replica.raft.configuration().configuration;
-                    let member = members.server(&server.id);
-                    if let Some(peer) = member.and_then(|it| report::peer(replica, &it.id, Some(&it.address))) {
-                        watched.entry((server.id.to_string(), peer.http)).or_insert((Instant::now(), false));
-                    }
-                }
+                Ok(()) = changes.changed() => {}
+            }
+            for peer in suspects(replica) {
+                watched.entry((peer.id.unwrap_or_default(), peer.http)).or_insert((Instant::now(), false));
             }
             for (id, relative) in replica.cluster.members.take_relatives() {
                 watched.entry((id, relative.http)).or_insert((Instant::now(), false)).1 =
                     relative.is_at_known_address;
             }
-            let peer = |(id, http): &(String, SocketAddr)| Peer { id: Some(id.clone()), http: *http };
-            let visits = watched.into_iter().take(RELATIVES_MAX).map(async |(key, (since, is_known))| {
-                let text = visit(replica, &peer(&key), is_known, since.elapsed() >= SETTLE_TIME).await?;
-                Some((text, (key, (since, is_known))))
+            let visits = watched.into_iter().map(async |(key, (since, is_known))| {
+                let peer = Peer { id: Some(key.0.clone()), http: key.1 };
+                let relative = visit(replica, peer, is_known, since.elapsed() >= SETTLE_TIME).await?;
+                Some((relative, (key, (since, is_known))))
             });
-            let texts: Vec<String>;
-            (texts, watched) = join_all(visits).await.into_iter().flatten().unzip();
-            *self.peers.lock() = watched.keys().map(peer).collect();
-            *self.warning.lock() = (!texts.is_empty()).then(|| {
-                format!(
-                    "{} meets the other side of a recovery: {}. `operator raft keep` chooses the side of the server that it \
-                     is run against, and `operator raft rejoin` moves a fenced server to the other, setting its data aside",
-                    replica.config.node_name,
-                    texts.join("; ")
-                )
-            });
+            let met: Vec<Relative>;
+            (met, watched) = join_all(visits).await.into_iter().flatten().take(RELATIVES_MAX).unzip();
+            let serving = met.iter().find(|it| it.introduction.serves());
+            // A side that has fallen silent may only be restarting.
+            if serving.is_some()
+                || met.iter().any(|it| it.introduction.is_fenced)
+                || replica.raft.current_metrics().leader.is_some()
+            {
+                *replica.other_side.lock() = serving.map(|it| it.description.clone());
+            }
+            *self.met.lock() = met;
         }
     }
 
@@ -104,54 +135,72 @@ impl Relatives {
     }
 }
 
+/// The servers that Raft gives reason to meet. Gossip tells sides apart only by their cluster ids.
+fn suspects(replica: &Replica) -> Vec<Peer> {
+    let metrics = replica.raft.current_metrics();
+    let rivals = metrics.rivals.iter().filter_map(|it| report::peer(replica, &it.id, Some(&it.address)));
+    let may_be_any = metrics.contested || Status::of_data(&metrics).awaits_choice();
+    let members = if may_be_any { live_members(replica) } else { Vec::new() };
+    rivals.chain(members.into_iter().map(|(peer, _)| peer)).collect()
+}
+
+/// The other servers that gossip lists as alive, and their generations.
+fn live_members(Replica { cluster, .. }: &Replica) -> Vec<(Peer, u64)> {
+    let members = cluster.members.list();
+    let others =
+        members.iter().filter(|it| it.liveness == Liveness::Alive && it.profile.id != cluster.id.as_str());
+    others.filter_map(|it| Some((cluster.leader.http_of(it)?, it.generation()))).collect()
+}
+
 /// Meets a server, and describes it if it is a relative. Gossip may be less secured than HTTP, so only its introduction
 /// counts.
-async fn visit(replica: &Replica, peer: &Peer, is_known: bool, has_lasted: bool) -> Option<String> {
-    let mut other = meeting::ask(replica, peer).await?;
+async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) -> Option<Relative> {
+    let mut other = meeting::ask(replica, &peer).await?;
     let members = replica.raft.configuration().configuration;
     let is_member = members.server(&other.id).is_some_and(|it| it.address == other.raft);
     let own = Meeting::new(other.side.clone(), is_known || is_member, has_lasted).hold(replica).await.ok()?;
-    if other.gossip.is_some() && other.side.clone().after_meeting(&own, Contact::default()) != other.side {
-        other = Meeting::relaying(own.clone()).send(replica, peer).await.unwrap_or(other);
+    if !own.is_relative(&other.side) {
+        return None;
     }
-    let condition = if other.is_fenced { "has stopped serving" } else { "may still serve" };
-    own.is_relative(&other.side)
-        .then(|| format!("{} at {} {condition}{}", other.name, peer.http, describe_split(&own, &other)))
+    if other.gossip.is_some() {
+        other = Meeting::relaying(own.clone()).send(replica, &peer).await.unwrap_or(other);
+    }
+    let condition = match (other.is_fenced, other.side.has_leader) {
+        (true, _) => "has stopped serving",
+        (_, true) => "may still serve",
+        _ => "has no leader",
+    };
+    let description = format!("{} at {} {condition}{}", other.name, peer.http, describe_split(&own, &other));
+    let kinship = if own.history.cluster() == other.side.history.cluster() {
+        Kinship::Rollback
+    } else {
+        Kinship::Recovery
+    };
+    Some(Relative { peer, kinship, introduction: other, description })
 }
 
-/// Says where two sides part and what each has committed since, as the end of a sentence about `other`. The
-/// counts are lower bounds, because a crash loses the latest commit index.
+/// Says where two sides part and what each has committed since, as the end of a sentence about `other`.
 pub(super) fn describe_split(own: &Side, other: &Introduction) -> String {
-    let (own, theirs) = (&own.history, &other.side.history);
-    own.parts_at(theirs).map_or_else(String::new, |at| {
-        format!(
-            " (from index {at} on, it has committed at least {} entries and this side at least {})",
-            theirs.entries_from(at),
-            own.entries_from(at)
-        )
+    own.history.parts_at(&other.side.history).map_or_else(String::new, |at| {
+        let [own, theirs] =
+            [own, &other.side].map(|it| entries(it.history.entries_from(at), it.entries_at_most(at)));
+        format!(" (from index {at} on, it has committed {theirs} and this server {own})")
     })
 }
 
 /// Tells each process of this cluster once about the current fences.
 async fn spread_fences(replica: &Replica) {
-    let mut fences = Vec::<Fence>::new();
-    let mut informed = BTreeSet::<(String, u64)>::new();
+    let mut told = Side::default();
+    let mut informed = BTreeSet::<(SocketAddr, u64)>::new();
     while let Ok(own) = replica.raft.side().await {
-        if own.fences != fences {
-            fences.clone_from(&own.fences);
+        if !own.has_same_verdicts(&told) {
+            told.clone_from(&own);
             informed.clear();
         }
-        let members = replica.cluster.members.list();
-        let others = members.iter().filter(|it| {
-            !fences.is_empty()
-                && it.liveness == Liveness::Alive
-                && it.profile.id != replica.cluster.id.as_str()
-        });
-        let calls = others.map(async |member| {
-            let process = (member.profile.id.clone(), member.generation());
-            let is_informed = informed.contains(&process)
-                || inform(replica, &replica.cluster.leader.http_of(member)?, &own).await?;
-            is_informed.then_some(process)
+        let others = if own.has_same_verdicts(&Side::default()) { Vec::new() } else { live_members(replica) };
+        let calls = others.into_iter().map(async |(peer, generation)| {
+            let process = (peer.http, generation);
+            (informed.contains(&process) || inform(replica, &peer, &own).await?).then_some(process)
         });
         informed = join_all(calls).await.into_iter().flatten().collect();
         sleep(INTERVAL).await;

@@ -7,7 +7,7 @@ use autopilot_operator::api::repair::{KeepPlan, Rejoined};
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use futures_util::future::join_all;
-use raft::fence::{Reason, Side};
+use raft::fence::{Fence, Reason, Side};
 use raft::repair::plan::Action;
 use raft::repair::{Failure, PATIENCE_MAX};
 use raft::{Configuration, EntryId, Metrics, RepairError, Server, Suffrage};
@@ -19,6 +19,8 @@ use super::meeting::{self, Meeting};
 use super::relatives::describe_split;
 use super::report;
 use crate::cluster::peer_client::Peer;
+use crate::cluster::status::Status;
+use crate::compat::maintenance as compat;
 use crate::maintenance::repair::download::Download;
 use crate::maintenance::repair::events::Repair;
 use crate::maintenance::repair::handle::Request;
@@ -44,17 +46,9 @@ pub(crate) fn endpoints(recoverer: &Arc<Recoverer>) -> Vec<Endpoint> {
     [routes.finish(), meeting::endpoints(&recoverer.replica)].concat()
 }
 
-const fn is_shut_out(metrics: &Metrics) -> bool {
-    metrics.fence.is_some() || metrics.conflict.is_some()
-}
-
-/// A fenced server may still remember a conflict, but its other side is another cluster.
-const fn has_conflict(metrics: &Metrics) -> bool {
-    metrics.fence.is_none() && metrics.conflict.is_some()
-}
-
-const fn serves(server: &Introduction) -> bool {
-    server.side.has_leader && !server.is_fenced
+/// Whether the rest of this server's cluster has another log, so that it can only continue in a new cluster.
+fn has_conflict(metrics: &Metrics) -> bool {
+    metrics.conflict.is_some() && metrics.fence.as_ref().is_none_or(Fence::is_within_cluster)
 }
 
 impl Recoverer {
@@ -62,29 +56,14 @@ impl Recoverer {
         self.replica.raft.side().await.map_err(|_| self.replica.halted_error())
     }
 
-    async fn ask_all(&self, peers: Vec<Peer>) -> Servers {
-        let calls =
-            peers.into_iter().map(async |peer| meeting::ask(&self.replica, &peer).await.map(|it| (peer, it)));
-        join_all(calls).await.into_iter().flatten().collect()
-    }
-
-    /// Returns the responding servers of the other side. If that must exist, it waits a moment for one that serves.
+    /// Returns the responding servers of the other side. A server without a leader waits a moment for one that serves.
     async fn other_side(&self) -> Result<Servers, ApiError> {
         let deadline = Instant::now() + SEARCH_TIME;
         loop {
-            let metrics = self.replica.raft.current_metrics();
             let own = self.side().await?;
-            let leader = metrics.leader.as_ref().filter(|it| it.id != self.replica.cluster.id);
-            let peers = match has_conflict(&metrics) {
-                true => Vec::from_iter(
-                    leader.and_then(|it| report::peer(&self.replica, &it.id, Some(&it.address))),
-                ),
-                false => self.relatives.peers.lock().clone(),
-            };
-            let mut others = self.ask_all(peers).await;
-            others.retain(|(_, other)| has_conflict(&metrics) || own.is_relative(&other.side));
-            if !is_shut_out(&metrics) || others.iter().any(|(_, it)| serves(it)) || Instant::now() >= deadline
-            {
+            let mut others = self.ask_all(self.relatives.peers()).await;
+            others.retain(|(_, other)| own.is_relative(&other.side));
+            if own.has_leader || others.iter().any(|(_, it)| it.serves()) || Instant::now() >= deadline {
                 return Ok(others);
             }
             sleep(RETRY_PAUSE).await;
@@ -97,8 +76,11 @@ impl Recoverer {
         let others = members.all_servers().filter(|it| it.id != *own_id);
         let peers = others.filter_map(|it| report::peer(&self.replica, &it.id, Some(&it.address)));
         let mut servers = self.ask_all(peers.collect()).await;
+        let own = self.side().await?;
         servers.retain(|(_, it)| {
-            it.members.cluster() == members.cluster() && (it.gossip.is_some() || !it.is_fenced)
+            it.members.cluster() == members.cluster()
+                && !own.is_relative(&it.side)
+                && (it.gossip.is_some() || !it.is_fenced)
         });
         let responds =
             |voter: &&Server| voter.id == *own_id || servers.iter().any(|(_, it)| it.id == voter.id);
@@ -120,13 +102,15 @@ impl Recoverer {
         let others = self.other_side().await?;
         let metrics = self.replica.raft.current_metrics();
         let own = self.side().await?;
-        if others.is_empty() && !is_shut_out(&metrics) {
+        if others.is_empty() && !Status::of_data(&metrics).awaits_choice() {
             return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
         }
         let mut plan = KeepPlan::default();
         plan.node.clone_from(&self.replica.config.node_name);
         for (peer, other) in &others {
-            if other.gossip.is_none() && !other.is_fenced {
+            let is_by_history = other.members.cluster() == own.history.cluster() && !has_conflict(&metrics);
+            let obeys = other.gossip.is_some() && (!is_by_history || compat::knows_choices(&other.side));
+            if !obeys && !other.is_fenced {
                 return Err(refused(&format!(
                     "{} runs an earlier release; upgrade or stop it first",
                     other.name
@@ -188,28 +172,40 @@ impl Recoverer {
     }
 
     async fn rejoin_source(&self) -> Result<(Peer, Introduction), ApiError> {
-        let source = self.other_side().await?.into_iter().find(|(_, it)| serves(it));
+        let source = self.other_side().await?.into_iter().find(|(_, it)| it.serves());
         let raft = &self.replica.raft;
         let metrics = self.replica.raft.current_metrics();
-        if !is_shut_out(&metrics) {
-            return Err(refused("this server is not fenced and has no conflict"));
+        // A disputed side with a quorum is only holding an election.
+        let may_rejoin = match self.replica.status() {
+            Status::Disputed => self.own_side(&metrics.configuration).await.is_err(),
+            status => status.awaits_choice(),
+        };
+        if !may_rejoin {
+            return Err(refused(match source {
+                Some(_) => {
+                    "this side can serve too; to give it up, run `operator raft keep` against the other side first"
+                }
+                None => "this server is not fenced and has no conflict",
+            }));
         }
         let (peer, source) = source.ok_or_else(|| {
-            refused(
+            refused(if has_conflict(&metrics) {
+                "no server of the other side responds and has a leader; if they run but are no quorum, stop the servers that \
+                 have a conflict, run `autopilot operator raft recover` against another, start them, and repeat this"
+            } else {
                 "no server of the other side responds and has a leader; if they have moved, name one to this server with \
-                 `autopilot join`, which reports another cluster, and repeat this",
-            )
+                 `autopilot join`, which reports another cluster, and repeat this"
+            })
         })?;
-        if source.gossip.is_some() && has_conflict(&metrics) && source.side.history.last().term < metrics.term
+        // A server that has moved is listed at its former address. For a copy, that is the address of the original.
+        let is_original =
+            metrics.fence.as_ref().is_none_or(|it| !matches!(it.reason, Reason::Copy | Reason::Moved));
+        let former = metrics.configuration.server(raft.id()).filter(|_| is_original).map(|it| &it.address);
+        match source
+            .members
+            .server(raft.id())
+            .filter(|it| ![Some(raft.address()), former].contains(&Some(&it.address)))
         {
-            return Err(refused(
-                "the leader has not committed an entry yet; if that lasts, it needs this server's vote: stop the servers that \
-                 have a conflict, run `autopilot operator raft recover` against another, start them, and repeat this",
-            ));
-        }
-        let is_copy =
-            metrics.fence.as_ref().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved));
-        match source.members.server(raft.id()).filter(|it| is_copy && it.address != *raft.address()) {
             Some(Server { address, .. }) => Err(refused(&format!(
                 "this server has the id of the member at {address}; to add this machine as a new server, stop it, move its \
                  data directory aside, and start it with join and another id"

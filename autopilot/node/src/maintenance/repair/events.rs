@@ -110,7 +110,7 @@ pub(crate) async fn report_step_downs(replica: Arc<Replica>, events: Events) {
             }
             Observation::Role { role, .. } => {
                 let recent = announced.take().filter(|(_, at)| at.elapsed() < TRANSFER_TIMEOUT);
-                let cause = recent.map(|(cause, _)| cause).or_else(|| replica.fault());
+                let cause = recent.map(|(cause, _)| cause).or_else(|| replica.status().cause());
                 if let Some(cause) = cause.filter(|_| leads && role != Role::Leader) {
                     events.report(Repair::SteppedDown, cause);
                 }

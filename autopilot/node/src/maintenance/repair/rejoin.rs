@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft::core::SnapshotMeta;
-use raft::repair::{Failure, KeptLog, Rejoin, RejoinAttempts, RejoinStep};
+use raft::repair::{Failure, Rejoin, RejoinAttempts, RejoinStep, Remains};
 use raft::storage::{DataDirectory, LogOptions, SnapshotStore, StorageError};
 use raft::{ServerId, StartError, Time};
 use tokio::time::Instant;
@@ -66,8 +66,8 @@ pub(crate) async fn run(
 ) -> Result<(DataDirectory, String), Failure> {
     let mut log = directory.log(LogOptions::default())?;
     let snapshots = directory.snapshots(config.raft.snapshots_retained)?;
-    let log = files::unblock(move || Ok(KeptLog::read(&mut log, &snapshots))).await??;
-    let log = log.filter(|_| !damage.log_is_behind);
+    let mut remains = files::unblock(move || Ok(Remains::read(&mut log, &snapshots))).await??;
+    remains.log.take_if(|_| damage.log_is_behind);
     // An interrupted repair leaves its download there, which would take the space for this one.
     let leftover = evidence::place_for(&config.data_dir, "snapshots").join("snapshots.new");
     let _ = files::unblock(|| std::fs::remove_dir_all(leftover)).await;
@@ -79,7 +79,7 @@ pub(crate) async fn run(
     let (obstacle, last_resort) = loop {
         let candidates = known_peers::peers(config, discovery, &[]).await;
         let known = candidates.iter().filter_map(|peer| peer.id.as_deref().map(ServerId::from));
-        let rejoin = Rejoin { log: log.clone(), cluster, known: known.chain([id.clone()]).collect() };
+        let rejoin = Rejoin { remains: remains.clone(), cluster, known: known.chain([id.clone()]).collect() };
         match attempts.next(now(), &candidates, !discovery.is_empty()) {
             RejoinStep::Fetch { source, patience } => {
                 let budget = Arc::clone(budget);

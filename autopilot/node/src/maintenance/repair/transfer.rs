@@ -18,6 +18,7 @@ use raft::{Configuration, EntryId, LogIndex};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::replica::Replica;
+use crate::cluster::status::Status;
 use crate::maintenance::backup::archive;
 use crate::system::files;
 
@@ -104,10 +105,9 @@ async fn send(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiError>
     let raft = &replica.raft;
     let params = &call.params;
     let unavailable = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
-    if raft.current_metrics().conflict.is_some() {
-        return Err(unavailable(&"its log conflicts with the leader's"));
+    if let Some(cause) = Status::of_data(&raft.current_metrics()).cause() {
+        return Err(unavailable(&cause));
     }
-    crate::cluster::read::check_sound(raft)?;
     let last = match params.number("term")?.zip(params.number("index")?) {
         Some((term, index)) => EntryId::new(term, index),
         None if params.flag("stored") => archive::newest_snapshot(raft),

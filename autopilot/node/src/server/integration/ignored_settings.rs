@@ -6,7 +6,7 @@ use std::time::Duration;
 use autopilot_operator::api::configuration::AutopilotConfiguration;
 
 use crate::cluster::membership::Membership;
-use crate::cluster::membership::readiness::not_ready;
+use crate::cluster::status::Status;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn warn_if_ignored(membership: Arc<Membership>) {
     let cluster = loop {
         let state = membership.replica.control.state();
-        if let Some(stored) = state.autopilot.filter(|_| not_ready(&membership).is_none()) {
+        if let Some(stored) = state.autopilot.filter(|_| membership.status() == Status::Serving) {
             break AutopilotConfiguration::new(
                 stored.value.clone(),
                 state.policy.as_deref().cloned().unwrap_or_default(),

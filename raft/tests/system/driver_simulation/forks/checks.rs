@@ -9,7 +9,7 @@ use raft::{ClusterId, Metrics};
 pub(super) enum Invariant {
     /// A detached copy neither stops a cluster nor is stopped. Nor does a copy at an unknown address stop one.
     DrillIsHarmless,
-    /// A fenced server commits nothing, and at most one of the related clusters that have met does.
+    /// A fenced server commits nothing, and of a cluster and its recovery that have met, at most one does.
     OneClusterCommits,
     /// A restart does not lift a fence.
     FenceIsDurable,

@@ -173,7 +173,7 @@ impl World {
         Some(())
     }
 
-    /// Lets all servers meet that this host can reach, and checks that only one of their clusters goes on.
+    /// Lets all servers meet that this host can reach, and checks that no cluster goes on beside its recovery.
     pub(super) async fn meet_all(&mut self, from: usize) {
         let servers = self.reachable(from);
         let leads = |(_, raft): &&(usize, Raft)| raft.current_metrics().role == Role::Leader;
@@ -188,8 +188,18 @@ impl World {
             .filter(|now| leaders.iter().any(|it| (it.term, &it.leader) == (now.term, &now.leader)))
             .filter_map(|now| now.configuration.cluster().filter(|id| !self.truth.detached.contains(id)))
             .collect();
-        if clusters.len() > 1 {
-            self.truth.require(Invariant::OneClusterCommits, false, format_args!("\n{}", self.describe()));
+        // Between separate recoveries, only an operator chooses.
+        for (_, raft) in
+            servers.iter().filter(|(_, raft)| cluster(raft).is_some_and(|it| clusters.contains(&it)))
+        {
+            let Ok(side) = raft.side().await else { continue };
+            if side.history.clusters().filter(|it| clusters.contains(it)).count() > 1 {
+                self.truth.require(
+                    Invariant::OneClusterCommits,
+                    false,
+                    format_args!("\n{}", self.describe()),
+                );
+            }
         }
     }
 }

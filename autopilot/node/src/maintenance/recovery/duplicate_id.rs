@@ -1,11 +1,14 @@
 //! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
-//! older server keeps running.
+//! one that the configuration lists keeps running.
 
+use std::cmp::Ordering;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use raft::repair::plan::Response;
 use serde_json::Value;
 
+use super::{meeting, report};
 use crate::cluster::peer_client::{Peer, cluster_of};
 use crate::cluster::replica::Replica;
 
@@ -13,7 +16,7 @@ use crate::cluster::replica::Replica;
 /// server at the old address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Resolves with advice for the operator once an older duplicate is found. Cancel safe.
+/// Resolves with advice for the operator once this server has to give way. Cancel safe.
 pub(crate) async fn detect(replica: &Replica) -> String {
     let mut duplicates = replica.cluster.members.duplicate();
     loop {
@@ -22,18 +25,15 @@ pub(crate) async fn detect(replica: &Replica) -> String {
             // Gossip has ended.
             return std::future::pending().await;
         };
-        // A process's generation is derived from its start time, so the lower one belongs to the older process.
-        let own_generation =
-            replica.cluster.members.member(replica.cluster.id.as_str()).map_or(0, |own| own.generation());
-        let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);
-        if let Some((duplicate, address)) =
-            older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
+        if let Some(duplicate) = duplicate
+            && let Some(address) = duplicate.profile.http
             && describe(replica, address)
                 .await
                 .is_some_and(|it| is_process(&it, duplicate.gossip, duplicate.generation()))
+            && let Some(reason) = reason_to_yield(replica, address, duplicate.generation()).await
         {
             return format!(
-                "{} at {address} has the same id, {}, and started first; if {} is a copy of its data directory, move \
+                "{} at {address} has the same id, {}, and {reason}; if {} is a copy of its data directory, move \
                  it aside to join as a new server, or make it a separate cluster with `autopilot operator raft detach`; \
                  if both have the same --node-id, choose another",
                 duplicate.profile.name,
@@ -42,6 +42,30 @@ pub(crate) async fn detect(replica: &Replica) -> String {
             );
         }
         tokio::time::sleep(PROBE_TIMEOUT).await;
+    }
+}
+
+async fn reason_to_yield(replica: &Replica, http: SocketAddr, generation: u64) -> Option<&'static str> {
+    let cluster = &replica.cluster;
+    let peer = Peer { id: Some(cluster.id.to_string()), http };
+    let claims = match report::fetch_from(&cluster.peers, &peer).await {
+        Response::Report(other) => {
+            // Each side has its own configuration, and only an operator chooses between them.
+            if replica.raft.side().await.ok()?.is_relative(&meeting::ask(replica, &peer).await?.side) {
+                return None;
+            }
+            report::own(replica).compare_claims(&other)
+        }
+        // It has an earlier release or other tokens.
+        Response::Running(_) => Ordering::Equal,
+        Response::Unidentified | Response::Unreachable => return None,
+    };
+    match claims {
+        Ordering::Less => Some("is the cluster's member"),
+        // Neither is listed, and only one may vote. A generation is derived from the start time of its process.
+        Ordering::Equal => (generation < cluster.members.member(cluster.id.as_str())?.generation())
+            .then_some("started first"),
+        Ordering::Greater => None,
     }
 }
 

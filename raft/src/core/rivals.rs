@@ -1,0 +1,92 @@
+//! Keeps the leader of another history from disturbing this one.
+//!
+//! A *rival* is a server whose messages suggest another side: a second leader of one term, a leader that lacks a committed
+//! entry, or a member that belongs to a recovered cluster. A heartbeat does not show its sender's history, so the first
+//! contact may cost each side an election. From then on, a server that has a leader ignores every other, whatever its term.
+//! To Raft that is a lost message, which is always safe.
+
+use raft_types::{ClusterId, ServerId, Term};
+
+use super::io::{Peer, Role};
+use super::state::{RaftCore, Rival};
+
+const RIVALS_MAX: usize = 32;
+/// A rival is forgotten after this many election timeouts of silence, because it may have changed sides.
+const MEMORY: u32 = 25;
+
+impl RaftCore {
+    /// The servers that may belong to another side, and that this one should [meet](RaftCore::meet).
+    pub fn rivals(&self) -> impl ExactSizeIterator<Item = &Peer> {
+        self.integrity.rivals.values().map(|rival| &rival.peer)
+    }
+
+    /// Whether this server has recently come across another side with the same cluster id.
+    #[must_use]
+    pub fn is_contested(&self) -> bool {
+        self.now < self.integrity.contested_until
+    }
+
+    /// Whether requests from this leader in this term count for nothing.
+    #[must_use]
+    pub fn ignores_leader(&self, id: &ServerId, term: Term) -> bool {
+        let has_other_leader =
+            self.role() == Role::Leader || self.leader.as_ref().is_some_and(|it| it.id != *id);
+        (has_other_leader && (term == self.hard_state.term || self.is_contested()))
+            || self.integrity.rivals.get(id).is_some_and(|rival| rival.forked_in == Some(term))
+    }
+
+    pub(super) fn record_rival(&mut self, peer: Peer) -> &mut Rival {
+        let until = self.now + MEMORY * self.config.election_timeout;
+        let rivals = &mut self.integrity.rivals;
+        if rivals.len() >= RIVALS_MAX && !rivals.contains_key(&peer.id) {
+            rivals.pop_first();
+        }
+        let new = Rival { peer: peer.clone(), until, forked_in: None, successor: None };
+        let rival = rivals.entry(peer.id.clone()).or_insert(new);
+        (rival.peer, rival.until) = (peer, until);
+        rival
+    }
+
+    /// Records that another side has this cluster's id.
+    pub(super) fn record_contest(&mut self) {
+        self.integrity.contested_until = self.now + MEMORY * self.config.election_timeout;
+    }
+
+    /// Stops following the leader, whose history has forked, so that this server can elect one of its own.
+    pub(super) fn abandon_leader(&mut self) {
+        if let Some(leader) = self.leader.clone() {
+            self.record_rival(leader).forked_in = Some(self.hard_state.term);
+            self.record_contest();
+            self.set_leader(None);
+            self.leader_contact = None;
+        }
+    }
+
+    /// Fences this server only if no meeting gives a verdict in time.
+    pub(super) fn on_refused_by_successor(&mut self, member: Peer, successor: ClusterId) {
+        let now = self.now;
+        let refusal = &mut self.record_rival(member).successor;
+        let earlier = refusal.filter(|(known, _)| *known == successor);
+        let (_, since) = *refusal.insert(earlier.unwrap_or((successor, now)));
+        if now.since(since) >= self.integrity.meeting_timeout {
+            self.supersede(successor);
+        } else if earlier.is_none() && !self.is_ready() {
+            // Lost servers that return together should get the verdict before they take writes.
+            self.become_follower(self.hard_state.term, None);
+        }
+    }
+
+    /// Restarts the meeting timeout for the members of a cluster that this server has met.
+    pub(super) fn record_meeting(&mut self, cluster: Option<ClusterId>) {
+        let refusals = self.integrity.rivals.values_mut().filter_map(|rival| rival.successor.as_mut());
+        refusals
+            .filter(|(successor, _)| Some(*successor) == cluster)
+            .for_each(|(_, since)| *since = self.now);
+    }
+
+    pub(super) fn forget_silent_rivals(&mut self) {
+        if !self.integrity.rivals.is_empty() {
+            self.integrity.rivals.retain(|_, rival| self.now < rival.until);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The verdict for every pair of sides, every contact, and every order in which their servers meet.
+
+use super::*;
+
+/// A side, and what really happened to it.
+#[derive(Clone, Debug)]
+struct Case {
+    side: Side,
+    /// Where its log went at each fork: lower case for a rollback, upper case for a recovery.
+    path: &'static str,
+    has_led: bool,
+}
+
+fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: [bool; 4]) -> Case {
+    let mut history = original(0, false).history;
+    for step in path.chars() {
+        let (last, cluster) = (history.last(), history.cluster().unwrap());
+        let first = EntryId::new(last.term.0 + 100, last.index.0 + 1);
+        if step.is_uppercase() {
+            history.recover(first, vec![("a".into(), Incarnation::BOOTSTRAP)], moved);
+            history = history.in_cluster(Some(cluster.successor(u64::from(step) << 8)));
+        } else {
+            history.append(first, step.into());
+        }
+    }
+    if has_led {
+        history.append(EntryId::new(history.last().term.0 + 1, history.last().index.0 + 1), 9);
+    }
+    if has_proof {
+        history.acknowledge(("a".into(), Incarnation::BOOTSTRAP, history.last().index));
+    }
+    Case { side: Side { uncommitted: Some(0), ..Side::new(history, has_leader) }, path, has_led }
+}
+
+fn pairs() -> Vec<[Case; 2]> {
+    let flags = (0..16).map(|bits| [0, 1, 2, 3].map(|bit| bits >> bit & 1 == 1));
+    let cases: Vec<Case> = ["x", "y", "A", "B", "AC"]
+        .into_iter()
+        .flat_map(|path| flags.clone().map(move |flags| (path, flags)))
+        .filter(|(path, [has_led, has_leader, moved, has_proof])| {
+            let is_recovered = path.starts_with(char::is_uppercase);
+            (*has_led || (is_recovered && !has_leader && !has_proof)) && (is_recovered || !moved)
+        })
+        .map(|(path, flags)| case(path, flags))
+        .collect();
+    let all = cases.iter().flat_map(|one| cases.iter().map(move |other| [one.clone(), other.clone()]));
+    all.filter(|[one, other]| one.path < other.path).collect()
+}
+
+/// Each side has two servers: 0 and 1, 2 and 3. The second is cut off from its leader, if there is one.
+fn servers([one, other]: &[Case; 2]) -> [Side; 4] {
+    let cut_off = |it: &Case| Side { has_leader: false, ..it.side.clone() };
+    [one.side.clone(), cut_off(one), other.side.clone(), cut_off(other)]
+}
+
+/// Lets each server, in this order, meet all others until nothing changes. Returns why each side is fenced.
+fn settle(servers: &mut [Side; 4], order: [usize; 4], knows_address: [bool; 2]) -> [Option<Reason>; 2] {
+    for round in 0.. {
+        let before = servers.clone();
+        for (one, other) in order.into_iter().flat_map(|one| order.map(|other| (one, other))) {
+            let contact = Contact::new(knows_address[one / 2], round > 0);
+            servers[one] = servers[one].clone().after_meeting(&servers[other], contact);
+            assert_eq!(servers[one].history, before[one].history, "a verdict changes no data");
+        }
+        assert!(round < 8, "the verdict does not settle");
+        if round > 0 && *servers == before {
+            break;
+        }
+    }
+    let reasons = servers.each_ref().map(|it| it.fence().map(|fence| fence.reason));
+    assert!(reasons[0] == reasons[1] && reasons[2] == reasons[3], "{servers:#?}");
+    [reasons[0], reasons[2]]
+}
+
+fn orders() -> impl Iterator<Item = [usize; 4]> {
+    let all = (0..256).map(|bits| [0, 2, 4, 6].map(|shift| bits >> shift & 3));
+    all.filter(|order| (0..4).all(|it| order.contains(&it)))
+}
+
+fn check_verdicts(knows_address: [bool; 2]) {
+    for pair in pairs() {
+        let verdicts: Vec<_> =
+            orders().map(|order| settle(&mut servers(&pair), order, knows_address)).collect();
+        assert!(verdicts.iter().all(|it| *it == verdicts[0]), "{verdicts:?} for {pair:#?}");
+        assert!(verdicts[0].contains(&None), "both are fenced: {pair:#?}");
+        for (this, that) in [(0, 1), (1, 0)] {
+            let (own, other) = (&pair[this], &pair[that]);
+            let was_recovered = |it: &Case| it.path.starts_with(char::is_uppercase);
+            let is_replaced =
+                was_recovered(other) && (!was_recovered(own) || other.path.starts_with(own.path));
+            let is_justified = match verdicts[0][this] {
+                None => !(is_replaced && other.has_led && knows_address[this]) || verdicts[0][that].is_some(),
+                Some(Reason::Recovered) => is_replaced && other.has_led && knows_address[this],
+                Some(_) => was_recovered(own) && other.side.has_leader,
+            };
+            assert!(is_justified, "{:?} for {pair:#?}", verdicts[0]);
+            assert!(own.side.is_relative(&other.side), "each side must raise the finding: {pair:#?}");
+            assert!(!own.has_led || own.side.may_have_unique_writes(&other.side), "{pair:#?}");
+        }
+    }
+}
+
+#[test]
+fn sides_at_known_addresses_agree_in_any_order() {
+    check_verdicts([true, true]);
+}
+
+#[test]
+fn sides_at_unknown_addresses_agree_in_any_order() {
+    check_verdicts([false, false]);
+}
+
+#[test]
+fn sides_of_which_one_knows_the_address_agree_in_any_order() {
+    check_verdicts([true, false]);
+    check_verdicts([false, true]);
+}
+
+#[test]
+fn operator_can_reverse_every_verdict_and_every_choice() {
+    for (pair, order) in pairs().iter().zip(Vec::from_iter(orders()).into_iter().cycle()) {
+        let mut servers = servers(pair);
+        settle(&mut servers, order, [true; 2]);
+        for kept in [0, 1, 0] {
+            servers[2 * kept] = servers[2 * kept].clone().kept(&servers);
+            let serves = settle(&mut servers, order, [true; 2]).map(|it| it.is_none());
+            assert_eq!(serves, [kept == 0, kept == 1], "{pair:#?}");
+        }
+    }
+}
+
+#[test]
+fn simultaneous_opposite_choices_stop_neither_side() {
+    for (pair, order) in pairs().iter().zip(Vec::from_iter(orders()).into_iter().cycle()) {
+        let mut servers = servers(pair);
+        [servers[0], servers[2]] = [0, 2].map(|it| servers[it].clone().kept(&servers));
+        assert_eq!(settle(&mut servers, order, [true; 2]), [None, None], "{pair:#?}");
+    }
+}
