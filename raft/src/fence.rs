@@ -9,7 +9,7 @@
 //! `Metrics::rivals`, as `autopilot-node` does. If it does not, a server is fenced once a member refuses it as part of a
 //! cluster that [replaces](Side::replaces) its own.
 
-use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId};
+use raft_types::{ClusterId, History, Incarnation, LogIndex, Relation, ServerId, Term};
 use serde::{Deserialize, Serialize};
 
 const FENCES_MAX: usize = 32;
@@ -84,6 +84,15 @@ pub(crate) struct Choice {
     /// As in [`Reason::Chosen`].
     number: u32,
     kept: History,
+    /// The index, term and mark at which each other side parts from it. The choice says nothing about later rollbacks.
+    dropped: Vec<(LogIndex, (Term, u32))>,
+}
+
+impl Choice {
+    fn stops(&self, history: &History) -> bool {
+        are_branches(history, &self.kept)
+            && self.dropped.iter().any(|(at, mark)| history.mark_at(*at) == Some(*mark))
+    }
 }
 
 /// How another server was met.
@@ -234,6 +243,18 @@ impl Side {
         self.conflict.is_some() || split.is_some_and(|at| self.entries_at_most(at) != Some(0))
     }
 
+    /// Whether this server has a longer log of the same history than another.
+    #[must_use]
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let end = |it: &Self| it.history.last().index.0.saturating_add(it.uncommitted.unwrap_or(0));
+        match self.history.compare(&other.history) {
+            Relation::Ahead => end(self) > end(other),
+            // Without a conflict of its own, its uncommitted entries may be those of the other side.
+            Relation::Same | Relation::Behind => self.conflict.is_some() && end(self) > end(other),
+            _ => false,
+        }
+    }
+
     /// The number of entries in the log from `index` on; `None` if it is unknown. A crash loses the latest commit index,
     /// so all of them may have been acknowledged.
     #[must_use]
@@ -268,11 +289,7 @@ impl Side {
         let latest = others.iter().chain([&self]).filter_map(Self::latest_choice).max();
         let number = latest.unwrap_or(0).saturating_add(1);
         let reason = Reason::Chosen(number);
-        if self.fences.iter().any(Fence::is_within_cluster)
-            || others.iter().any(|it| self.is_other_branch(it))
-        {
-            self.obey(Some(Choice { number, kept: self.history.clone() }), own);
-        }
+        self.obey(self.choice_over(others, number), own);
         let met = others.iter().filter_map(|other| self.yielding_to(other));
         let lifted: Vec<Fence> =
             met.chain(self.fences.iter().filter(|it| it.fenced == own).cloned()).collect();
@@ -302,23 +319,38 @@ impl Side {
             .then(|| yielding.reversed(Reason::Moved))
     }
 
-    /// Keeps the later of two choices, and fences this server if its history has forked from the chosen one.
+    /// Keeps the later of two choices, and fences this server if that has dropped its history.
     fn obey(&mut self, choice: Option<Choice>, own: ClusterId) {
         let rank = |choice: &Option<Choice>| {
             let choice = choice.as_ref().filter(|it| it.kept.cluster() == Some(own))?;
-            Some((choice.number, !are_branches(&self.history, &choice.kept)))
+            Some((choice.number, !choice.stops(&self.history)))
         };
         if rank(&choice) > rank(&self.choice) {
             self.choice = choice;
             self.fences.retain(|it| !it.is_within_cluster());
         }
-        if let Some(Choice { number, kept }) = &self.choice
-            && are_branches(&self.history, kept)
+        if let Some(choice @ Choice { number, kept, .. }) = &self.choice
+            && choice.stops(&self.history)
             && !self.fences.iter().any(Fence::is_within_cluster)
         {
             let split = Split::between(&self.history, kept);
             self.fences.push(Fence { fenced: own, continues: own, reason: Reason::Chosen(*number), split });
         }
+    }
+
+    /// Chooses this side over those with the same cluster id, if there are any.
+    fn choice_over(&self, others: &[Self], number: u32) -> Option<Choice> {
+        let (kept, earlier) = (self.history.clone(), self.choice.as_ref());
+        let histories = others.iter().map(|it| &it.history).chain(earlier.map(|it| &it.kept));
+        let first_own_entry = |it: &History| it.parts_at(&kept).and_then(|at| Some((at, it.mark_at(at)?)));
+        let mut dropped: Vec<_> =
+            histories.filter(|it| are_branches(it, &kept)).filter_map(first_own_entry).collect();
+        dropped.dedup();
+        dropped.extend(
+            earlier.iter().flat_map(|it| &it.dropped).filter(|(at, mark)| kept.mark_at(*at) != Some(*mark)),
+        );
+        dropped.truncate(FENCES_MAX);
+        (earlier.is_some() || !dropped.is_empty()).then_some(Choice { number, kept, dropped })
     }
 
     fn latest_choice(&self) -> Option<u32> {

@@ -23,9 +23,7 @@ impl RaftCore {
         let RequestHeader { from, term, expected_peer, reply } = header;
         let had_no_state = self.has_no_state();
         if self.ignores_leader(&from.id, term) {
-            self.record_rival(from);
-            self.record_contest();
-            self.out.push(Effect::Ignore { reply });
+            self.ignore_rival(from, reply);
             return false;
         }
         if term < self.hard_state.term {

@@ -401,6 +401,11 @@ impl RaftCore {
             return;
         }
         match request {
+            Request::PreVote { last, .. } | Request::Vote { last, .. }
+                if self.is_forked_candidate(&from.id, last) =>
+            {
+                self.ignore_rival(from, reply);
+            }
             Request::PreVote { term, last } => {
                 let eligible = self.may_vote_for(last, expected_peer);
                 self.on_pre_vote(&from, term, last, eligible, reply);

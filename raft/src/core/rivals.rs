@@ -5,9 +5,9 @@
 //! contact may cost each side an election. From then on, a server that has a leader ignores every other, whatever its term.
 //! To Raft that is a lost message, which is always safe.
 
-use raft_types::{ClusterId, ServerId, Term};
+use raft_types::{ClusterId, EntryId, ServerId, Term};
 
-use super::io::{Peer, Role};
+use super::io::{Effect, Peer, ReplyToken, Role};
 use super::state::{RaftCore, Rival};
 
 const RIVALS_MAX: usize = 32;
@@ -35,7 +35,21 @@ impl RaftCore {
             || self.integrity.rivals.get(id).is_some_and(|rival| rival.forked_in == Some(term))
     }
 
-    pub(super) fn record_rival(&mut self, peer: Peer) -> &mut Rival {
+    /// Whether a candidate still has the log with which this server conflicts. Electing it would only repeat the conflict.
+    pub(super) fn is_forked_candidate(&self, id: &ServerId, last: EntryId) -> bool {
+        let rivals = &self.integrity.rivals;
+        self.conflict().is_some()
+            && rivals.get(id).is_some_and(|rival| rival.forked_in.is_some())
+            && rivals.values().any(|rival| rival.forked_in == Some(last.term))
+    }
+
+    pub(super) fn ignore_rival(&mut self, from: Peer, reply: ReplyToken) {
+        self.record_rival(from);
+        self.record_contest();
+        self.out.push(Effect::Ignore { reply });
+    }
+
+    fn record_rival(&mut self, peer: Peer) -> &mut Rival {
         let until = self.now + MEMORY * self.config.election_timeout;
         let rivals = &mut self.integrity.rivals;
         if rivals.len() >= RIVALS_MAX && !rivals.contains_key(&peer.id) {

@@ -28,6 +28,8 @@ pub struct Rejoin {
 }
 
 impl Rejoin {
+    pub const FORKED: &str = "its history has forked from this server's";
+
     /// Whether the server keeps its log and its vote, and needs only some committed state from which the log continues.
     /// Otherwise it has forgotten its promises: it needs the state of a leader with a quorum, and a new incarnation.
     #[must_use]
@@ -46,10 +48,7 @@ impl Rejoin {
             return Err("it belongs to another cluster");
         }
         if conflicts(&self.remains, &meta.history()) {
-            return Err(
-                "its history has forked from this server's log, which may hold the only copy of some writes; to \
-                        join it without them, keep this data directory and start with an empty one",
-            );
+            return Err(Self::FORKED);
         }
         let Some((base, _)) = self.remains.log else { return Ok(()) };
         RestoreError::check(base, meta.last).map_err(|_| "its state is older than this server's log")

@@ -78,9 +78,9 @@ pub(crate) fn explain_data(server: &str, metrics: &Metrics) -> Option<String> {
     let Some(fence @ Fence { continues, reason, split, .. }) = &metrics.fence else {
         let index = metrics.conflict?;
         return Some(format!(
-            "acknowledged writes are missing: the leader lacks the entry {index} of {server}, which has committed {} from \
-             there on and keeps its data{}",
-            own_entries(index),
+            "acknowledged writes are missing: the leader lacks entries of {server}, such as {index}; it has committed up to {} \
+             and keeps its data{}",
+            metrics.commit_index,
             choices(server)
         ));
     };

@@ -74,6 +74,13 @@ fn check(rolls_back: bool, terms: usize, writes: usize, compacted: &[&str]) {
     assert_eq!(leader.commit_index(), leader.last().index, "{case}");
     let expected = if rolls_back { before } else { leader.history() };
     assert_eq!((follower.conflict().is_some(), follower.history()), (rolls_back, expected), "{case}");
+
+    // Two servers that cannot commit together must not keep electing each other.
+    cluster.isolated.push("b".into());
+    cluster.advance(5000);
+    let term = cluster.core("a").term();
+    cluster.advance(5000);
+    assert_eq!(cluster.core("a").term(), term, "{case}");
 }
 
 #[test]

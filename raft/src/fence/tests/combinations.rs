@@ -137,3 +137,17 @@ fn simultaneous_opposite_choices_stop_neither_side() {
         assert_eq!(settle(&mut servers, order, [true; 2]), [None, None], "{pair:#?}");
     }
 }
+
+#[test]
+fn choice_does_not_decide_a_later_rollback() {
+    let [kept, dropped, later] = ["x", "y", "z"].map(|path| case(path, [true, true, false, false]).side);
+    let kept = kept.kept(std::slice::from_ref(&dropped));
+    assert_eq!(outcome(&kept, &dropped, KNOWN), [None, Some(Reason::Chosen(1))]);
+    assert_eq!(outcome(&kept, &later, KNOWN), [None, None]);
+}
+
+#[test]
+fn only_a_longer_log_of_the_same_history_is_ahead() {
+    let [short, long, other] = ["x", "xy", "yz"].map(|path| case(path, [false; 4]).side);
+    assert!(long.is_ahead_of(&short) && !short.is_ahead_of(&long) && !other.is_ahead_of(&short));
+}

@@ -166,6 +166,12 @@ impl ClusterView<'_> {
             2 * voters.iter().copied().filter(is_available).count() > voters.len()
         };
         if with_leader.is_empty() && source.configuration.quorum_sets().all(has_quorum) {
+            if let Some(report) = survivors.iter().find(|it| it.has_conflict) {
+                let name = self.name(&report.id);
+                return Err(format!(
+                    "the log of {name} conflicts with another voter's; stop the servers whose data you do not want, and repeat this against one of the others"
+                ));
+            }
             return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
         }
         Ok(!with_leader.is_empty())

@@ -20,6 +20,8 @@ pub struct Report {
     pub is_quarantined: bool,
     #[serde(default)]
     pub is_superseded: bool,
+    #[serde(default)]
+    pub has_conflict: bool,
     /// Whether the id of a cluster that it recovers shows the ancestor. False in release 0.1.1.
     #[serde(default)]
     pub records_ancestor: bool,

@@ -21,6 +21,7 @@ fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
         leader: None,
         is_quarantined: false,
         is_superseded: false,
+        has_conflict: false,
         records_ancestor: true,
         names: BTreeMap::new(),
     }

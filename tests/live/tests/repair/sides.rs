@@ -140,6 +140,7 @@ fn intact_server_is_kept_after_a_rollback() {
 #[test]
 fn intact_server_rejoins_after_a_rollback_and_its_data_stays_usable() {
     let (mut cluster, [majority, intact], advice) = rolled_back(App::Agent);
+    App::Agent.try_count_writes(&cluster.agents[2]).expect_err("its clients must not reach the other side");
     follow(&cluster.agents[2], &advice, "operator raft rejoin", &[]);
     App::Agent.assert_write_count(&cluster, majority);
     cluster.wait_until_stable();
@@ -163,7 +164,10 @@ fn repair_keeps_the_only_copy_of_writes() {
         std::fs::remove_file(path).expect("failed to remove");
     }
     let error = String::from_utf8(run(&mut agent.command()).stderr).expect("text");
-    assert!(error.contains("keep this data directory and start with an empty one"), "{error}");
+    assert!(
+        error.contains("move this data directory to safe storage and start with an empty one"),
+        "{error}"
+    );
     assert!(files_matching(&agent.data, "damaged").is_empty());
     agent.data.set_extension("new");
     cluster.restart(2);

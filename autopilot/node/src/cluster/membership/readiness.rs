@@ -25,6 +25,10 @@ impl Membership {
                 Status::Stopping
             }
             _ if metrics.configuration.server(&self.cluster.id).is_none() => Status::NotMember,
+            // A removed server may never get the entry that removes it.
+            _ if metrics.leader.is_none() && self.diagnostics.removal_reason.lock().is_some() => {
+                Status::NotMember
+            }
             _ if metrics.leader.is_none() || (metrics.role == Role::Leader && !metrics.ready) => {
                 Status::NoLeader
             }

@@ -141,7 +141,9 @@ impl LeaderClient {
         if metrics.role == Role::Leader {
             return Leader::Local;
         }
-        let Some(peer) = &metrics.leader else { return Leader::Unknown };
+        // A server with a conflict follows each new leader until it has compared their logs.
+        let leader = metrics.leader.as_ref().filter(|_| !Status::of_data(&metrics).awaits_choice());
+        let Some(peer) = leader else { return Leader::Unknown };
         let from_gossip = self.members.member(peer.id.as_str()).and_then(|member| self.http_of(&member));
         // Raft knows this leader even if gossip does not list it, so fall back to its saved address.
         let last_known = || {
@@ -305,6 +307,11 @@ impl LeaderClient {
 
     /// Any other live server, a different one each time: it may know the leader.
     fn other_server(&self, turn: usize) -> Leader {
+        let metrics = self.raft.current_metrics();
+        // It could belong to another side with the same cluster id.
+        if metrics.contested || Status::of_data(&metrics).awaits_choice() {
+            return Leader::Unknown;
+        }
         let list = self.members.list();
         let others: Vec<Peer> = list
             .iter()

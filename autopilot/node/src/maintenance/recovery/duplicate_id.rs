@@ -61,7 +61,7 @@ async fn reason_to_yield(replica: &Replica, http: SocketAddr, generation: u64) -
         Response::Unidentified | Response::Unreachable => return None,
     };
     match claims {
-        Ordering::Less => Some("is the cluster's member"),
+        Ordering::Less => Some("the member's address or data"),
         // Neither is listed, and only one may vote. A generation is derived from the start time of its process.
         Ordering::Equal => (generation < cluster.members.member(cluster.id.as_str())?.generation())
             .then_some("started first"),

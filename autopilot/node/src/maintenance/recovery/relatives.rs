@@ -69,13 +69,18 @@ impl Relatives {
         let servers: Vec<_> =
             met.iter().filter(|it| it.kinship == kinship).map(|it| &*it.description).collect();
         let cause = if kinship == Kinship::Recovery { "recovery" } else { "rollback" };
-        (!servers.is_empty()).then(|| {
-            format!(
-                "{name} meets the other side of a {cause}: {}. `operator raft keep` chooses the side of the server that it is \
-                 run against, and `operator raft rejoin` then moves a server of the other side to it, setting its data aside",
-                servers.join("; ")
-            )
-        })
+        let advice = match met.iter().all(|it| it.introduction.is_fenced) {
+            true => {
+                "`operator raft rejoin` moves a fenced server to this side, setting its data aside, and `operator raft keep` \
+                     against it lets its side continue instead"
+            }
+            false => {
+                "`operator raft keep` chooses the side of the server that it is run against, and `operator raft rejoin` then \
+                      moves a server of the other side to it, setting its data aside"
+            }
+        };
+        (!servers.is_empty())
+            .then(|| format!("{name} meets the other side of a {cause}: {}. {advice}", servers.join("; ")))
     }
 
     /// Runs until the server stops.
@@ -170,7 +175,12 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
         (_, true) => "may still serve",
         _ => "has no leader",
     };
-    let description = format!("{} at {} {condition}{}", other.name, peer.http, describe_split(&own, &other));
+    let description = format!(
+        "{} at {} {condition}{}",
+        other.name,
+        peer.http,
+        describe_split(&replica.config.node_name, &own, &other)
+    );
     let kinship = if own.history.cluster() == other.side.history.cluster() {
         Kinship::Rollback
     } else {
@@ -180,11 +190,11 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
 }
 
 /// Says where two sides part and what each has committed since, as the end of a sentence about `other`.
-pub(super) fn describe_split(own: &Side, other: &Introduction) -> String {
+pub(super) fn describe_split(name: &str, own: &Side, other: &Introduction) -> String {
     own.history.parts_at(&other.side.history).map_or_else(String::new, |at| {
         let [own, theirs] =
             [own, &other.side].map(|it| entries(it.history.entries_from(at), it.entries_at_most(at)));
-        format!(" (from index {at} on, it has committed {theirs} and this server {own})")
+        format!(" (from index {at} on, it has committed {theirs} and {name} {own})")
     })
 }
 

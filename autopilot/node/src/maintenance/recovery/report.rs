@@ -29,6 +29,7 @@ pub(super) fn own(replica: &Replica) -> Report {
         leader: metrics.leader.as_ref().map(|leader| leader.id.clone()),
         is_quarantined: metrics.quarantined,
         is_superseded: metrics.superseded_by.is_some(),
+        has_conflict: metrics.conflict.is_some(),
         records_ancestor: true,
         names: ids.map(|id| (id.clone(), replica.cluster.name(id))).collect(),
     }

@@ -51,6 +51,19 @@ fn has_conflict(metrics: &Metrics) -> bool {
     metrics.conflict.is_some() && metrics.fence.as_ref().is_none_or(Fence::is_within_cluster)
 }
 
+/// Whether a member of the other side is this server at a former address, and not its replacement or its original.
+fn was_this_server(listed: &Server, metrics: &Metrics, own: &Side, other: &Side) -> bool {
+    if own.fence().is_some_and(|it| matches!(it.reason, Reason::Copy | Reason::Moved)) {
+        return false;
+    }
+    // A recovery resets the incarnation, and a configuration has only those of its voters.
+    let mut recovered = own.history.forks_from(&other.history).flat_map(|fork| &fork.servers);
+    let has_incarnation = listed.incarnation == metrics.incarnation
+        || recovered.any(|(id, incarnation)| *id == listed.id && *incarnation == listed.incarnation);
+    (listed.suffrage == Suffrage::Voter && has_incarnation)
+        || metrics.configuration.server(&listed.id).is_some_and(|it| it.address == listed.address)
+}
+
 impl Recoverer {
     async fn side(&self) -> Result<Side, ApiError> {
         self.replica.raft.side().await.map_err(|_| self.replica.halted_error())
@@ -70,7 +83,7 @@ impl Recoverer {
         }
     }
 
-    /// Returns the other members whose fence can be lifted, unless they and this server are no quorum.
+    /// Returns the other members of this side whose fence can be lifted.
     async fn own_side(&self, members: &Configuration) -> Result<Servers, ApiError> {
         let own_id = &self.replica.cluster.id;
         let others = members.all_servers().filter(|it| it.id != *own_id);
@@ -82,6 +95,12 @@ impl Recoverer {
                 && !own.is_relative(&it.side)
                 && (it.gossip.is_some() || !it.is_fenced)
         });
+        Ok(servers)
+    }
+
+    /// Like [`Recoverer::own_side`], unless they and this server are no quorum.
+    async fn own_quorum(&self, members: &Configuration) -> Result<Servers, ApiError> {
+        let (own_id, servers) = (&self.replica.cluster.id, self.own_side(members).await?);
         let responds =
             |voter: &&Server| voter.id == *own_id || servers.iter().any(|(_, it)| it.id == voter.id);
         let has_quorum = members.quorum_sets().all(|set| {
@@ -117,20 +136,28 @@ impl Recoverer {
                 )));
             }
             let change = if other.is_fenced { "stays fenced" } else { "stops serving" };
-            let split = describe_split(&own, other);
-            plan.warnings.push(format!("The cluster of {} at {} {change}{split}.", other.name, peer.http));
+            let split = describe_split(&plan.node, &own, other);
+            plan.warnings
+                .push(format!("On the other side, {} at {} {change}{split}.", other.name, peer.http));
         }
         if others.is_empty() {
             plan.warnings
                 .push("The other side does not respond. If it runs, both serve until they meet.".to_owned());
         }
         plan.warnings
-            .push("Its servers keep their data, but its own writes are missing on this side.".to_owned());
+            .push("The other side keeps its data, but its own writes are missing on this side.".to_owned());
         if has_conflict(&metrics) {
+            let servers = self.own_side(&metrics.configuration).await?;
+            if let Some((peer, ahead)) = servers.iter().find(|(_, it)| it.side.is_ahead_of(&own)) {
+                return Err(refused(&format!(
+                    "{} at {} has more of this side's writes; run this against it",
+                    ahead.name, peer.http
+                )));
+            }
             plan.warnings.push(format!("{} continues as the only voter, until others rejoin it.", plan.node));
             return Ok((plan, others, Vec::new()));
         }
-        Ok((plan, others, self.own_side(&metrics.configuration).await?))
+        Ok((plan, others, self.own_quorum(&metrics.configuration).await?))
     }
 
     async fn keep(self: Arc<Self>, call: Arc<Call>) -> Result<Reply, ApiError> {
@@ -177,7 +204,7 @@ impl Recoverer {
         let metrics = self.replica.raft.current_metrics();
         // A disputed side with a quorum is only holding an election.
         let may_rejoin = match self.replica.status() {
-            Status::Disputed => self.own_side(&metrics.configuration).await.is_err(),
+            Status::Disputed => self.own_quorum(&metrics.configuration).await.is_err(),
             status => status.awaits_choice(),
         };
         if !may_rejoin {
@@ -185,7 +212,9 @@ impl Recoverer {
                 Some(_) => {
                     "this side can serve too; to give it up, run `operator raft keep` against the other side first"
                 }
-                None => "this server is not fenced and has no conflict",
+                None => {
+                    "this server is not fenced and meets no other side that serves; run this against a server of the side to give up"
+                }
             }));
         }
         let (peer, source) = source.ok_or_else(|| {
@@ -197,15 +226,11 @@ impl Recoverer {
                  `autopilot join`, which reports another cluster, and repeat this"
             })
         })?;
-        // A server that has moved is listed at its former address. For a copy, that is the address of the original.
-        let is_original =
-            metrics.fence.as_ref().is_none_or(|it| !matches!(it.reason, Reason::Copy | Reason::Moved));
-        let former = metrics.configuration.server(raft.id()).filter(|_| is_original).map(|it| &it.address);
-        match source
-            .members
-            .server(raft.id())
-            .filter(|it| ![Some(raft.address()), former].contains(&Some(&it.address)))
-        {
+        let own = self.side().await?;
+        let is_other = |it: &&Server| {
+            it.address != *raft.address() && !was_this_server(it, &metrics, &own, &source.side)
+        };
+        match source.members.server(raft.id()).filter(is_other) {
             Some(Server { address, .. }) => Err(refused(&format!(
                 "this server has the id of the member at {address}; to add this machine as a new server, stop it, move its \
                  data directory aside, and start it with join and another id"

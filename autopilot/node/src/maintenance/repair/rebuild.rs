@@ -6,7 +6,7 @@ use std::time::Duration;
 use autopilot_operator::http::{Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
 use raft::fence::Side;
-use raft::repair::{Failure, RebuildPlan, RebuildStep};
+use raft::repair::{Failure, RebuildPlan, RebuildStep, Rejoin};
 use raft::{Role, ServerId};
 use tokio::sync::OnceCell;
 
@@ -68,7 +68,7 @@ pub(super) async fn run(
         let last = meta.last;
         within(patience, metrics.wait_for(|it| it.commit_index >= last.index)).await??;
         if raft.side().await?.is_relative(&Side::new(meta.history(), true)) {
-            return Err("its history has forked from this server's".into());
+            return Err(Rejoin::FORKED.into());
         }
         Ok(rebuild.finish(last, state).await.map(|()| last.index)?)
     };

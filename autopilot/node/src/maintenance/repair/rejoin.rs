@@ -22,6 +22,8 @@ use crate::system::disk::budget::Budget;
 use crate::system::disk::evidence;
 use crate::system::files;
 
+const FORKED: &str = "the history of the other servers has forked from this one's, which may hold the only copy of some writes; to \
+                      join them without those, move this data directory to safe storage and start with an empty one";
 const RESTORE: &str = "keep this directory, and restore a backup into a new cluster";
 const RECOVER: &str = "if too few servers are intact, run `autopilot operator raft recover` on one, or restore a \
                        backup into a new cluster";
@@ -96,6 +98,9 @@ pub(crate) async fn run(
             RejoinStep::Wait(pause) => tokio::time::sleep(pause).await,
             RejoinStep::Alone => {
                 break ("it knows no other server to copy the data from".to_owned(), RESTORE);
+            }
+            RejoinStep::GiveUp { errors } if errors.iter().any(|it| it.contains(Rejoin::FORKED)) => {
+                return Err(FORKED.into());
             }
             RejoinStep::GiveUp { errors } => break (describe_failures(&rejoin, &errors), RECOVER),
         }

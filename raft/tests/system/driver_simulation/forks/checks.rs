@@ -17,7 +17,7 @@ pub(super) enum Invariant {
     CommittedEntriesStay,
     /// A command follows the same commands on every server.
     HistoriesDoNotMix,
-    /// There is no fence without a recovery, and no conflict without a rollback.
+    /// There is no fence between clusters without a recovery, and no other fence or conflict without a rollback.
     NoFalseAlarm,
     /// Every server starts, and runs until it is stopped.
     ServersRun,
@@ -51,7 +51,9 @@ impl Truth {
             let is_by_drill = self.unknown_copies.contains(&fence.continues)
                 || [fence.fenced, fence.continues].iter().any(|id| self.detached.contains(id));
             self.require(Invariant::DrillIsHarmless, !is_by_drill, format_args!("{name}: {fence:?}"));
-            self.require(Invariant::NoFalseAlarm, self.has_recovered, format_args!("{name}: {fence:?}"));
+            let has_forked =
+                if fence.is_within_cluster() { self.has_rolled_back } else { self.has_recovered };
+            self.require(Invariant::NoFalseAlarm, has_forked, format_args!("{name}: {fence:?}"));
         }
         let is_justified = metrics.conflict.is_none() || self.has_rolled_back;
         self.require(Invariant::NoFalseAlarm, is_justified, format_args!("{name} reports a conflict"));

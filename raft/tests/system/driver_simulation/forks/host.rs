@@ -158,6 +158,7 @@ pub(super) fn report(raft: &Raft) -> Report {
         leader: metrics.leader.as_ref().map(|leader| leader.id.clone()),
         is_quarantined: metrics.quarantined,
         is_superseded: metrics.superseded_by.is_some(),
+        has_conflict: metrics.conflict.is_some(),
         records_ancestor: true,
         names: BTreeMap::new(),
     }

@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use raft::fence::Contact;
+use raft::fence::{Contact, Fence};
 use raft::recovery::{detach_cluster, recover_cluster};
 use raft::repair::plan::{self, Action, Response};
 use raft::{ClusterId, Configuration, Raft, Server, ServerId};
@@ -103,7 +103,7 @@ impl World {
     pub(super) async fn keep(&mut self, host: usize) -> Option<()> {
         let raft = self.raft(host)?;
         let metrics = raft.current_metrics();
-        if metrics.conflict.is_some() && metrics.fence.is_none() {
+        if metrics.conflict.is_some() && metrics.fence.as_ref().is_none_or(Fence::is_within_cluster) {
             self.truth.has_recovered = true;
             soon(raft.recover(metrics.last, Configuration::new(vec![self.hosts[host].as_voter()]))).await?;
         }
