@@ -290,23 +290,21 @@ fn read_key(agent: &Agent) -> String {
 }
 
 #[test]
-fn cluster_name_and_backup_lineage_keep_their_meaning() {
+fn cluster_name_is_checked_and_backups_under_any_name_are_pruned() {
     for dir in FORKS.map(unpack) {
         let unnamed = Agent::new(&dir.path().join("single"), "n1");
         let refusal = printed(&run(&mut unnamed.command()));
         assert!(refusal.contains("production"), "{refusal}");
 
         let backups = dir.path().join("single/backups");
-        let mut others = children(&backups);
-        others.sort();
-        // The hidden file comes first. Retention goes from the newest backup to the oldest, which are both its own.
-        others.pop();
-        let oldest = others.remove(1);
+        let stored = children(&backups);
+        assert_eq!(stored.len(), 5, "{stored:?}");
         let mut agent = fork_agent(&dir, "single", "n1");
         let backup_dir = format!("--backup-dir={}", backups.display());
         agent.start(&[&backup_dir, "--backup-interval=1s", "--backup-retain=1", "--backup-command=true"]);
-        wait_for("retention", || if oldest.exists() { Err(format!("{oldest:?}")) } else { Ok(()) });
-        assert_eq!(others.iter().filter(|file| file.exists()).count(), 3, "{others:?}");
+        wait_for("retention", || {
+            stored.iter().find(|it| it.exists()).map_or(Ok(()), |it| Err(format!("{it:?}")))
+        });
     }
 }
 
