@@ -9,6 +9,9 @@ use super::access::{AccessArgs, env_var};
 use super::client::{Client, RequestError};
 use super::outcome::Format;
 
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Flags of a subcommand that sends requests to a server.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CommonArgs {
@@ -27,8 +30,13 @@ impl CommonArgs {
         self.client.client()
     }
 
-    pub(crate) const fn timeout(&self) -> Duration {
-        self.client.timeout
+    /// For a request that restarts the server on other data, which takes long with a large state or a slow disk.
+    pub(crate) fn client_for_restart(&self) -> Result<Client, RequestError> {
+        self.client.client_with(self.client.timeout.unwrap_or(RESTART_TIMEOUT))
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.client.timeout()
     }
 }
 
@@ -51,20 +59,24 @@ pub(crate) struct ClientArgs {
     /// Allow stale reads from the server's local state, even without a leader
     #[arg(long)]
     stale: bool,
-    /// Request timeout
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
-    timeout: Duration,
+    /// Request timeout [default: 30s; 10m for recover, keep and rejoin]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     access: AccessArgs,
 }
 
 impl ClientArgs {
-    pub(crate) const fn timeout(&self) -> Duration {
-        self.timeout
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(TIMEOUT)
     }
 
     pub(crate) fn client(&self) -> Result<Client, RequestError> {
-        Ok(http_client(self.http_addr.as_deref(), self.timeout, &self.access)?.stale(self.stale))
+        self.client_with(self.timeout())
+    }
+
+    fn client_with(&self, timeout: Duration) -> Result<Client, RequestError> {
+        Ok(http_client(self.http_addr.as_deref(), timeout, &self.access)?.stale(self.stale))
     }
 }
 

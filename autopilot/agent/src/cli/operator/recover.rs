@@ -48,6 +48,7 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, Comma
             "the recovery was not confirmed, and nothing was changed; type yes, or pass --yes".to_owned(),
         ));
     }
+    let client = args.common.client_for_restart()?;
     let body = client
         .fetch(&request(Method::Post).parameter("plan", Some(&plan.id)).parameter("by", Some(&args.by)))?;
     Ok(Outcome::from_response(

@@ -48,6 +48,7 @@ pub(super) fn keep(KeepArgs { dry_run, yes, server }: &KeepArgs) -> Result<Outco
             "the choice was not confirmed, and nothing was changed; type yes, or pass --yes".to_owned(),
         ));
     }
+    let client = server.common.client_for_restart()?;
     let body = client.fetch(&request(Method::Post).parameter("by", Some(&server.by)))?;
     Ok(Outcome::from_response(
         format,
@@ -57,7 +58,7 @@ pub(super) fn keep(KeepArgs { dry_run, yes, server }: &KeepArgs) -> Result<Outco
 }
 
 pub(super) fn rejoin(SideArgs { by, common }: &SideArgs) -> Result<Outcome, CommandError> {
-    let client = common.client()?;
+    let client = common.client_for_restart()?;
     let request = Request::new(Method::Post, "/operator/raft/rejoin").parameter("by", Some(by));
     let body = client.fetch(&request)?;
     let Rejoined { cluster, set_aside, admitted, .. } = client.decode(&request, &body)?;
