@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Command, Counter, assert_error, counter, http, make_leader, start, start_with_elections, text,
-    wait_for_note, wait_until,
+    wait_for_note, wait_for_status, wait_until,
 };
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -104,6 +104,7 @@ async fn apply_panic_is_reported_and_fixed_version_recovers() {
         async move { leader.wait_for(|_| None::<()>).await }
     });
     assert!(matches!(leader.propose(&0).await, Err(Error::OutcomeUnknown(_))));
+    wait_for_status(&leader, "the state machine has failed", "start a version that handles the data").await;
     let Err(RunError::ApplicationFailed(reason)) = leader.run_until(std::future::pending()).await else {
         panic!("expected ApplicationFailed");
     };
@@ -157,6 +158,22 @@ async fn raw_machine_reports_bad_snapshot_and_panic() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_that_has_left_serves_again_after_a_start() {
+    let mut cluster = start(3, counter).await;
+    let index = (cluster.leader().await + 1) % 3;
+    // The departure waits for the leader.
+    cluster.partition(&[index]);
+    let node = cluster.node(index).clone();
+    let departure = tokio::spawn(async move { node.leave().await });
+    wait_for_status(cluster.node(index), "shutting down", "start it again").await;
+    cluster.heal();
+    let _ = departure.await.expect("no panic");
+    cluster.restart(index).await;
+    wait_until("readiness", async || http(cluster.node(index), "GET /readyz", b"").await.0 == 200).await;
+    cluster.shutdown().await;
+}
+
 /// Blocks a node's state machine with a read, until the result is dropped.
 fn lock_state(node: &Node<Counter>) -> mpsc::Sender<()> {
     let node = node.clone();
@@ -175,7 +192,7 @@ async fn leader_with_locked_state_transfers_leadership() {
     let lock = lock_state(leader);
     wait_until("a write is applied", async || follower.propose(&Command::Add).await.is_ok()).await;
     assert_ne!(cluster.leader().await, index);
-    assert_eq!(http(leader, "GET /readyz", b"").await.0, 503);
+    wait_for_status(leader, "the state machine applies no commands", "it ends with its cause").await;
     wait_for_note(follower, "application-stalled", &format!("n{index}")).await;
     drop(lock);
     wait_until("the old leader is ready again", async || http(leader, "GET /readyz", b"").await.0 == 200)

@@ -116,6 +116,17 @@ async fn http<S>(node: &Node<S>, request: &str, body: &[u8]) -> (u16, Vec<u8>) {
     (text(&response[9..12]).parse().expect("a status"), response.split_off(end + 4))
 }
 
+/// Waits until `/readyz` has this status, and asserts that the manual gives the advice which the test then follows.
+async fn wait_for_status<S>(node: &Node<S>, status: &str, advice: &str) {
+    let expected = (503, format!("not ready: {status}\n").into_bytes());
+    wait_until(status, async || http(node, "GET /readyz", b"").await == expected).await;
+    let mut rows = include_str!("../../../../docs/reference/status.md").lines();
+    assert!(
+        rows.any(|row| row.contains(&format!("`{status}`")) && row.contains(advice)),
+        "{status}: {advice}"
+    );
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -99,7 +99,7 @@ async fn recurring_divergence_stays_quarantined_until_a_new_version() {
     for _ in 0..2 {
         wait_for_note(&healthy, "state-diverged", "not deterministic").await;
         let node = cluster.node(faulty);
-        assert_eq!(http(node, "GET /readyz", b"").await.0, 503);
+        crate::wait_for_status(node, "its state differs from the cluster's", "start a fixed version").await;
         assert_eq!(node.raft().linearizable_read().await, Err(raft::ReadError::Quarantined));
         assert!(node.try_read_stale(|_| ()).is_err());
         let wait = tokio::time::timeout(std::time::Duration::ZERO, node.wait_for_index(0.into()));

@@ -83,8 +83,7 @@ fn server_is_live_but_not_ready_while_it_waits_for_its_repair() {
     let _process = Process::start(damaged.command().stdout(Stdio::null()).stderr(Stdio::null()));
 
     wait_for("liveness", || damaged.request("GET", "/livez", b"")?.ok());
-    let ready = damaged.request("GET", "/readyz", b"").expect("a response");
-    assert_eq!((ready.status, ready.body.as_str()), (503, "not ready: starting\n"));
+    assert!(super::sides::way_out(damaged, "starting").contains("needs the other servers to run"));
     let write = damaged.request("PUT", "/v1/kv/early", b"").expect("a response");
     assert!(write.status == 503 && write.not_applied, "{write:?}");
 

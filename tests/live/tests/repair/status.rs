@@ -91,3 +91,22 @@ fn removed_server_serves_again_once_it_is_readmitted() {
     follow(first, way_out(second, "not a cluster member"), "operator autopilot readmit", &["n2"]);
     wait_for("readiness", || second.request("GET", "/readyz", b"")?.ok());
 }
+
+#[test]
+fn server_with_failed_storage_serves_again_on_a_fixed_disk() {
+    let mut cluster = APP.start(1);
+    let writes = APP.write_up_to(&cluster.agents[0], 5);
+    let agent = &mut cluster.agents[0];
+    // The next segment cannot be created.
+    let (log, moved) = (agent.data.join("log"), agent.data.join("moved"));
+    std::fs::rename(&log, &moved).expect("renamed");
+    std::fs::write(&log, "").expect("a file");
+    let write = || agent.request("PUT", "/v1/kv/large", &vec![7; 512 << 10])?.ok();
+    assert!((0..200).any(|_| write().is_err()));
+    assert!(!agent.wait_for_exit().success());
+    agent.wait_for_log("repair the disk, and start this server again");
+    std::fs::remove_file(&log).expect("removed");
+    std::fs::rename(moved, log).expect("renamed");
+    cluster.restart(0);
+    APP.assert_write_count(&cluster, writes);
+}

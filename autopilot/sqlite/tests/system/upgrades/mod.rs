@@ -321,3 +321,28 @@ fn sqlite_state_with_new_only_build() {
 fn sqlite_state_with_undeclared_build() {
     run_cases::<InSqlite<OLD>, InSqlite<UNDECLARED>>(UNDECLARED, 4);
 }
+
+/// Waits until `/readyz` has this status, and asserts that the manual gives the advice which the test then follows.
+async fn wait_for_status<S>(node: &Node<S>, status: &str, advice: &str) {
+    let expected = (503, format!("not ready: {status}\n").into_bytes());
+    wait_until(status, async || http(node.addresses().http, "GET /readyz", b"").await == expected).await;
+    let mut rows = include_str!("../../../../../docs/reference/status.md").lines();
+    assert!(
+        rows.any(|row| row.contains(&format!("`{status}`")) && row.contains(advice)),
+        "{status}: {advice}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_that_is_blocked_by_its_build_serves_again_after_a_rollback() {
+    let mut cluster = start(3, Memory::<OLD>::builder).await;
+    let index = (cluster.leader().await + 1) % 3;
+    cluster.upgrade(index, Memory::<NEW_ONLY>::builder).await;
+    wait_until("a write", async || cluster.node((index + 1) % 3).write(1).await).await;
+    let status = "its build cannot apply the commands of the format in force";
+    wait_for_status(cluster.node_as::<Memory<NEW_ONLY>>(index), status, "roll it back").await;
+    cluster.upgrade(index, Memory::<OLD>::builder).await;
+    wait_until("a read", async || cluster.node(index).numbers().await.is_some_and(|it| it.contains(&1)))
+        .await;
+    cluster.shutdown().await;
+}
