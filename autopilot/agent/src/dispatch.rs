@@ -85,7 +85,14 @@ pub fn command_line() -> ExitCode {
     let parsed =
         parser.try_get_matches_from(args).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let palette = Palette::for_stdout();
-    let outcome = match &parsed.unwrap_or_else(|error| redact_usage_error(error).exit()).command {
+    let command = parsed.unwrap_or_else(|error| redact_usage_error(error).exit()).command;
+    // A host that always uses huge pages would round each thread's memory up to 2 MiB. Children inherit the setting, so
+    // only servers change it.
+    #[cfg(target_os = "linux")]
+    if matches!(command, Command::Agent(_) | Command::Watch(_)) {
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    let outcome = match &command {
         Command::Agent(args) => return crate::agent::builder().run(args),
         Command::Dev(args) => return dev::run(args),
         Command::Watch(command) => return watch::run(command),

@@ -9,9 +9,5 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    // mimalloc's `no_thp` only stops it from asking for huge pages. A host that always uses them would round each
-    // thread's memory up to 2 MiB.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     autopilot_agent::command_line()
 }

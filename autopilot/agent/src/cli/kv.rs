@@ -8,9 +8,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 
-use super::data;
 use super::kv_json::{self, ExportArgs, ImportArgs};
 use super::render::{json, sanitize};
+use super::{data, spellings};
 use crate::cli::args::{ClientArgs, CommonArgs};
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
@@ -133,29 +133,31 @@ fn get(client: &Client, args: &GetArgs, terminal: bool) -> Result<Outcome, Comma
     let name = |key: &str| if terminal { sanitize(key) } else { key.to_owned() };
     let use_separator = args.keys && !args.recurse && !args.separator.is_empty();
     let separator = use_separator.then_some(args.separator.as_str());
-    let request =
-        Request::new(Method::Get, kv_json::stored_path(client, &args.key, args.recurse || args.keys)?)
+    let request = |path| {
+        Request::new(Method::Get, path)
             .flag("recurse", args.recurse && !args.keys)
             .flag("keys", args.keys)
-            .parameter("separator", separator);
-    let response = client.send(&request)?;
-    match response.status {
-        200 => {}
-        // An empty listing is a success; a missing single key is an error.
-        404 if (args.recurse || args.keys) && response.body.is_empty() => {
-            return Ok(Outcome::text(if args.common.format() == Format::Json { "[]\n" } else { "" }));
+            .parameter("separator", separator)
+    };
+    let (request, body) = if args.recurse || args.keys {
+        spellings::list(client, &args.key, request)?
+    } else {
+        let request = request(spellings::only_path(client, &args.key, false)?);
+        let response = client.send(&request)?;
+        match response.status {
+            200 => (request, response.body),
+            404 if response.body.is_empty() => return Err(CommandError::NoKey(args.key.clone())),
+            _ => return Err(client.refused(&request, &response).into()),
         }
-        404 if response.body.is_empty() => return Err(CommandError::NoKey(args.key.clone())),
-        _ => return Err(client.refused(&request, &response).into()),
-    }
+    };
     if args.common.format() == Format::Json {
-        return Ok(Outcome::text(json(&response.body)));
+        return Ok(Outcome::text(json(&body)));
     }
     if args.keys {
-        let keys: Vec<String> = client.decode(&request, &response.body)?;
+        let keys: Vec<String> = client.decode(&request, &body)?;
         return Ok(Outcome::text(keys.iter().map(|key| name(key) + "\n").collect::<String>()));
     }
-    let entries: Vec<KvEntry> = client.decode(&request, &response.body)?;
+    let entries: Vec<KvEntry> = client.decode(&request, &body)?;
     let mut out = Vec::new();
     for (position, entry) in entries.iter().enumerate() {
         if args.detailed {
@@ -225,7 +227,7 @@ fn value(args: &PutArgs) -> Result<Vec<u8>, CommandError> {
 }
 
 fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Put, kv_json::stored_path(client, &args.key, false)?)
+    let request = Request::new(Method::Put, spellings::only_path(client, &args.key, false)?)
         .parameter("flags", args.flags)
         .parameter("cas", args.compare.modify_index)
         .parameter(if args.acquire { "acquire" } else { "release" }, args.session.as_ref())
@@ -246,7 +248,7 @@ fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, Comma
 }
 
 fn delete(client: &Client, args: &DeleteArgs) -> Result<Outcome, CommandError> {
-    let request = Request::new(Method::Delete, kv_json::stored_path(client, &args.key, args.recurse)?)
+    let request = Request::new(Method::Delete, spellings::only_path(client, &args.key, args.recurse)?)
         .flag("recurse", args.recurse)
         .parameter("cas", args.compare.modify_index);
     match client.json(&request)? {

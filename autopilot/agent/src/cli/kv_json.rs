@@ -5,16 +5,15 @@
 use std::io;
 
 use autopilot::input::Kind;
-use autopilot_operator::http::params::encode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::data;
 use super::refusal::Refusal;
 use super::render::{sanitize, truncate};
+use super::{data, spellings};
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{CommandError, Outcome};
@@ -84,35 +83,10 @@ pub(crate) fn export(args: &ExportArgs) -> Result<Outcome, CommandError> {
     export_from(&args.client.client()?, &args.prefix)
 }
 
-/// Returns the path of a key or prefix. It keeps its leading slashes only if it is stored with them, as after an import
-/// from etcd. The prefix `/` means all keys.
-pub(super) fn stored_path(client: &Client, key: &str, is_prefix: bool) -> Result<String, CommandError> {
-    let relative = key.trim_start_matches('/');
-    let [exact, trimmed] = [key, relative].map(|key| format!("/kv/{}", encode(key, "/")));
-    if relative == key || (is_prefix && relative.is_empty()) {
-        return Ok(trimmed);
-    }
-    let request = Request::new(Method::Get, exact.clone())
-        .flag("keys", is_prefix)
-        .parameter("separator", is_prefix.then_some("/"));
-    let response = client.send(&request)?;
-    match response.status {
-        200 => Ok(exact),
-        // A proxy may redirect a double slash.
-        300..400 | 403 | 404 => Ok(trimmed),
-        _ => Err(client.refused(&request, &response).into()),
-    }
-}
-
 fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
-    let path = stored_path(client, prefix, true)?;
-    let request = Request::new(Method::Get, path).flag("recurse", true);
-    let response = client.send(&request)?;
-    let entries: Vec<KvEntry> = match response.status {
-        200 => client.decode(&request, &response.body)?,
-        404 if response.body.is_empty() => Vec::new(),
-        _ => return Err(client.refused(&request, &response).into()),
-    };
+    let (request, body) =
+        spellings::list(client, prefix, |path| Request::new(Method::Get, path).flag("recurse", true))?;
+    let entries: Vec<KvEntry> = client.decode(&request, &body)?;
     let exported = |entry: KvEntry| ExportedEntry {
         key: entry.key,
         flags: entry.flags,

@@ -34,4 +34,5 @@ pub(crate) mod reload;
 pub(crate) mod render;
 pub(crate) mod security;
 pub(crate) mod snapshot;
+mod spellings;
 pub(crate) mod watch;

@@ -135,7 +135,9 @@ async fn addresses_in(output: impl Future<Output = io::Result<String>>) -> Resul
     }
     let addresses = address::gossip(&text).map_err(|(part, _)| {
         let part: String = part.chars().take(80).collect();
-        format!("it returned {part:?}, which is not a gossip address (HOST or HOST:PORT)")
+        // Clients see the error, and the output may hold credentials.
+        tracing::warn!("{part:?} is not a gossip address");
+        "it returned something other than HOST or HOST:PORT; see the server's log".to_owned()
     })?;
     if addresses.len() > ADDRESSES_MAX {
         return Err(format!("it returned {} addresses, the limit is {ADDRESSES_MAX}", addresses.len()));
@@ -160,10 +162,10 @@ mod tests {
     #[tokio::test]
     async fn failed_command_is_reported_and_leaves_other_addresses() {
         for (command, detail) in [
-            ("echo a; seq 1000 >&2; echo denied >&2; exit 3", "denied"),
+            ("echo a; seq 1000 >&2; echo secret >&2; exit 3", "status: 3"),
             ("true", "no address"),
-            ("echo a exec=b", "exec=b"),
-            ("printf %09999d 0", "000"),
+            ("echo a key=secret", "HOST:PORT"),
+            ("printf %09999d 0", "HOST:PORT"),
             ("yes", "65536"),
             ("yes a | head -n 1025", "1025"),
         ] {
@@ -171,7 +173,7 @@ mod tests {
             let found = discovery.lookup().await;
             assert!(found.addresses == ["fixed:1"] && !found.is_complete, "{command}: {found:?}");
             let failure = discovery.failure().expect(command);
-            assert!(failure.contains(detail) && failure.len() < 400, "{command}: {failure}");
+            assert!(failure.contains(detail) && !failure.contains("secret"), "{command}: {failure}");
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::net::unix::pipe;
 
 use crate::system::files;
 
-/// How much of the end of a command's standard error is reported.
+/// How much of the end of a command's standard error is logged.
 pub(crate) const ERROR_BYTES_MAX: usize = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -44,11 +44,14 @@ impl Drop for Running {
     }
 }
 
-/// Describes a failed command by its status and the end of its standard error.
+/// Describes a failed command by its status. What it has printed may hold credentials, so that goes only to the log.
 pub(crate) fn failure(status: ExitStatus, stderr: &[u8]) -> io::Error {
     let text = String::from_utf8_lossy(stderr).replace(char::is_control, " ");
-    let separator = if text.trim().is_empty() { "" } else { ": " };
-    io::Error::other(format!("{status}{separator}{}", text.trim()))
+    if text.trim().is_empty() {
+        return io::Error::other(status.to_string());
+    }
+    tracing::warn!("a command ended with {status}: {}", text.trim());
+    io::Error::other(format!("{status}; its output is in the server's log"))
 }
 
 /// Returns the standard output of a command that succeeds. Dropping the future kills it.

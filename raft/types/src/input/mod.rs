@@ -150,18 +150,19 @@ pub fn read(path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
 }
 
 fn read_limited(source: impl Read, path: &Path, kind: Kind) -> io::Result<Vec<u8>> {
+    read_checked(source, path, kind, |_| Ok(()))
+}
+
+fn read_checked(mut source: impl Read, path: &Path, kind: Kind, check: Check) -> io::Result<Vec<u8>> {
     let limit = kind.bytes_max();
     if is_stream(path) || path.metadata()?.len() <= limit {
-        let mut source = source.take(limit + 1);
-        let mut bytes = Vec::new();
-        source.by_ref().take(format::HEAD_BYTES).read_to_end(&mut bytes)?;
-        // The limit of an export may exceed the memory, so a wrong file must fail before it is read.
-        if kind == Kind::Export {
-            format::reject_binary(&bytes)?;
-        }
+        let (mut bytes, mut step) = (Vec::new(), format::HEAD_BYTES);
         // A terminal reports the end of its input only once.
-        if bytes.len() as u64 == format::HEAD_BYTES {
-            source.read_to_end(&mut bytes)?;
+        while source.by_ref().take(step).read_to_end(&mut bytes)? as u64 == step
+            && bytes.len() as u64 <= limit
+        {
+            check(&bytes)?;
+            step = (bytes.len() as u64).min(limit + 1 - bytes.len() as u64);
         }
         if bytes.len() as u64 <= limit {
             return Ok(bytes);
@@ -176,7 +177,21 @@ fn read_limited(source: impl Read, path: &Path, kind: Kind) -> io::Result<Vec<u8
 /// # Errors
 /// As [`read`], and [`ErrorKind::InvalidData`] for another format.
 pub fn read_text(path: &Path, kind: Kind) -> io::Result<String> {
-    let bytes = read(path, kind)?;
+    into_text(read(path, kind)?, kind)
+}
+
+/// Fails if no valid file begins with these bytes.
+pub type Check = fn(&[u8]) -> io::Result<()>;
+
+/// Like [`read_text`], for a file that may exceed the memory. It checks what it has read whenever that has doubled.
+///
+/// # Errors
+/// As [`read_text`], and those of `check`.
+pub fn read_checked_text(path: &Path, kind: Kind, check: Check) -> io::Result<String> {
+    into_text(read_checked(open(path)?, path, kind, check)?, kind)
+}
+
+fn into_text(bytes: Vec<u8>, kind: Kind) -> io::Result<String> {
     format::reject_binary(&bytes)?;
     let text = format::decode(bytes)?;
     // A secret may look like anything.

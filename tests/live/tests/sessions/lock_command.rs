@@ -61,6 +61,11 @@ fn command_gets_arguments_and_lock_index() {
         run(&mut lock(address, &[], &["exit $((40 + AUTOPILOT_LOCK_INDEX))"])).status.code(),
         Some(42)
     );
+    let huge_pages = ["grep", "THP_enabled", "/proc/self/status"];
+    assert_eq!(
+        run(&mut lock(address, &[], &huge_pages)).stdout,
+        run(Command::new("env").args(huge_pages)).stdout
+    );
     assert_eq!(request(&cluster.agents[0], "GET", "session/list", "").body.trim(), "[]");
 }
 
