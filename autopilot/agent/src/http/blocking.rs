@@ -1,6 +1,7 @@
 //! Consul's blocking queries: reads in the requested consistency mode that can wait until their result changes.
 //!
-//! One that waits is a *watch*. It waits on this server, and the node ends it if this server falls behind.
+//! One that waits is a *watch*. It waits on this server, and the node answers it from the leader if this server falls
+//! behind.
 
 use std::time::Duration;
 
@@ -11,11 +12,15 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::service::Service;
-use crate::kv::Topic;
+use crate::kv::{Subscription, Topic};
 
 const INDEX: &str = "x-consul-index";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a watch whose time is up waits for an election.
+const LAST_READ: Duration = Duration::from_millis(500);
+/// The next watch may wait 5 s for a leader, and a lock holder must learn within 10 s that there is none.
+const UNCONFIRMED_AGE_MAX: Duration = Duration::from_millis(4500);
 /// Keeps a client that never lowers its index from spinning.
 const WAIT_AFTER_RESTORE: Duration = Duration::from_secs(1);
 
@@ -68,6 +73,7 @@ impl Read<'_> {
         }
         // It may be large, or hold a view of the keys.
         drop(reply);
+        let confirmed_at = Instant::now().into_std();
         let _permit = node.admit_watch(self.call)?;
         let deadline = started + self.wait_time(blocking, index);
         while Instant::now() < deadline && timeout_at(deadline, subscription.changed()).await.is_ok() {
@@ -76,16 +82,39 @@ impl Read<'_> {
                 break;
             }
             if store.index_of(self.topic) > blocking.index.max(local_index) {
-                // Commands that follow a current read need no confirmation. A snapshot may not be committed yet.
-                match Box::pin(self.once(Consistency::Stale)).await {
-                    Ok(((reply, _), _)) if !subscription.saw_restore() => {
-                        return Ok(with_source(reply, self.consistency, read_by));
-                    }
-                    _ => break,
+                let read = || self.unconfirmed(&subscription);
+                match Box::pin(node.share_reply(self.call, confirmed_at, read)).await {
+                    Ok(reply) => return Ok(with_source(reply, self.consistency, read_by)),
+                    Err(_) => break,
                 }
             }
         }
-        Ok(Box::pin(self.current(blocking.index)).await?.reply)
+        Box::pin(self.last(blocking.index, &subscription, read_by)).await
+    }
+
+    /// Commands that follow a current read need no confirmation. A snapshot may not be committed yet.
+    async fn unconfirmed(&self, subscription: &Subscription<'_>) -> Result<Reply, ApiError> {
+        let ((reply, _), _) = self.once(Consistency::Stale).await?;
+        if subscription.saw_restore() { Err(ApiError::NoLeader) } else { Ok(reply) }
+    }
+
+    /// Ends a watch in time even during an election.
+    async fn last(
+        &self,
+        known: u64,
+        subscription: &Subscription<'_>,
+        read_by: ReadBy,
+    ) -> Result<Reply, ApiError> {
+        let mut current = std::pin::pin!(self.current(known));
+        if let Ok(current) = timeout(LAST_READ, &mut current).await {
+            return Ok(current?.reply);
+        }
+        if read::staleness(self.service.node.raft()) < UNCONFIRMED_AGE_MAX
+            && let Ok(reply) = self.unconfirmed(subscription).await
+        {
+            return Ok(with_source(reply, self.consistency, read_by));
+        }
+        Ok(current.await?.reply)
     }
 
     fn wait_time(&self, blocking: Blocking, index: u64) -> Duration {
@@ -107,7 +136,8 @@ impl Read<'_> {
     async fn current(&self, known: u64) -> Result<Current, ApiError> {
         let node = &self.service.node;
         let mut local = self.across_elections().await?;
-        if local.index == known || self.consistency == Consistency::Stale || node.is_leader() {
+        let is_exact = matches!(self.topic, Topic::Key(_)) && local.reply.status.is_success();
+        if is_exact || local.index == known || self.consistency == Consistency::Stale || node.is_leader() {
             return Ok(local);
         }
         // Thousands of these may wait for the leader at once.

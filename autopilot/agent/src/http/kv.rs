@@ -38,13 +38,18 @@ pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
     Ok(vec![Access::new(!call.is_read(), key_of(call)?)])
 }
 
+pub(super) fn topic(call: &Call) -> Result<Topic, ApiError> {
+    let is_prefix = call.params.flag("keys") || call.params.flag("recurse");
+    if is_prefix { key_of(call).map(Topic::Prefix) } else { required_key(call).map(Topic::Key) }
+}
+
 /// Reads one key, a prefix, or only key names. With `index`, blocks until there is a change.
 pub(super) async fn read(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let is_prefix = call.params.flag("keys") || call.params.flag("recurse");
-    let key = if is_prefix { key_of(&call)? } else { required_key(&call)? };
-    let topic = if is_prefix { Topic::Prefix(key.clone()) } else { Topic::Key(key.clone()) };
-    let query =
-        || if is_prefix { query_prefix(&service, &call, &key) } else { Ok(query_key(&service, &call, &key)) };
+    let (topic, key) = (topic(&call)?, key_of(&call)?);
+    let query = || match topic {
+        Topic::Key(_) => Ok(query_key(&service, &call, &key)),
+        _ => query_prefix(&service, &call, &key),
+    };
     blocking::read(&service, &call, &topic, &query).await
 }
 

@@ -20,8 +20,8 @@ use axum::http::Method;
 
 use self::service::Service;
 pub(crate) use self::session_body::TTL_MIN;
-use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
+use crate::kv::{KvStore, Topic};
 pub use autopilot_operator::duration;
 
 /// Returns the endpoints, and starts the background tasks.
@@ -39,12 +39,15 @@ pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     for path in ["/v1/kv", "/v1/kv/", "/v1/kv/{*key}"] {
         routes = routes
             .route(Method::GET, path, Place::Watch, keys, kv::read)
+            .watch_index(|service, call| service.store.try_index_of(&kv::topic(call).ok()?))
             .route(Method::PUT, path, Place::Leader, keys, kv::put)
             .body_limit(Some(VALUE_BYTES_MAX))
             .route(Method::DELETE, path, Place::Leader, keys, kv::delete);
     }
     for path in ["/v1/session/info/{id}", "/v1/session/list", "/v1/session/node/{name}"] {
-        routes = routes.route(Method::GET, path, Place::Watch, Permission::View, session::list);
+        routes = routes
+            .route(Method::GET, path, Place::Watch, Permission::View, session::list)
+            .watch_index(|service, _| service.store.try_index_of(&Topic::Sessions));
     }
     routes.finish()
 }

@@ -25,4 +25,4 @@ pub use command::{AutopilotSettings, Command, LedgerVersion, Outcome};
 pub use store::{Entry, KeptLedger, KvMachine, KvStore, Versioned};
 pub use transaction::{Operation, TransactionOutcome};
 pub(crate) use view::View;
-pub(crate) use watches::Topic;
+pub(crate) use watches::{Subscription, Topic};

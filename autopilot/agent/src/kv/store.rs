@@ -137,6 +137,11 @@ impl KvStore {
         self.watches.subscribe(topic)
     }
 
+    /// Like [`KvStore::index_of`], but `None` during a restore.
+    pub(crate) fn try_index_of(&self, topic: &Topic) -> Option<u64> {
+        (!self.has_keys.is_locked_exclusive()).then(|| self.index_of(topic))
+    }
+
     pub(crate) fn index_of(&self, topic: &Topic) -> u64 {
         match topic {
             Topic::Key(key) => self.get(key).index,

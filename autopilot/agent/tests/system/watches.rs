@@ -107,3 +107,56 @@ async fn watch_fails_without_a_quorum_unless_it_is_stale() {
         () = fail => {}
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_on_a_removed_server_follow_the_leader() {
+    let cluster = Cluster::start(3).await;
+    let removed = &cluster[2];
+    call_ok(&cluster[0], "PUT", "/v1/kv/quiet").await;
+    write(&cluster[0], "1").await;
+    let path = async |key| {
+        format!("/v1/kv/{key}?raw&index={}", get(removed, &format!("/v1/kv/{key}")).await.index())
+    };
+    let (changing, quiet) = (path("k").await, path("quiet").await);
+    let watch = async || assert_eq!(send(request(removed, "GET", &changing), "").await.text(), "2");
+    let change = async {
+        wait_for_watches(removed, 2).await;
+        call_ok(&cluster[0], "DELETE", &format!("/v1/operator/raft/peer?force&id={}", removed.node().id()))
+            .await;
+        wait_for(removed, "/readyz", |response| response.status != StatusCode::OK).await;
+        assert_eq!(get(removed, &format!("{changing}&wait=50ms")).await.text(), "1");
+        tokio::join!(watch(), async {
+            wait_for_watches(removed, 3).await;
+            write(&cluster[0], "2").await;
+        });
+        wait_for_watches(removed, 1).await;
+    };
+    let mut unchanged = std::pin::pin!(send(request(removed, "GET", &quiet), ""));
+    tokio::select! {
+        response = &mut unchanged => panic!("the watch of another key ended with {}", response.status),
+        _ = async { tokio::join!(watch(), change) } => {}
+    }
+    // A restore ends it although its index stays.
+    let backup = get(&cluster[0], "/v1/snapshot").await.body;
+    call(&cluster[0], "PUT", "/v1/snapshot", backup).await.assert_status(StatusCode::OK);
+    unchanged.await.assert_status(StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_of_a_large_prefix_share_a_complete_response() {
+    let cluster = Cluster::start(1).await;
+    let agent = &cluster[0];
+    call(agent, "PUT", "/v1/kv/large", vec![b'v'; 300_000]).await.assert_status(StatusCode::OK);
+    let index = get(agent, "/v1/kv/?recurse").await.index();
+    let watch = async |form| get(agent, &format!("/v1/kv/?{form}&index={index}")).await;
+    let (first, second, names, ()) = tokio::join!(watch("recurse"), watch("recurse"), watch("keys"), async {
+        wait_for_watches(agent, 3).await;
+        write(agent, "1").await;
+    });
+    let plain = get(agent, "/v1/kv/?recurse").await;
+    for shared in [first, second] {
+        assert!(shared.body == plain.body && shared.index() == plain.index());
+        assert!(shared.headers.contains_key("content-length"), "a response of its own would be streamed");
+    }
+    assert_eq!(names.text(), r#"["k","large"]"#);
+}

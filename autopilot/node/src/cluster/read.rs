@@ -109,7 +109,8 @@ pub fn with_freshness(raft: &Raft, reply: Reply) -> Reply {
 const AGE_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 
 /// Returns the local state's maximum age: zero on the leader, else the time since it last had all committed entries.
-pub(crate) fn staleness(raft: &Raft) -> Duration {
+#[must_use]
+pub fn staleness(raft: &Raft) -> Duration {
     let metrics = raft.current_metrics();
     match metrics.role {
         Role::Leader => Duration::ZERO,

@@ -27,11 +27,13 @@ use crate::network::gossip::Members;
 use crate::cluster::formats;
 use crate::cluster::membership::departure::Stage;
 use crate::cluster::membership::no_leader;
+use crate::cluster::peer_client::without_wait;
 use crate::cluster::proposer::{Fence, Proposer};
 use crate::machine::{Controlled, Raw};
 use crate::maintenance::recovery::duplicate_id;
 use crate::network::security::caller::client_address;
 use crate::server::Server;
+use crate::server::http::{Admission, Source, Watch};
 use crate::server::reload::log_refusal;
 
 /// One running server. Cheap to clone. Dropping it does not stop the server: call [`Node::stop`] or [`Node::leave`].
@@ -187,15 +189,38 @@ impl<S> Node<S> {
     /// # Errors
     /// [`ApiError::Unavailable`] after 5 s without room; a retry is safe.
     pub async fn reserve_memory(&self, call: &Call, bytes: usize) -> Result<impl Send + use<S>, ApiError> {
-        crate::server::http::reserve_result(&self.server.replica.memory, call, bytes).await
+        let capacity = &self.server.monitor.security.capacity;
+        Admission { memory: &self.server.replica.memory, capacity }.result(call, bytes).await
     }
 
-    /// Counts a blocking query against this server's limit, until the result is dropped.
+    /// Counts a blocking query against this server's limit, at least until the result is dropped.
     ///
     /// # Errors
     /// [`ApiError::Busy`] if the client has used its share; a retry is safe.
     pub fn admit_watch(&self, call: &Call) -> Result<impl Send + use<'_, S>, ApiError> {
-        self.server.monitor.security.capacity.admit_watch(client_address(call))
+        let capacity = &self.server.monitor.security.capacity;
+        match Watch::of(call) {
+            Some(watch) => watch.admit(capacity, call).map(|()| None),
+            None => capacity.admit_watch(client_address(call)).map(Some),
+        }
+    }
+
+    /// Builds the response to a change once for all watches with the same path and query, whatever their tokens. It
+    /// returns the result of a `read` that one of them has started after `since`: pass the end of this watch's last
+    /// consistent read.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub async fn share_reply<F: Future<Output = Result<Reply, ApiError>>>(
+        &self,
+        call: &Call,
+        since: std::time::Instant,
+        read: impl Fn() -> F,
+    ) -> Result<Reply, ApiError> {
+        match Watch::of(call) {
+            Some(watch) => watch.share(&self.server.replica.memory, Source::Local, since, read).await,
+            None => read().await,
+        }
     }
 
     /// Returns the leader's current response to a blocking query, without waiting for a change.
@@ -203,7 +228,7 @@ impl<S> Node<S> {
     /// # Errors
     /// This server leads, or no leader responded. A retry is safe.
     pub async fn read_at_leader(&self, call: &Call) -> Result<Reply, ApiError> {
-        Box::pin(self.server.cluster.leader.read_now(call)).await
+        Box::pin(self.server.cluster.leader.route(&without_wait(call), None)).await
     }
 }
 

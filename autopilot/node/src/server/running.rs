@@ -123,8 +123,8 @@ impl Server {
         self.warn_if_exposed();
         cluster.leader.set_local(endpoints.clone());
         let routes = routes.map(|routes| (routes, runtimes.application.clone()));
-        let gateway = NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership));
-        self.spawn(gateway.watches.clone().run(replica.raft.clone()));
+        let gateway = NodeGateway::new(Arc::clone(&monitor.security), Arc::clone(membership), &endpoints);
+        self.spawn(Arc::clone(&gateway.watches).run());
         let router = gateway.router(endpoints, routes);
         tasks.spawn(
             http::serve(listener, router, Arc::clone(&monitor.security), replica.stopping.clone()).boxed(),

@@ -14,8 +14,8 @@ pub(crate) const APPLICATION_STALLED: &str = "application-stalled";
 /// The last snapshot or digest kept a server from applying commands for over 1 s.
 /// Remedy: implement `Replicated::read_view`, or keep the state in a database.
 pub(crate) const WRITES_PAUSE: &str = "writes-pause";
-/// In the last minute, a server has refused requests at a limit on connections, watches or their rate.
-/// Remedy: check the named client, spread clients over more servers, or raise `[limits]` or the open file limit.
+/// In the last minute, a server has refused requests at a limit on connections, watches, memory or their rate.
+/// Remedy: check the named client, spread clients over more servers, or raise `[limits]`, `memory_budget_mib` or the open file limit.
 pub(crate) const LIMIT_REACHED: &str = "limit-reached";
 /// A server's last scheduled backup failed.
 /// Remedy: check `backup.dir` and `backup.command`.

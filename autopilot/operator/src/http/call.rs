@@ -70,12 +70,11 @@ impl Call {
     /// The query is malformed.
     pub fn new(method: Method, path: &str, query: &str) -> Result<Self, ApiError> {
         let params = Params::parse(query)?;
-        // Errors may show the query.
-        let other_params = query.split('&').filter(|part| !part.starts_with("token="));
         Ok(Self {
             method,
             path: path.to_owned(),
-            query: other_params.collect::<Vec<_>>().join("&"),
+            // Errors may show the query.
+            query: query_without(query, "token"),
             pretty: params.flag("pretty"),
             params,
             headers: HeaderMap::new(),
@@ -191,14 +190,20 @@ impl Call {
     /// Returns the same request with another `wait`.
     ///
     /// # Errors
-    /// The query is malformed.
+    /// None.
     pub fn waiting(&self, wait: Duration) -> Result<Self, ApiError> {
-        let other_params = self.query.split('&').filter(|part| !part.starts_with("wait="));
-        let query = other_params
-            .chain([format!("wait={}ms", wait.as_millis()).as_str()])
-            .collect::<Vec<_>>()
-            .join("&");
-        Ok(Self { params: Params::parse(&query)?, query, ..self.clone() })
+        let (mut call, wait) = (self.clone().without("wait"), format!("{}ms", wait.as_millis()));
+        call.query = format!("{}&wait={wait}", call.query);
+        call.params.push("wait", wait);
+        Ok(call)
+    }
+
+    /// Returns the same request without a parameter.
+    #[must_use]
+    pub fn without(mut self, name: &str) -> Self {
+        self.query = query_without(&self.query, name);
+        self.params.remove(name);
+        self
     }
 
     /// Returns the percent-decoded path after `prefix`.
@@ -238,6 +243,14 @@ impl Call {
         }
         Ok(text)
     }
+}
+
+fn query_without(query: &str, name: &str) -> String {
+    let is_other = |part: &&str| {
+        let key = part.split_once('=').map_or(*part, |(key, _)| key);
+        !percent_encoding::percent_decode_str(key).eq(name.bytes())
+    };
+    query.split('&').filter(is_other).collect::<Vec<_>>().join("&")
 }
 
 #[derive(PartialEq)]
@@ -363,13 +376,13 @@ mod tests {
     #[tokio::test]
     async fn waiting_replaces_wait_parameter() {
         let build = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
-        let call = read(build("/v1/kv/a?index=7&wait=5m&raw"), 0).await.expect("valid");
+        let call = read(build("/v1/kv/a?index=7&w%61it=5m&raw&token=secret"), 0).await.expect("valid");
         let shortened = call.waiting(Duration::from_secs(200)).expect("valid");
         assert_eq!(
             (shortened.wait(), shortened.query.as_str()),
             (Ok(Duration::from_secs(200)), "index=7&raw&wait=200000ms")
         );
-        assert!(shortened.params.flag("raw"));
+        assert_eq!(shortened.params.get("token"), Some("secret"));
     }
 
     #[tokio::test]

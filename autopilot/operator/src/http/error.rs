@@ -42,7 +42,7 @@ pub enum ApiError {
     },
     /// The body did not arrive in time (408).
     Timeout,
-    /// Too many requests are waiting (429); retry after a pause.
+    /// This client asks for too much (429); retry after a pause.
     Busy(String),
     /// A quorum of the voters is out of disk space (507).
     DiskFull(String),

@@ -12,6 +12,6 @@ mod streaming;
 
 pub use call::{Call, DRAIN_BYTES_MAX, SMALL_BYTES};
 pub use error::{ApiError, CommandOutcome, MAY_HAVE_BEEN_MADE};
-pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget};
+pub use reply::{NOT_APPLIED, OUTCOME, Reply, ResponseBudget, SharedReply};
 pub use routes::{Access, Direct, Endpoint, Gateway, Permission, Place, Routes, not_found, router, run_on};
 pub use streaming::{PIECE_BYTES, Source};

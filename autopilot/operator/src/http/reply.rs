@@ -66,6 +66,22 @@ pub struct Reply {
     /// The streamed remainder of the body.
     rest: Option<Rest>,
     permit: Option<Box<dyn Reservation>>,
+    is_shared: bool,
+}
+
+/// A response that many clients get, and whose body is in memory once.
+#[derive(Clone, Debug)]
+pub struct SharedReply {
+    status: StatusCode,
+    content_type: Option<HeaderValue>,
+    body: Bytes,
+    headers: Vec<(&'static str, String)>,
+}
+
+impl From<SharedReply> for Reply {
+    fn from(SharedReply { status, content_type, body, headers }: SharedReply) -> Self {
+        Self { status, content_type, body, headers, is_shared: true, ..Self::empty() }
+    }
 }
 
 impl Reply {
@@ -89,6 +105,7 @@ impl Reply {
             body: Bytes::new(),
             rest: None,
             permit: None,
+            is_shared: false,
         }
     }
 
@@ -137,7 +154,34 @@ impl Reply {
     /// Returns how much memory the response holds until the client has read it.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.body.len() + if self.is_streamed() { STREAM_BUFFER_KIB << 10 } else { 0 }
+        let buffers = STREAM_BUFFER_KIB << 10;
+        if self.is_shared {
+            return self.body.len().min(buffers);
+        }
+        self.body.len() + if self.is_streamed() { buffers } else { 0 }
+    }
+
+    /// Returns whether it was made from a [`SharedReply`]. It then takes no memory of its own until it is sent.
+    #[must_use]
+    pub const fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    /// Reads the whole body, unless it fails or exceeds `limit`. `hold` gets its size, and returns a value to keep until
+    /// the last client has read it.
+    pub async fn into_shared<T: std::fmt::Debug + Send + Sync + 'static>(
+        self,
+        limit: usize,
+        hold: impl FnOnce(usize) -> T,
+    ) -> Option<SharedReply> {
+        let Self { status, content_type, mut body, headers, rest, permit, .. } = self;
+        if let Some(rest) = rest {
+            body = axum::body::to_bytes(rest.into_body(body, permit), limit).await.ok()?;
+        }
+        (body.len() <= limit).then(|| {
+            let body = Bytes::from_owner(BudgetedBody { _permit: Box::new(hold(body.len())), body });
+            SharedReply { status, content_type, body, headers }
+        })
     }
 
     /// Returns whether more follows [`Reply::body`].
@@ -198,8 +242,9 @@ impl IntoResponse for ApiError {
         let reply = Reply::text(self.status(), self.to_string());
         match self {
             Self::OutcomeUnknown(_) => reply.with_header(OUTCOME, "unknown"),
-            _ if self.may_be_retried() => reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1),
-            Self::Busy(_) => reply.with_header("retry-after", 1),
+            Self::NoLeader | Self::Unavailable(_) | Self::Busy(_) => {
+                reply.with_header(NOT_APPLIED, 1).with_header("retry-after", 1)
+            }
             _ => reply,
         }
         .into_response()

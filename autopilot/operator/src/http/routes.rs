@@ -33,8 +33,9 @@ pub enum Place {
     LeaderUnlessStale,
     /// Like [`Place::LeaderUnlessStale`], but the local server also serves `consistent` requests, with a follower read.
     Anywhere,
-    /// Like [`Place::Anywhere`], but blocking queries also wait on the local server, for as long as it can confirm that
-    /// it is current. They are not retried, so the handler repeats a read that fails during an election.
+    /// Like [`Place::Anywhere`], but blocking queries also wait on the local server. They are not retried, so the handler
+    /// repeats a read that fails during an election. While that server is not current, it compares their `index` with
+    /// the leader's `X-Consul-Index` once a second; see [`Routes::watch_index`].
     Watch,
 }
 
@@ -77,6 +78,7 @@ impl Access {
 }
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send>>;
+type IndexFunction = Arc<dyn Fn(&Call) -> Option<u64> + Send + Sync>;
 
 /// A handler with its method, path and requirements.
 #[derive(Clone)]
@@ -93,9 +95,16 @@ pub struct Endpoint {
     /// `None` if the handler streams the body.
     body_limit: Option<usize>,
     handler: Arc<dyn Fn(Arc<Call>) -> ResponseFuture + Send + Sync>,
+    watch_index: Option<IndexFunction>,
 }
 
 impl Endpoint {
+    /// Calls the function of [`Routes::watch_index`], if there is one.
+    #[must_use]
+    pub fn watch_index(&self, call: &Call) -> Option<u64> {
+        self.watch_index.as_ref()?(call)
+    }
+
     /// Runs the handler on this server.
     ///
     /// # Errors
@@ -183,7 +192,20 @@ impl<S: Send + Sync + 'static> Routes<S> {
             permission,
             body_limit: Some(BODY_BYTES_MAX),
             handler,
+            watch_index: None,
         });
+        self
+    }
+
+    /// Tells the [`Place::Watch`] endpoint added last how to find its `X-Consul-Index` in the local state. A server that is
+    /// not current then asks the leader for all its watches at once, instead of repeating each.
+    ///
+    /// The function must not block. It gets only the path and the query, and the response must depend on nothing else.
+    pub fn watch_index(mut self, index: fn(&S, &Call) -> Option<u64>) -> Self {
+        if let Some(last) = self.endpoints.last_mut() {
+            let state = Arc::clone(&self.state);
+            last.watch_index = Some(Arc::new(move |call| index(&state, call)));
+        }
         self
     }
 

@@ -1,7 +1,7 @@
 //! Serves an HTTP request on the leader: locally if this server leads, and otherwise by forwarding it.
 //!
-//! A server that knows no leader keeps looking for a while. A request is repeated only after an error that says that
-//! nothing was changed. A blocking query waits at the next leader for the rest of its time.
+//! A server that knows no leader keeps looking for a while, for it or for a [`Relay`]. A request is repeated only after an
+//! error that says that nothing was changed. A blocking query waits at the next leader for the rest of its time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,10 +11,12 @@ use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, R
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header, request};
 use bytes::{Bytes, BytesMut};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use raft::{ClusterId, Raft, Role};
+use rand::seq::SliceRandom;
 
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
@@ -33,9 +35,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
 /// How long a forwarded read waits after this server has lost its leader.
 const ABANDON_AFTER: Duration = Duration::from_secs(3);
-/// After this many attempts without a known leader, the request goes to any other server. This server may know no
-/// leader because it was removed, or has not been added yet.
-const ATTEMPTS_PER_FALLBACK: usize = 10;
+/// A relay is checked again once it has not worked for this long, and dropped after twice that.
+const RELAY_CHECK_AFTER: Duration = Duration::from_millis(1500);
+const RELAY_SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// How many servers one search tries.
+const RELAY_CANDIDATES_MAX: usize = 8;
+/// Every release serves this on the leader.
+const RELAY_PROBE: &str = "/v1/operator/raft/configuration";
 /// A request passes at most this many servers after the first.
 const HOPS_MAX: u32 = 2;
 /// The leader's response timeout, in addition to a blocking query's wait.
@@ -65,18 +71,22 @@ enum Leader {
     Unknown,
 }
 
+/// Another server that reaches the leader. This one may have lost its link to the leader, or may not be a member.
+#[derive(Debug, Default)]
+struct Relay {
+    /// The server, and when it last worked.
+    found: Option<(Peer, Instant)>,
+    searched_at: Option<Instant>,
+}
+
 /// Returns how many servers have forwarded a request.
 pub(crate) fn hops(call: &Call) -> u32 {
     call.header(HOPS).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
 /// Turns a blocking query into a plain read.
-pub(crate) fn without_wait(call: &Call) -> Result<Call, ApiError> {
-    let mut call = call.clone();
-    // Of a repeated parameter, the first counts.
-    call.query = format!("index=&wait=&{}", call.query);
-    call.params = params::Params::parse(&call.query)?;
-    Ok(call)
+pub(crate) fn without_wait(call: &Call) -> Arc<Call> {
+    Arc::new(call.clone().without("index").without("wait"))
 }
 
 /// Reaches the leader, which may be this server. Cheap to clone.
@@ -88,11 +98,12 @@ pub(crate) struct LeaderClient {
     own_http: SocketAddr,
     /// The endpoints of this server, for its own requests while it leads.
     local: Arc<RwLock<Vec<Endpoint>>>,
+    relay: Arc<Mutex<Relay>>,
 }
 
 impl LeaderClient {
     pub(crate) fn new(raft: Raft, members: Members, peers: PeerClient, own_http: SocketAddr) -> Self {
-        Self { raft, members, peers, own_http, local: Arc::default() }
+        Self { raft, members, peers, own_http, local: Arc::default(), relay: Arc::default() }
     }
 
     /// Sets this server's endpoints. They hold this client, so the server clears them when it stops.
@@ -190,32 +201,32 @@ impl LeaderClient {
 
     /// Serves `call` on the leader, local or remote.
     pub(crate) async fn at_leader(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        self.route(call, Some(endpoint)).await
+    }
+
+    /// Like [`LeaderClient::at_leader`]. Without an endpoint, it fails if this server leads.
+    pub(crate) async fn route(
+        &self,
+        call: &Arc<Call>,
+        endpoint: Option<&Endpoint>,
+    ) -> Result<Reply, ApiError> {
         let started = Instant::now();
         let mut budget = RetryBudget::new(started, call.wait()?);
         let mut call = Arc::clone(call);
-        let mut attempt = 0_usize;
         loop {
-            attempt += 1;
             let attempt_started = Instant::now();
-            let target = match self.leader() {
-                Leader::Unknown if attempt.is_multiple_of(ATTEMPTS_PER_FALLBACK) => {
-                    self.other_server(attempt / ATTEMPTS_PER_FALLBACK)
-                }
-                target => target,
-            };
-            let failure = match target {
-                Leader::Local => match self.handle_as_leader(&call, endpoint).await {
-                    Err(error) if error.may_be_retried() => error,
-                    result => return result,
-                },
+            // Boxed, or every watch would keep the room for a forward.
+            let result = match self.leader() {
+                Leader::Local => self.handle_as_leader(&call, endpoint.ok_or(ApiError::NoLeader)?).await,
                 Leader::Remote(peer) if hops(&call) < HOPS_MAX => {
-                    // Boxed, or every watch would keep the room for it.
-                    match Box::pin(self.forward_to_leader(&peer, &call)).await {
-                        Err(error) if error.may_be_retried() => error,
-                        result => return result,
-                    }
+                    Box::pin(self.forward_to_leader(&peer, &call)).await
                 }
-                Leader::Remote(_) | Leader::Unknown => ApiError::NoLeader,
+                Leader::Unknown if hops(&call) == 0 => Box::pin(self.forward_to_relay(&call)).await,
+                Leader::Remote(_) | Leader::Unknown => Err(ApiError::NoLeader),
+            };
+            let failure = match result {
+                Err(error) if error.may_be_retried() => error,
+                result => return result,
             };
             let is_fenced = matches!(Status::of_data(&self.raft.current_metrics()), Status::Fenced { .. });
             // Only the server that first received the request retries, so that waits do not add up.
@@ -247,21 +258,52 @@ impl LeaderClient {
         Ok(if reply.is_streamed() { reply.holding(permit) } else { reply })
     }
 
-    /// Sends a blocking query to another server that leads, or that may know the leader, once, as a plain read.
-    pub(crate) async fn read_now(&self, call: &Call) -> Result<Reply, ApiError> {
-        let call = &without_wait(call)?;
-        let turn = usize::from(rand::random::<u16>());
-        let targets = match self.leader() {
-            // One of them may be the leader that this server cannot reach.
-            Leader::Unknown => vec![self.other_server(turn), self.other_server(turn + 1)],
-            leader => vec![leader],
-        };
-        let mut reads = Vec::new();
-        for target in targets {
-            let Leader::Remote(peer) = target else { return Err(ApiError::NoLeader) };
-            reads.push(Box::pin(async move { self.forward_to_leader(&peer, call).await }));
+    async fn forward_to_relay(&self, call: &Call) -> Result<Reply, ApiError> {
+        let peer = self.relay().ok_or(ApiError::NoLeader)?;
+        let result = self.forward_to_leader(&peer, call).await;
+        let found = &mut self.relay.lock().found;
+        match &result {
+            Ok(_) => *found = Some((peer, Instant::now())),
+            Err(_) => drop(found.take_if(|(known, _)| *known == peer)),
         }
-        futures_util::future::select_ok(reads).await.map(|(reply, _)| reply)
+        result
+    }
+
+    /// Returns the server that has last worked, and looks for one in the background if that was long ago.
+    fn relay(&self) -> Option<Peer> {
+        let metrics = self.raft.current_metrics();
+        // It could belong to another side with the same cluster id.
+        if metrics.contested || Status::of_data(&metrics).awaits_choice() {
+            return None;
+        }
+        let Relay { found, searched_at } = &mut *self.relay.lock();
+        let age = found.as_ref().map_or(Duration::MAX, |(_, at)| at.elapsed());
+        if age >= RELAY_CHECK_AFTER && searched_at.is_none_or(|at| at.elapsed() >= RELAY_SEARCH_INTERVAL) {
+            *searched_at = Some(Instant::now());
+            tokio::spawn(self.clone().find_relay());
+        }
+        found.as_ref().filter(|_| age < 2 * RELAY_CHECK_AFTER).map(|(peer, _)| peer.clone())
+    }
+
+    /// Tries with a read, because the outcome of a write to an unreachable server would be unknown.
+    async fn find_relay(self) {
+        let is_other =
+            |it: &&MemberView| it.liveness == Liveness::Alive && it.profile.id != self.raft.id().as_str();
+        let mut others: Vec<Peer> =
+            self.members.list().iter().filter(is_other).filter_map(|it| self.http_of(it)).collect();
+        others.shuffle(&mut rand::rng());
+        let (this, call) = (&self, &internal_call(Method::GET, RELAY_PROBE, "").expect("an empty query"));
+        let probe = |peer| async move {
+            (this.forward(&peer, call, Body::empty(), ABANDON_AFTER).await.is_ok(), peer)
+        };
+        let mut probes: FuturesUnordered<_> =
+            others.into_iter().take(RELAY_CANDIDATES_MAX).map(probe).collect();
+        while let Some((works, peer)) = probes.next().await {
+            if works {
+                self.relay.lock().found = Some((peer, Instant::now()));
+                return;
+            }
+        }
     }
 
     /// Ends a blocking query when this server stops leading, since it may then miss changes.
@@ -303,24 +345,6 @@ impl LeaderClient {
             return std::future::pending().await;
         }
         tokio::time::sleep(SUPERSEDED_WAIT).await;
-    }
-
-    /// Any other live server, a different one each time: it may know the leader.
-    fn other_server(&self, turn: usize) -> Leader {
-        let metrics = self.raft.current_metrics();
-        // It could belong to another side with the same cluster id.
-        if metrics.contested || Status::of_data(&metrics).awaits_choice() {
-            return Leader::Unknown;
-        }
-        let list = self.members.list();
-        let others: Vec<Peer> = list
-            .iter()
-            .filter(|member| {
-                member.liveness == Liveness::Alive && member.profile.id != self.raft.id().as_str()
-            })
-            .filter_map(|member| self.http_of(member))
-            .collect();
-        others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::Remote(peer.clone()))
     }
 
     async fn within<T>(
@@ -378,6 +402,8 @@ impl LeaderClient {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(if responses::is_no_leader(parts.status, &text) {
                 ApiError::NoLeader
+            } else if parts.status == StatusCode::TOO_MANY_REQUESTS && !is_internal {
+                ApiError::Busy(text)
             } else {
                 ApiError::Unavailable(text)
             });
@@ -417,7 +443,7 @@ fn with_caller(mut request: request::Builder, caller: &Caller) -> request::Build
     request
 }
 
-fn internal_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
+pub(crate) fn internal_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
     let mut call = Call::new(method, path, query)?;
     call.extensions.insert(Caller::internal());
     Ok(call)

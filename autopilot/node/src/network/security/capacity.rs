@@ -17,8 +17,10 @@ use crate::system::notes;
 const WATCHES_MAX: usize = 16_384;
 /// The connections that watches leave for other requests.
 pub(crate) const ACTIVE_CONNECTIONS_MAX: usize = 2048;
-/// The descriptors that connections leave: two thirds for forwarded requests, and the rest for Raft and storage.
+/// The descriptors that connections leave, for forwarded requests and for the server itself.
 const RESERVED_FILES_MAX: usize = 3072;
+/// Of those, the descriptors for Raft and storage.
+const OWN_FILES_MAX: usize = 1024;
 const FORWARD_WAIT: Duration = Duration::from_secs(5);
 /// How long a finding outlasts the last refusal.
 const FINDING_PERIOD: Duration = Duration::from_secs(60);
@@ -40,10 +42,10 @@ impl Sizes {
     }
 
     fn for_files(files: usize) -> Self {
-        let reserved = RESERVED_FILES_MAX.min(files / 2);
+        let reserved = RESERVED_FILES_MAX.min(files / 8 * 3);
         let connections = (files - reserved).min(WATCHES_MAX + ACTIVE_CONNECTIONS_MAX);
-        let watches = connections - ACTIVE_CONNECTIONS_MAX.min(connections / 4);
-        Self { connections, watches, forwards: reserved * 2 / 3 }
+        let watches = connections - ACTIVE_CONNECTIONS_MAX.min(connections / 5);
+        Self { connections, watches, forwards: reserved - OWN_FILES_MAX.min(files.div_ceil(6)) }
     }
 }
 
@@ -52,15 +54,17 @@ pub(crate) enum Limit {
     Connections,
     Watches,
     Forwards,
+    Memory,
     ClientConnections,
     ClientRate,
 }
 
 impl Limit {
-    const LABELS: [(Self, &str); 5] = [
+    const LABELS: [(Self, &str); 6] = [
         (Self::Connections, "connections"),
         (Self::Watches, "watches"),
         (Self::Forwards, "forwards"),
+        (Self::Memory, "memory"),
         (Self::ClientConnections, "client_connections"),
         (Self::ClientRate, "client_rate"),
     ];
@@ -70,6 +74,7 @@ impl Limit {
             Self::Connections => format!("all of its {} connections are busy", sizes.connections),
             Self::Watches => format!("a client has used its share of {} watches", sizes.watches),
             Self::Forwards => "too many requests wait for the leader".to_owned(),
+            Self::Memory => "large requests and responses need more than memory_budget_mib".to_owned(),
             Self::ClientConnections => "a client has reached limits.connections".to_owned(),
             Self::ClientRate => "a client has reached limits.requests_per_second".to_owned(),
         }
@@ -79,7 +84,7 @@ impl Limit {
 #[derive(Debug)]
 pub(crate) struct Capacity {
     pub(crate) sizes: Sizes,
-    watches: Mutex<Watches>,
+    watches: Arc<Mutex<Watches>>,
     forwards: Arc<Semaphore>,
     refusals: Mutex<BTreeMap<Limit, Refusals>>,
 }
@@ -107,18 +112,18 @@ impl Default for Capacity {
 impl Capacity {
     fn new(sizes: Sizes) -> Self {
         let forwards = Arc::new(Semaphore::new(sizes.forwards));
-        Self { sizes, watches: Mutex::default(), forwards, refusals: Mutex::default() }
+        Self { sizes, watches: Arc::default(), forwards, refusals: Mutex::default() }
     }
 
     /// Counts a watch until the result is dropped.
     ///
-    /// One address may be a load balancer, so three quarters of the limit are open to any. Of the rest, a client gets
+    /// One address may be a load balancer, so any may watch on 70 % of the connections. Beyond that, a client gets
     /// more only while it has fewer than are free, which evens out the shares as watches are renewed.
-    pub(crate) fn admit_watch(&self, client: IpAddr) -> Result<WatchPermit<'_>, ApiError> {
+    pub(crate) fn admit_watch(&self, client: IpAddr) -> Result<WatchPermit, ApiError> {
         let mut watches = self.watches.lock();
         let free = self.sizes.watches - watches.total;
         let held = watches.by_client.get(&client).copied().unwrap_or(0);
-        if free <= self.sizes.watches / 4 && held >= free {
+        if watches.total >= self.sizes.connections * 7 / 10 && held >= free {
             self.record_refusal(Limit::Watches, client);
             return Err(ApiError::Busy(format!(
                 "too many blocking queries: {client} has {held} of this server's {}; retry later or use another server",
@@ -127,16 +132,17 @@ impl Capacity {
         }
         watches.total += 1;
         watches.by_client.insert(client, held + 1);
-        Ok(WatchPermit { watches: &self.watches, client })
+        Ok(WatchPermit { watches: Arc::clone(&self.watches), client })
     }
 
-    /// Waits briefly until a request may open a connection to the leader. Those that block there get at most half.
+    /// Waits briefly until a request may open a connection to the leader. Those that block there, as the operator API's
+    /// do, leave a fifth to the others.
     pub(crate) async fn admit_forward(
         &self,
         client: IpAddr,
         blocks: bool,
     ) -> Result<OwnedSemaphorePermit, ApiError> {
-        if (!blocks || self.forwards.available_permits() > self.sizes.forwards / 2)
+        if (!blocks || self.forwards.available_permits() > self.sizes.forwards / 5)
             && let Ok(Ok(permit)) = timeout(FORWARD_WAIT, Arc::clone(&self.forwards).acquire_owned()).await
         {
             return Ok(permit);
@@ -144,7 +150,7 @@ impl Capacity {
         self.record_refusal(Limit::Forwards, client);
         let text =
             "too many requests wait for the leader; nothing was changed: retry later or use another server";
-        Err(ApiError::Busy(text.to_owned()))
+        Err(ApiError::Unavailable(text.to_owned()))
     }
 
     pub(crate) fn record_refusal(&self, limit: Limit, client: IpAddr) {
@@ -192,12 +198,12 @@ impl Capacity {
 }
 
 #[derive(Debug)]
-pub(crate) struct WatchPermit<'a> {
-    watches: &'a Mutex<Watches>,
+pub(crate) struct WatchPermit {
+    watches: Arc<Mutex<Watches>>,
     client: IpAddr,
 }
 
-impl Drop for WatchPermit<'_> {
+impl Drop for WatchPermit {
     fn drop(&mut self) {
         let mut watches = self.watches.lock();
         watches.total -= 1;
@@ -218,7 +224,7 @@ mod tests {
 
     #[test]
     fn clients_leave_descriptors_for_raft_and_storage() {
-        for (files, watches, left) in [(1024, 384, 171), (4096, 1536, 683), (21_504, 16_384, 1024)] {
+        for (files, watches, left) in [(1024, 512, 171), (4096, 2048, 683), (21_504, 16_384, 1024)] {
             let sizes = Sizes::for_files(files);
             assert_eq!((sizes.watches, files - sizes.connections - sizes.forwards), (watches, left));
         }
@@ -230,7 +236,7 @@ mod tests {
         let take_all =
             |number| Vec::from_iter(std::iter::from_fn(|| capacity.admit_watch(client(number)).ok()));
         let permits = [1, 2, 3].map(take_all);
-        assert_eq!(permits.each_ref().map(Vec::len), [12_288, 2048, 1024]);
+        assert_eq!(permits.each_ref().map(Vec::len), [12_902, 1741, 871]);
         drop(permits);
         assert!(capacity.watches.lock().by_client.is_empty());
 
@@ -240,11 +246,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn forwarded_watches_leave_room_for_writes() {
-        let capacity = Capacity::new(Sizes { connections: 8, watches: 6, forwards: 2 });
-        let _watch = capacity.admit_forward(client(1), true).await.expect("half is open to watches");
-        assert!(capacity.admit_forward(client(1), true).await.is_err());
-        let _write = capacity.admit_forward(client(1), false).await.expect("the other half");
-        assert!(capacity.admit_forward(client(1), false).await.is_err());
+    async fn blocking_queries_leave_room_for_writes() {
+        let capacity = Capacity::new(Sizes { connections: 8, watches: 6, forwards: 5 });
+        let blocked =
+            futures_util::future::join_all([true; 5].map(|it| capacity.admit_forward(client(1), it))).await;
+        assert_eq!(blocked.iter().flatten().count(), 4);
+        let _write = capacity.admit_forward(client(1), false).await.expect("the last fifth");
+        assert!(capacity.admit_forward(client(1), false).await.is_err_and(|error| error.may_be_retried()));
     }
 }

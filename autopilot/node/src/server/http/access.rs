@@ -4,6 +4,7 @@
 //! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
 //! certificate, or else with a server token.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use autopilot_operator::http::{Access, ApiError, Call, NOT_APPLIED, Permission, Reply};
@@ -15,27 +16,37 @@ use crate::network::security::caller::{Caller, Remote, is_server_token};
 use crate::network::security::capacity::Limit;
 use crate::network::security::tokens::{ANONYMOUS, Authentication, Secret};
 
-/// Authorizes a request and records the principal.
-///
-/// # Errors
-/// A permission is missing. Nothing was read or changed.
-pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
+/// Returns the caller, whose credentials are read once for each request.
+fn identify(security: &Security, call: &mut Call) -> Caller {
+    if let Some(caller) = call.extensions.get::<Caller>() {
+        return caller.clone();
+    }
     // Verify the claim to be internal now: once forwarded, a client's claim would look like this server's.
     let mut caller = Caller::read(call);
-    caller.is_internal &= caller.is_server(security);
+    caller.is_internal = caller.is_internal && caller.is_server(security);
     if let Some(client) = call.header(CLIENT).and_then(|text| text.parse().ok())
         && (caller.is_server(security) || !security.tokens().is_enabled())
     {
         caller.address = Some(client);
     }
     call.extensions.insert(caller.clone());
+    caller
+}
+
+/// Authorizes a request and records the principal.
+///
+/// # Errors
+/// A permission is missing. Nothing was read or changed.
+pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
+    let caller = identify(security, call);
     let tokens = security.tokens();
     call.may_operate = !tokens.is_enabled();
     call.may_write = !tokens.is_enabled();
     if !tokens.is_enabled() || matches!(required, Permission::None) {
         return Ok(());
     }
-    if caller.is_internal {
+    // The server's token may have been revoked since.
+    if caller.is_internal && caller.is_server(security) {
         return match required {
             Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
             _ => Err(denied("servers may not make this request on their own behalf")),
@@ -82,22 +93,27 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     Ok(())
 }
 
-/// Waits for the response to a blocking query, and ends the query as soon as its token no longer permits it.
-pub(super) async fn while_permitted(
+/// Authorizes a request and serves it. A blocking query ends as soon as its token no longer permits it.
+pub(super) async fn if_permitted<F: Future<Output = Result<Reply, ApiError>>>(
     security: &Security,
-    call: &Call,
+    mut call: Arc<Call>,
     required: Permission,
-    response: impl Future<Output = Result<Reply, ApiError>>,
+    serve: impl FnOnce(Arc<Call>) -> F,
 ) -> Result<Reply, ApiError> {
-    let mut tokens = security.token_changes();
-    let mut response = std::pin::pin!(response);
-    let check = || admit(security, &mut call.clone(), required);
-    loop {
-        check()?;
-        tokio::select! {
-            response = &mut response => return check().and(response),
-            _ = tokens.changed() => {}
+    let mut tokens = call.is_read().then(|| security.token_changes());
+    admit(security, Arc::make_mut(&mut call), required)?;
+    let revoked = async {
+        while let Some(tokens) = &mut tokens
+            && tokens.changed().await.is_ok()
+        {
+            admit(security, &mut Call::clone(&call), required)?;
         }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        error = revoked => error,
+        reply = serve(Arc::clone(&call)) => reply,
     }
 }
 

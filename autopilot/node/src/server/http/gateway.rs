@@ -12,9 +12,10 @@ use axum::response::IntoResponse;
 use tokio::runtime::Handle;
 use tower_service::Service;
 
-use super::access::{admit, while_permitted};
-use super::watch_guard::WatchGuard;
-use super::{admission, unsupported};
+use super::access::{admit, if_permitted};
+use super::admission::Admission;
+use super::unsupported;
+use super::watches::{Watch, Watches};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::membership::Membership;
 use crate::cluster::peer_client::{hops, without_wait};
@@ -25,32 +26,40 @@ use crate::network::security::Security;
 pub(crate) struct NodeGateway {
     security: Arc<Security>,
     membership: Arc<Membership>,
-    pub(crate) watches: WatchGuard,
+    pub(crate) watches: Arc<Watches>,
 }
 
 impl NodeGateway {
-    pub(crate) fn new(security: Arc<Security>, membership: Arc<Membership>) -> Self {
-        Self { security, membership, watches: WatchGuard::default() }
+    pub(crate) fn new(security: Arc<Security>, membership: Arc<Membership>, endpoints: &[Endpoint]) -> Self {
+        let watches =
+            Arc::new(Watches::new(Arc::clone(&membership.replica), Arc::clone(&security), endpoints));
+        Self { security, membership, watches }
+    }
+
+    fn admission(&self) -> Admission<'_> {
+        Admission { memory: &self.membership.replica.memory, capacity: &self.security.capacity }
     }
 
     /// Builds the router. The application's own routes get every path that no endpoint has, and run on its
     /// runtime.
-    pub(crate) fn router(self, endpoints: Vec<Endpoint>, app_routes: Option<(Router, Handle)>) -> Router {
-        let security = Arc::clone(&self.security);
-        let memory = Arc::clone(&self.membership.replica.memory);
-        let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
-        let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
+    pub(crate) fn router(self, mut endpoints: Vec<Endpoint>, app_routes: Option<(Router, Handle)>) -> Router {
+        endpoints.push(self.watches.indexes.clone());
+        let gateway = Arc::new(self);
+        let router = http::router(endpoints, &gateway).merge(autopilot_operator::web_ui());
+        let Some((app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
         router.fallback(async move |request: Request| {
             let mut call = Call::of_head(&request)?;
-            admit(&security, &mut call, Permission::Resources(path_access))?;
+            admit(&gateway.security, &mut call, Permission::Resources(path_access))?;
             let serve = |request: Request| {
-                http::run_on(&runtime, async move { app_routes.call(request).await.into_response() })
+                let mut routes = app_routes.clone();
+                http::run_on(&runtime, async move { routes.call(request).await.into_response() })
             };
-            admission::route(memory, call, request, serve).await
+            gateway.admission().route(call, request, serve).await
         })
     }
 
-    async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+    async fn dispatch(&self, call: Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let call = &call;
         let Replica { application, config, .. } = &*self.membership.replica;
         let ClusterClient { leader, raft, .. } = &*self.membership.cluster;
         leader.refuse_other_clusters(call)?;
@@ -96,12 +105,9 @@ impl NodeGateway {
                 return reply;
             }
             drop(reply);
-            leader.at_leader(&Arc::new(without_wait(call)?), endpoint).await
-        } else if endpoint.place == Place::Watch
-            && call.params.blocking()?.is_some()
-            && call.params.consistency()? != Consistency::Stale
-        {
-            Box::pin(self.watches.serve(&self.membership.cluster, call, endpoint)).await
+            leader.at_leader(&without_wait(call), endpoint).await
+        } else if let Some(watch) = Watch::of(call).filter(|_| !call.params.flag("stale")) {
+            self.watches.serve(watch, call, endpoint).await
         } else {
             leader.at_leader(call, endpoint).await
         }
@@ -111,27 +117,18 @@ impl NodeGateway {
 #[async_trait]
 impl Gateway for NodeGateway {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
-        admit(&self.security, &mut call, endpoint.permission)?;
-        let call = Arc::new(call);
-        let respond = |call: Arc<Call>| async move {
-            let reply = std::pin::pin!(self.dispatch(&call, endpoint));
-            match call.is_read() && call.wait().is_ok_and(|wait| !wait.is_zero()) {
-                true => while_permitted(&self.security, &call, endpoint.permission, reply).await,
-                false => reply.await,
-            }
+        if endpoint.place == Place::Watch {
+            self.watches.groups.join(&mut call, endpoint.path);
+        }
+        let (is_forwarded, is_get) = (hops(&call) > 0, call.method == Method::GET);
+        let serve = |call| async move {
+            self.admission().endpoint(&call, |call| self.dispatch(call, endpoint)).await
         };
-        let memory = &self.membership.replica.memory;
-        let reply = match call.method {
-            Method::GET => admission::read(memory, Arc::clone(&call), respond).await,
-            _ => admission::write(memory, Arc::clone(&call), respond).await,
-        };
-        match reply {
+        match if_permitted(&self.security, Arc::new(call), endpoint.permission, serve).await {
             // A forwarding server retries on the plain "no leader" message, so only the server that the client called
             // adds an explanation.
-            Err(ApiError::NoLeader) if hops(&call) == 0 => Err(self.membership.no_leader()),
-            Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
-                Err(ApiError::Unavailable(text))
-            }
+            Err(ApiError::NoLeader) if !is_forwarded => Err(self.membership.no_leader()),
+            Err(ApiError::OutcomeUnknown(text)) if is_get => Err(ApiError::Unavailable(text)),
             reply => reply,
         }
     }
@@ -143,7 +140,7 @@ impl Gateway for NodeGateway {
             other => other,
         };
         admit(&self.security, &mut call, permission)?;
-        admission::reserve(&self.membership.replica.memory, call, bytes).await
+        self.admission().body(call, bytes).await
     }
 
     fn is_short_of_memory(&self) -> bool {

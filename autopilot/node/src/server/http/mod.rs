@@ -8,9 +8,10 @@ mod gateway;
 mod server;
 mod standalone;
 mod unsupported;
-mod watch_guard;
+mod watches;
 
-pub(crate) use admission::reserve_result;
+pub(crate) use admission::Admission;
 pub(crate) use gateway::NodeGateway;
 pub(crate) use server::serve;
 pub use standalone::ApiServer;
+pub(crate) use watches::{Source, Watch};

@@ -42,7 +42,7 @@ const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The pause after a failed accept, as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a write to a client may stall.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves until `stop`, then gives in-flight requests a moment to finish.
 pub(crate) async fn serve(

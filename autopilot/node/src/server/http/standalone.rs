@@ -7,7 +7,7 @@ use autopilot_operator::http::{self, ApiError, Call, Endpoint, Gateway, Reply};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::access::{admit, while_permitted};
+use super::access::if_permitted;
 use super::unsupported;
 use crate::config::{ApiArgs, ConfigError};
 use crate::network::security::Security;
@@ -87,17 +87,13 @@ struct AuthGateway(Arc<Security>);
 
 #[async_trait]
 impl Gateway for AuthGateway {
-    async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
-        admit(&self.0, &mut call, endpoint.permission)?;
-        if unsupported::is_built_in(&call) {
-            unsupported::refuse(&call)?;
-        }
-        let call = Arc::new(call);
-        let reply = endpoint.handle(Arc::clone(&call));
-        if call.is_read() {
-            while_permitted(&self.0, &call, endpoint.permission, reply).await
-        } else {
-            reply.await
-        }
+    async fn serve(&self, call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
+        let serve = |call: Arc<Call>| async move {
+            if unsupported::is_built_in(&call) {
+                unsupported::refuse(&call)?;
+            }
+            endpoint.handle(call).await
+        };
+        if_permitted(&self.0, Arc::new(call), endpoint.permission, serve).await
     }
 }

@@ -11,19 +11,16 @@
 
 mod pool;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use raft::Raft;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use pool::{Permit, Pool};
 
-/// How long a request waits for memory.
-const WAIT: Duration = Duration::from_secs(5);
 /// How often the cache follows the clients' use, while that keeps it small.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(50);
 const CACHE_PARTS: usize = 4;
@@ -33,6 +30,11 @@ const CACHE_PARTS: usize = 4;
 pub(crate) enum Account {
     Client(IpAddr),
     Operator,
+}
+
+impl Account {
+    /// The responses that several clients share. They count as one more client, so they leave room to send them.
+    pub(crate) const SHARED: Self = Self::Client(IpAddr::V4(Ipv4Addr::BROADCAST));
 }
 
 /// What the memory is for. A request reserves in this order, so that none waits in a cycle.
@@ -91,32 +93,40 @@ impl MemoryBudget {
         16 * self.part
     }
 
-    /// Waits briefly for room.
-    pub(crate) async fn reserve(
-        &self,
-        account: Account,
-        holder: Holder,
-        bytes: usize,
-    ) -> Option<Reservation> {
+    /// Waits for room. Cancel safe.
+    pub(crate) async fn reserve(&self, account: Account, holder: Holder, bytes: usize) -> Reservation {
         let (pool, client) = self.pool(account, holder);
-        Some(self.record(timeout(WAIT, pool.acquire(client, bytes)).await.ok()?, holder, bytes))
+        self.record(pool.acquire(client, bytes).await, holder, bytes)
     }
 
-    /// Counts a response that must be sent whatever the budget, such as that to a write.
-    pub(crate) fn charge(&self, account: Account, bytes: usize) -> Reservation {
+    /// Counts a response that is sent whatever the budget.
+    pub(crate) fn charge(&self, account: Account, bytes: usize, is_write: bool) -> Reservation {
         let (pool, client) = self.pool(account, Holder::Response);
-        self.record(pool.take(client, bytes), Holder::Response, bytes)
+        let permit = pool.take(client, bytes);
+        self.record(if is_write { permit.for_write() } else { permit }, Holder::Response, bytes)
     }
 
-    /// Waits briefly until the account has read enough of what it was [charged](Self::charge) for.
-    pub(crate) async fn may_be_charged(&self, account: Account) -> bool {
-        let has_room = || !self.is_overdrawn_by(account);
-        has_room() || timeout(WAIT, self.pool(account, Holder::Response).0.wait_until(has_room)).await.is_ok()
-    }
-
-    pub(crate) fn is_overdrawn_by(&self, account: Account) -> bool {
+    /// Whether the account has read enough of what it was [charged](Self::charge) for. The response to a write may be
+    /// small, so downloads alone never hold one up.
+    pub(crate) fn may_be_charged(&self, account: Account, is_write: bool) -> bool {
         let (pool, client) = self.pool(account, Holder::Response);
-        pool.is_overdrawn_by(client)
+        !pool.is_overdrawn_by(client) || (is_write && !pool.has_writes_of(client))
+    }
+
+    pub(crate) async fn wait_to_be_charged(&self, account: Account, is_write: bool) {
+        self.pool(account, Holder::Response).0.wait_until(|| self.may_be_charged(account, is_write)).await;
+    }
+
+    /// Whether the account lacks room because of what it holds itself.
+    pub(crate) fn has_its_share(&self, account: Account, holder: Holder) -> bool {
+        let (pool, client) = self.pool(account, holder);
+        pool.has_its_share(client)
+    }
+
+    /// Returns a number that changes while the account's queue moves.
+    pub(crate) fn progress(&self, account: Account, holder: Holder) -> u64 {
+        let (pool, client) = self.pool(account, holder);
+        pool.progress(client)
     }
 
     /// Whether anything waits for the memory that bodies hold.
@@ -195,6 +205,8 @@ pub(crate) fn fit_raft(mut config: raft::Config, bytes: usize) -> raft::Config {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     const MIB: usize = 1 << 20;
@@ -206,27 +218,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cache_yields_first_and_no_account_starves_the_others() {
         let budget = MemoryBudget::new(16 * MIB);
-        let first = budget.reserve(client(1), Holder::Response, 5 * MIB).await.expect("its share");
+        let first = budget.reserve(client(1), Holder::Response, 5 * MIB).now_or_never().expect("its share");
         assert_eq!(budget.cache_limit(), 4 * MIB);
 
-        let _second = budget.reserve(client(2), Holder::Response, 3 * MIB).await.expect("the rest");
+        let _second = budget.reserve(client(2), Holder::Response, 3 * MIB).now_or_never().expect("the rest");
         assert_eq!(budget.cache_limit(), MIB);
-        assert!(budget.reserve(client(3), Holder::Request, 1).await.is_none());
-        assert!(budget.reserve(client(1), Holder::Proposal, MIB).await.is_some());
-        assert!(budget.reserve(Account::Operator, Holder::Request, MIB).await.is_some());
+        assert!(budget.reserve(client(3), Holder::Request, 1).now_or_never().is_none());
+        assert!(budget.reserve(client(1), Holder::Proposal, MIB).now_or_never().is_some());
+        assert!(budget.reserve(Account::Operator, Holder::Request, MIB).now_or_never().is_some());
 
-        let (third, ()) =
+        let (_third, ()) =
             tokio::join!(biased; budget.reserve(client(3), Holder::Request, MIB), async { drop(first) });
-        assert!(third.is_some());
         assert_eq!(budget.totals.each_ref().map(|total| total.load(Relaxed)), [MIB, 0, 0, 3 * MIB]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn request_above_the_budget_runs_alone() {
         let budget = MemoryBudget::new(16 * MIB);
-        let _body = budget.reserve(client(1), Holder::Request, 48 * MIB).await.expect("an unused budget");
-        let _command = budget.reserve(client(1), Holder::Proposal, 48 * MIB).await.expect("no other command");
-        assert!(budget.reserve(client(2), Holder::Proposal, 1).await.is_none());
+        let _body =
+            budget.reserve(client(1), Holder::Request, 48 * MIB).now_or_never().expect("an unused budget");
+        let _command =
+            budget.reserve(client(1), Holder::Proposal, 48 * MIB).now_or_never().expect("no other command");
+        assert!(budget.reserve(client(2), Holder::Proposal, 1).now_or_never().is_none());
     }
 
     #[test]

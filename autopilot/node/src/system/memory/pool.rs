@@ -27,6 +27,7 @@ struct State {
     /// No client counts with more than its largest share, so that none can shut out the others.
     used: usize,
     waiters: usize,
+    releases: u64,
     /// `None` may take the whole pool.
     clients: HashMap<Option<IpAddr>, Client>,
 }
@@ -35,6 +36,9 @@ struct State {
 struct Client {
     held: usize,
     permits: usize,
+    releases: u64,
+    /// The permits that are [for writes](Permit::for_write).
+    writes: usize,
     queue: Arc<Queue>,
 }
 
@@ -45,6 +49,7 @@ pub(super) struct Permit {
     client: Option<IpAddr>,
     /// `None` while it waits.
     bytes: Option<usize>,
+    is_write: bool,
 }
 
 impl Pool {
@@ -64,10 +69,25 @@ impl Pool {
     pub(super) async fn acquire(self: &Arc<Self>, client: Option<IpAddr>, bytes: usize) -> Permit {
         let (permit, queue) = self.enqueue(client);
         let _first_of_client = queue.lock().await;
-        self.wait_until(|| client.is_none() || self.held_by(client) <= 2 * self.free()).await;
+        self.wait_until(|| !self.has_its_share(client)).await;
         let _first = self.queue.lock().await;
         self.wait_until(|| self.free() > 0).await;
         permit.grant(bytes)
+    }
+
+    pub(super) fn has_its_share(&self, client: Option<IpAddr>) -> bool {
+        client.is_some() && self.held_by(client) > 2 * self.free()
+    }
+
+    /// Returns a number that changes while the queue in which the client waits moves.
+    pub(super) fn progress(&self, client: Option<IpAddr>) -> u64 {
+        let waits_for_itself = self.has_its_share(client);
+        let state = self.state.lock();
+        state.clients.get(&client).filter(|_| waits_for_itself).map_or(state.releases, |it| it.releases)
+    }
+
+    pub(super) fn has_writes_of(&self, client: Option<IpAddr>) -> bool {
+        self.state.lock().clients.get(&client).is_some_and(|it| it.writes > 0)
     }
 
     /// Counts bytes that are already in use.
@@ -103,11 +123,18 @@ impl Pool {
         state.waiters += 1;
         let entry = state.clients.entry(client).or_default();
         entry.permits += 1;
-        (Permit { pool: Arc::clone(self), client, bytes: None }, Arc::clone(&entry.queue))
+        (Permit { pool: Arc::clone(self), client, bytes: None, is_write: false }, Arc::clone(&entry.queue))
     }
 }
 
 impl Permit {
+    /// Marks the bytes as those of the response to a write.
+    pub(super) fn for_write(mut self) -> Self {
+        self.is_write = true;
+        self.update(|client| client.writes += 1);
+        self
+    }
+
     fn grant(mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.pool.share_max(self.client));
         self.update(|client| client.held += bytes);
@@ -117,7 +144,7 @@ impl Permit {
 
     fn update(&self, change: impl FnOnce(&mut Client)) {
         let share_max = self.pool.share_max(self.client);
-        let State { used, waiters, clients } = &mut *self.pool.state.lock();
+        let State { used, waiters, clients, .. } = &mut *self.pool.state.lock();
         *waiters -= usize::from(self.bytes.is_none());
         let client = clients.entry(self.client).or_default();
         *used -= client.held.min(share_max);
@@ -131,7 +158,11 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        let releases = u64::from(self.bytes.is_some());
+        self.pool.state.lock().releases += releases;
         self.update(|client| {
+            client.releases += releases;
+            client.writes -= usize::from(self.is_write);
             client.held -= self.bytes.unwrap_or(0);
             client.permits -= 1;
         });
