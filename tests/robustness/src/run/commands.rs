@@ -57,11 +57,11 @@ impl Commands {
             }
             let Some(status) = process.child.try_wait()? else { continue };
             let output = fs::read_to_string(&process.output)?;
-            let line = format!("{:.300}", output.trim().lines().last().unwrap_or_default());
+            let line = output.trim().lines().last().unwrap_or_default().to_owned();
             if let Some(label) = &process.label {
                 let outcome = if status.success() { "succeeded" } else { "failed" };
                 cluster.journal.count(format!("{outcome}/{label}"));
-                cluster.journal.note(format_args!("command {number} {outcome}: {line}"));
+                cluster.journal.note(format_args!("command {number} {outcome}: {line:.300}"));
             }
             process.result = Some(if status.success() { Ok(line) } else { Err(line) });
         }
