@@ -19,12 +19,15 @@ def crowd(
     sent = headers and {name: player.expand(value) for name, value in headers.items()}
     arrived, changed = threading.Semaphore(0), threading.Event()
 
-    def client() -> tuple[int, bool, int]:
+    def client() -> str:
         connection = cluster.send(player.expand(line), body, at, sent)
         arrived.release()
         changed.wait()
         response = read(connection)
-        return response.status, response.index == player.values["index"], response.body.count(b'"Key"')
+        if response.status != 200:
+            return f"{response.status} {response.body[:80].decode(errors='replace')}"
+        keys = response.body.count(b'"Key"')
+        return f"200 with {keys} keys, changed: {response.index != player.values['index']}"
 
     with ThreadPoolExecutor(count) as pool:
         clients = []
@@ -38,10 +41,8 @@ def crowd(
         time.sleep(delay)
         changed.set()
     results = Counter(it.result() for it in clients)
-    summary = ", ".join(
-        f"{n} x {status} with {keys} keys" + " unchanged" * is_same for (status, is_same, keys), n in sorted(results.items())
-    )
-    player.record(f"{count} x {line} at n{at} with {headers}", all(it[0] == 200 for it in results), summary)
+    summary = "; ".join(f"{number} x {result}" for result, number in sorted(results.items()))
+    player.record(f"{count} x {line} at n{at} with {headers}", all(it.startswith("200") for it in results), summary)
 
 
 def play(player: Player) -> None:

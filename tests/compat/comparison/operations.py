@@ -25,7 +25,7 @@ def inspect(player: Player) -> None:
     ]:
         player.command(command, exact=False)
         player.command(f"{command} --format json", exact=False)
-    player.command("operator autopilot replay", exact=False)
+    player.command("operator autopilot replay --since 1h", exact=False)
     for path in ("history", "autopilot/rounds"):
         wait_for(path, lambda: len(player.cluster.request(f"GET /v1/agent/{path}").json() or []) > (path == "history"))
         listed = player.http(f"GET /v1/agent/{path}", at=1, exact=False).json()
@@ -72,7 +72,7 @@ def play(player: Player) -> None:
     player.http("PUT /v1/agent/reload")
     player.http("PUT /v1/agent/join/$network.2", at=1)
     for command in ["snapshot save a.snap", "snapshot inspect --format json a.snap", "snapshot restore a.snap", "reload",
-                    "join $network.2", "validate - <<< 'data_dir = \"other\"'", "keygen", "tls ca create",
+                    "join $network.2", "validate - <<< 'data_dir = \"other\"'", "keygen", "tls init n1=127.0.0.1",
                     "token new other --read a/", "completions bash"]:
         player.command(command, exact=False)
 
@@ -131,14 +131,16 @@ def recovery(player: Player) -> None:
     def wait_for_fence(server: int) -> None:
         wait_for("the fence", lambda: b"from index" in cluster.request(f"GET {AUTOPILOT}/state", at=server).body)
 
-    cluster.start(2)
-    wait_for_fence(2)
-    player.command("operator raft keep --dry-run --format json", at=2, exact=False)
+    for server in (2, 3):
+        cluster.start(server)
+        wait_for_fence(server)
+    wait_for("the other server", lambda: cluster.request(f"GET {RAFT}/keep", at=2).status == 200)
     player.http(f"GET {RAFT}/keep", at=2, exact=False)
-    player.command("operator raft rejoin --format json", at=2, exact=False)
-    cluster.start(3)
-    wait_for_fence(3)
-    player.http(f"POST {RAFT}/keep?by=me", at=3, exact=False)
+    player.http(f"POST {RAFT}/keep?by=me", at=2, exact=False)
     wait_for_fence(1)
-    player.http(f"POST {RAFT}/rejoin?by=me", at=1, exact=False)
-    player.http("GET /v1/kv/a", at=1)
+    player.command("operator raft keep --yes --format json", exact=False)
+    for server in (2, 3):
+        wait_for_fence(server)
+    player.command("operator raft rejoin --format json", at=2, exact=False)
+    player.http(f"POST {RAFT}/rejoin?by=me", at=3, exact=False)
+    player.http("GET /v1/kv/a", at=3)
