@@ -42,12 +42,12 @@ fn begins_as_json(bytes: &[u8]) -> io::Result<()> {
     }
     // Part of a number would be an error.
     let end = text.iter().rposition(|byte| !b"+-.eE".contains(byte)).map_or(text.len(), |last| last + 1);
-    match serde_json::from_slice::<IgnoredAny>(&text[..end]) {
-        Err(error) if !error.is_eof() => Err(io::Error::other(
-            format::describe_text(text).map_or_else(|| format!("it is not JSON: {error}"), str::to_owned),
-        )),
-        _ => Ok(()),
-    }
+    let problem = match (text.trim_ascii_start(), serde_json::from_slice::<IgnoredAny>(&text[..end])) {
+        (_, Err(error)) if !error.is_eof() => format!("it is not JSON: {error}"),
+        ([] | [b'[' | b'{', ..], _) => return Ok(()),
+        _ => "it is not a JSON array or object".to_owned(),
+    };
+    Err(io::Error::other(format::describe_text(text).map_or(problem, str::to_owned)))
 }
 
 #[cfg(test)]
@@ -60,7 +60,7 @@ mod tests {
         for bytes in [json.as_bytes().to_vec(), json.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             (4..=bytes.len()).for_each(|end| begins_as_json(&bytes[..end]).expect("a prefix"));
         }
-        for text in ["INSERT INTO t", "[2027-01-01] started", "{\"a\":1}\n{\"a\":2}", "--------"] {
+        for text in ["INSERT INTO t", "[2027-01-01] started", "{\"a\":1}\n{\"a\":2}", "1234"] {
             assert!(begins_as_json(text.as_bytes()).is_err(), "{text}");
         }
     }

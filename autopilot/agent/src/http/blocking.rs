@@ -17,6 +17,8 @@ use crate::kv::{Subscription, Topic};
 const INDEX: &str = "x-consul-index";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first watchers of a change are back while the last still wait for it. Their consistent read can wait this long.
+const CONFIRM_AFTER: Duration = Duration::from_millis(100);
 /// How long a watch whose time is up waits for an election.
 const LAST_READ: Duration = Duration::from_millis(500);
 /// The next watch may wait 5 s for a leader, and a lock holder must learn within 10 s that there is none.
@@ -67,7 +69,8 @@ impl Read<'_> {
         let Service { node, store, .. } = self.service;
         let started = Instant::now();
         let mut subscription = store.subscribe(self.topic);
-        let Current { reply, index, local_index, read_by } = Box::pin(self.current(blocking.index)).await?;
+        let Current { reply, index, local_index, read_by } =
+            Box::pin(self.first(blocking, &mut subscription)).await?;
         if index > blocking.index {
             return Ok(reply);
         }
@@ -76,7 +79,7 @@ impl Read<'_> {
         let confirmed_at = Instant::now().into_std();
         let _permit = node.admit_watch(self.call)?;
         let deadline = started + self.wait_time(blocking, index);
-        while Instant::now() < deadline && timeout_at(deadline, subscription.changed()).await.is_ok() {
+        loop {
             store.wait_for_restore().await;
             if subscription.saw_restore() {
                 break;
@@ -88,8 +91,25 @@ impl Read<'_> {
                     Err(_) => break,
                 }
             }
+            if Instant::now() >= deadline || timeout_at(deadline, subscription.changed()).await.is_err() {
+                break;
+            }
         }
         Box::pin(self.last(blocking.index, &subscription, read_by)).await
+    }
+
+    /// Makes the consistent read with which a watch begins, and returns the indexes from which it waits.
+    async fn first(
+        &self,
+        blocking: Blocking,
+        subscription: &mut Subscription<'_>,
+    ) -> Result<Current, ApiError> {
+        let index = blocking.index;
+        if self.service.store.try_index_of(self.topic) != Some(index) {
+            return Box::pin(self.current(index)).await;
+        }
+        let _ = timeout(CONFIRM_AFTER.min(blocking.wait), subscription.changed()).await;
+        Box::pin(Read { query: &|| Ok((Reply::empty(), index)), ..*self }.across_elections()).await
     }
 
     /// Commands that follow a current read need no confirmation. A snapshot may not be committed yet.

@@ -207,7 +207,7 @@ impl<S> Node<S> {
 
     /// Builds the response to a change once for all watches with the same path and query, whatever their tokens. It
     /// returns the result of a `read` that one of them has started after `since`: pass the end of this watch's last
-    /// consistent read.
+    /// consistent read. Only a response with a new `X-Consul-Index` is shared.
     ///
     /// # Errors
     /// Those of `read`.

@@ -35,7 +35,8 @@ pub enum Place {
     Anywhere,
     /// Like [`Place::Anywhere`], but blocking queries also wait on the local server. They are not retried, so the handler
     /// repeats a read that fails during an election. While that server is not current, it compares their `index` with
-    /// the leader's `X-Consul-Index` once a second; see [`Routes::watch_index`].
+    /// the leader's `X-Consul-Index` once a second; see [`Routes::watch_index`]. The leader then responds, and as for any
+    /// forwarded request, its handler does not get the client's headers.
     Watch,
 }
 

@@ -5,9 +5,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, params};
+use autopilot_operator::http::{ApiError, Call, Endpoint, NOT_APPLIED, OUTCOME, Reply, SMALL_BYTES, params};
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header, request};
 use bytes::{Bytes, BytesMut};
@@ -99,11 +100,21 @@ pub(crate) struct LeaderClient {
     /// The endpoints of this server, for its own requests while it leads.
     local: Arc<RwLock<Vec<Endpoint>>>,
     relay: Arc<Mutex<Relay>>,
+    /// Counts the large responses from other servers. While it rises, the leader's queue for memory moves.
+    large_responses: Arc<AtomicU64>,
 }
 
 impl LeaderClient {
     pub(crate) fn new(raft: Raft, members: Members, peers: PeerClient, own_http: SocketAddr) -> Self {
-        Self { raft, members, peers, own_http, local: Arc::default(), relay: Arc::default() }
+        Self {
+            raft,
+            members,
+            peers,
+            own_http,
+            local: Arc::default(),
+            relay: Arc::default(),
+            large_responses: Arc::default(),
+        }
     }
 
     /// Sets this server's endpoints. They hold this client, so the server clears them when it stops.
@@ -243,9 +254,9 @@ impl LeaderClient {
 
     async fn forward_to_leader(&self, peer: &Peer, call: &Call) -> Result<Reply, ApiError> {
         let wait = call.wait()?;
-        let permit = match call.extensions.get::<Caller>() {
-            Some(caller) if caller.is_internal => None,
-            _ => {
+        let permit = match is_internal(call) {
+            true => None,
+            false => {
                 Some(self.peers.security.capacity.admit_forward(client_address(call), !wait.is_zero()).await?)
             }
         };
@@ -355,7 +366,9 @@ impl LeaderClient {
         response: impl Future<Output = T>,
     ) -> Option<T> {
         if !LONG_PATHS.contains(&&*call.path) {
-            return tokio::time::timeout(timeout, response).await.ok();
+            let may_queue = call.is_read() && !is_internal(call);
+            let count = || std::future::ready(may_queue.then(|| self.large_responses.load(Relaxed)));
+            return work::while_advancing(timeout, count, response).await;
         }
         let count = || async { self.peers.work_of(peer).await.map(|it| it.rows.wrapping_add(it.peer_rows)) };
         Box::pin(work::while_advancing(timeout, count, response)).await
@@ -379,7 +392,7 @@ impl LeaderClient {
         let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str(), ""), str::to_owned);
         let request = request.header(HOPS, hops(call) + 1).header(VIA, via);
         let caller = call.extensions.get::<Caller>();
-        let is_internal = caller.is_some_and(|caller| caller.is_internal);
+        let is_internal = is_internal(call);
         let request = with_caller(request, caller.unwrap_or(&Caller::default()));
         // A server without a cluster must not pass on a request from one cluster to another.
         let cluster = cluster_of(&self.raft).or_else(|| call.header(CLUSTER).and_then(ClusterId::parse));
@@ -398,6 +411,9 @@ impl LeaderClient {
         };
         let response = self.within(timeout, peer, call, exchange).await;
         let (parts, body, rest) = response.ok_or_else(|| interrupted(call, to, "timed out"))??;
+        if body.len() > SMALL_BYTES {
+            self.large_responses.fetch_add(1, Relaxed);
+        }
         if parts.headers.contains_key(NOT_APPLIED) {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(if responses::is_no_leader(parts.status, &text) {
@@ -428,6 +444,10 @@ impl LeaderClient {
             None => reply,
         })
     }
+}
+
+fn is_internal(call: &Call) -> bool {
+    call.extensions.get::<Caller>().is_some_and(|caller| caller.is_internal)
 }
 
 fn with_caller(mut request: request::Builder, caller: &Caller) -> request::Builder {

@@ -146,13 +146,17 @@ impl Watch {
         if cell.initialized() || Arc::strong_count(&self.group) > 1 {
             let first = async || {
                 let started = Instant::now();
-                let reply = buffer(memory, read().await?).await;
-                Ok::<_, ApiError>(reply.map(|reply| Box::new(Response { started, reply })))
+                let reply = read().await.map_err(Err)?;
+                // The others still wait for a change. An error has no index, and may concern only this client's token.
+                if reply.header(INDEX).is_none_or(|index| index.parse() == Ok(self.group.index)) {
+                    return Err(Ok(reply));
+                }
+                Ok(buffer(memory, reply).await.map(|reply| Box::new(Response { started, reply })))
             };
-            if let Some(response) =
-                cell.get_or_try_init(first).await?.as_ref().filter(|it| it.started >= since)
-            {
-                return Ok(response.reply.clone().into());
+            match cell.get_or_try_init(first).await {
+                Ok(Some(response)) if response.started >= since => return Ok(response.reply.clone().into()),
+                Ok(_) => {}
+                Err(own) => return own,
             }
         }
         read().await
@@ -160,8 +164,6 @@ impl Watch {
 }
 
 async fn buffer(memory: &MemoryBudget, reply: Reply) -> Option<SharedReply> {
-    // A response without an index is an error, which may concern only one client's token.
-    reply.header(INDEX)?;
     if reply.memory_bytes() <= SMALL_BYTES {
         return reply.into_shared(SMALL_BYTES, drop).await;
     }
@@ -199,23 +201,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn response_is_shared_unless_it_is_too_old_too_large_or_an_error() {
+    async fn response_is_shared_unless_it_is_too_old_too_large_or_no_change() {
         let memory = MemoryBudget::new(16 << 20);
         let (early, late) = (Instant::now(), Instant::now() + Duration::from_secs(3600));
-        for (bytes, header, source, since, is_shared) in [
-            (1, INDEX, Source::Local, early, true),
-            (1 << 20, INDEX, Source::Local, early, true),
-            (2 << 20, INDEX, Source::Local, early, false),
-            (1, INDEX, Source::Local, late, false),
-            (1, INDEX, Source::Leader, early, false),
-            (1, "other", Source::Local, early, false),
+        for (bytes, (header, index), source, since, is_shared) in [
+            (1, (INDEX, 2), Source::Local, early, true),
+            (1 << 20, (INDEX, 2), Source::Local, early, true),
+            (2 << 20, (INDEX, 2), Source::Local, early, false),
+            (1, (INDEX, 2), Source::Local, late, false),
+            (1, (INDEX, 2), Source::Leader, early, false),
+            (1, ("other", 2), Source::Local, early, false),
+            (1, (INDEX, 1), Source::Local, early, false),
         ] {
             let (groups, reads) = (Arc::default(), Cell::new(0));
             let calls = [(); 2].map(|()| watch(&groups, "index=1"));
             let [first, second] = calls.each_ref().map(|call| Watch::of(call).expect("a watch"));
             let read = || {
                 let body = vec![reads.replace(reads.get() + 1); bytes];
-                std::future::ready(Ok(Reply::text(StatusCode::OK, body).with_header(header, 2)))
+                std::future::ready(Ok(Reply::text(StatusCode::OK, body).with_header(header, index)))
             };
             let first = first.share(&memory, Source::Local, early, read).await.expect("a response");
             let second = second.share(&memory, source, since, read).await.expect("a response");

@@ -5,12 +5,13 @@ mod group;
 mod indexes;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Reply};
 use raft::{LogIndex, Metrics};
 use tokio::sync::watch::{Receiver, Sender};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use self::group::INDEX;
 pub(crate) use self::group::{Groups, Source, Watch};
@@ -24,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LAG_MAX: Duration = Duration::from_secs(2);
 /// With one more read, this stays below the 10 s on which lock holders rely.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(7);
-/// How long the leader has to respond once a watch's time is up.
+/// How long a watch whose time is up waits for a leader.
 const LAST_READ: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +44,8 @@ pub(crate) struct Watches {
     pub(super) indexes: Endpoint,
     /// Each watch that is not stale has a receiver.
     state: Sender<State>,
+    /// Whether the last attempt to vouch for the watches has failed.
+    lacks_leader: AtomicBool,
 }
 
 async fn wait_for(state: &mut Receiver<State>, condition: impl FnMut(&State) -> bool) -> State {
@@ -52,7 +55,14 @@ async fn wait_for(state: &mut Receiver<State>, condition: impl FnMut(&State) -> 
 impl Watches {
     pub(super) fn new(replica: Arc<Replica>, security: Arc<Security>, endpoints: &[Endpoint]) -> Self {
         let indexes = indexes::endpoint(replica.raft.clone(), endpoints);
-        Self { replica, security, groups: Arc::default(), indexes, state: Sender::default() }
+        Self {
+            replica,
+            security,
+            groups: Arc::default(),
+            indexes,
+            state: Sender::default(),
+            lacks_leader: AtomicBool::new(false),
+        }
     }
 
     /// Serves a watch that is not stale.
@@ -137,8 +147,19 @@ impl Watches {
                 () = self.replica.stopping.cancelled() => Err(ApiError::Unavailable("this server is shutting down".to_owned())),
             }
         };
-        let limit = (started + wait + wait / 16).max(Instant::now()) + LAST_READ;
-        timeout_at(limit, respond).await.unwrap_or(Err(ApiError::NoLeader))
+        tokio::select! {
+            biased;
+            reply = respond => reply,
+            () = self.expired(started + wait + wait / 16) => Err(ApiError::NoLeader),
+        }
+    }
+
+    /// While the leader responds, a late read only waits in its queue.
+    async fn expired(&self, deadline: Instant) {
+        sleep_until(deadline.max(Instant::now()) + LAST_READ).await;
+        while !self.lacks_leader.load(Relaxed) {
+            sleep(INTERVAL / 4).await;
+        }
     }
 
     async fn read_at_leader(&self, call: &Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
@@ -190,6 +211,9 @@ impl Watches {
             let (is_confirmed, has_answer) = tokio::join!(confirm, ask);
             if is_idle || is_confirmed {
                 confirmed_at = started;
+            }
+            if !is_idle {
+                self.lacks_leader.store(!is_confirmed && !has_answer, Relaxed);
             }
             failures += 1;
             if is_idle || is_confirmed || has_answer {
