@@ -106,6 +106,9 @@ def commands(player: Player) -> None:
     player.http("PUT /v1/kv//slash/stray", b"x")
     for listing in ("export", "get --keys", "get --recurse"):
         player.command(f"kv {listing} /slash/ | sed -n /slash.key/p | wc -l")
+    player.command("kv put slash/stray y")
+    for command in ("get /slash/stray", "put /slash/stray z", "delete /slash/stray"):
+        player.command(f"kv {command}")
     player.command("kv delete --recurse /slash/")
     for script in ("printenv CONSUL_LOCK_HELD AUTOPILOT_LOCK_INDEX", "grep THP_enabled /proc/self/status", "ulimit -n"):
         player.command(f"lock job '{script}'")

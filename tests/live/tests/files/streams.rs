@@ -56,8 +56,8 @@ fn stream_is_shared_only_by_arguments_of_one_kind() {
 fn every_imported_key_can_be_read_and_deleted() {
     let (shell, _cluster) = Shell::with_cluster(1, "");
     let keys = [
-        "/app/port",
         "app/port",
+        "/app/port",
         "/",
         "//a//b/",
         "..",
@@ -70,6 +70,7 @@ fn every_imported_key_can_be_read_and_deleted() {
     shell.write("keys.json", &json!(keys.map(|key| json!({ "key": key, "value": "ODA=" }))).to_string());
     shell.fails("autopilot kv import keys.json", "put @ before its name");
     shell.ok("autopilot kv import @keys.json");
+    shell.fails("autopilot kv delete /app/port", "name the second without the slash");
     for key in keys {
         assert_eq!(
             shell.ok(&format!("autopilot kv get -- '{key}'; autopilot kv delete -- '{key}' > out")),

@@ -85,9 +85,11 @@ fn failing_backup_command_is_reported_until_it_succeeds() {
     let agent = &cluster.agents[0];
     let state = "/v1/operator/autopilot/state";
     let metrics = "/v1/agent/metrics?format=prometheus";
-    for text in ["backup-failing", "cp: ", "backup-overdue"] {
+    for text in ["backup-failing", "exit status: 1", "backup-overdue"] {
         wait_for_text(agent, state, text, true);
     }
+    wait_for_text(agent, state, "cp: ", false);
+    cluster.agents[cluster.leader()].wait_for_log("cp: ");
     wait_for_text(agent, metrics, "autopilot_backup_overdue 1", true);
     wait_for_text(agent, state, "LastBackup", false);
 
