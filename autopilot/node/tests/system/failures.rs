@@ -168,7 +168,7 @@ async fn server_that_has_left_serves_again_after_a_start() {
     let departure = tokio::spawn(async move { node.leave().await });
     wait_for_status(cluster.node(index), "shutting down", "start it again").await;
     cluster.heal();
-    let _ = departure.await.expect("no panic");
+    departure.await.expect("no panic");
     cluster.restart(index).await;
     wait_until("readiness", async || http(cluster.node(index), "GET /readyz", b"").await.0 == 200).await;
     cluster.shutdown().await;
