@@ -13,6 +13,8 @@ mod cluster;
 mod cluster_id;
 mod compaction;
 mod core_restart;
+#[cfg(unix)]
+mod deleted_files;
 mod durable;
 mod election;
 mod embedding;

@@ -10,6 +10,9 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+#[cfg(unix)]
+use super::reclaim::remove_gradually;
+
 /// A real or simulated file system.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Creates a directory, and any missing parents, accessible only to the owner. It may already exist.
@@ -203,6 +206,9 @@ pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io
 }
 
 /// The operating system's file system.
+///
+/// On Unix, it frees a large removed file by shortening it in the background. The file stays whole for a
+/// [`FileSystem::reader`] and for a hard link, but not for a handle that was opened in another way.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFileSystem;
 
@@ -212,6 +218,12 @@ impl StdFileSystem {
     pub fn shared() -> Arc<dyn FileSystem> {
         Arc::new(Self)
     }
+}
+
+/// Windows may keep the name of a deleted file for as long as it is open.
+#[cfg(not(unix))]
+fn remove_gradually(_: &Path, remove: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    remove()
 }
 
 fn directory_builder(recursive: bool) -> fs::DirBuilder {
@@ -258,12 +270,16 @@ impl FileSystem for StdFileSystem {
     }
 
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(fs::File::open(path)?))
+        self.reader_at(path, 0)
     }
 
     fn reader_at(&self, path: &Path, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         let mut file = fs::File::open(path)?;
-        file.seek(SeekFrom::Start(offset))?;
+        if offset > 0 {
+            file.seek(SeekFrom::Start(offset))?;
+        }
+        #[cfg(unix)]
+        let file = super::reclaim::Reader::new(file, path)?;
         Ok(Box::new(file))
     }
 
@@ -305,11 +321,11 @@ impl FileSystem for StdFileSystem {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        remove_gradually(path, || fs::remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path)
+        remove_gradually(path, || fs::remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

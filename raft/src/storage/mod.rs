@@ -8,6 +8,9 @@ mod directory;
 mod fs;
 mod lazy;
 mod memory;
+mod pacer;
+#[cfg(unix)]
+mod reclaim;
 mod scrub;
 mod snapshot_file;
 mod validation;
@@ -27,6 +30,7 @@ pub use fs::{File, FileSystem, LockGuard, StdFileSystem};
 pub(crate) use lazy::Origin;
 pub use lazy::{LazyLog, LogReader};
 pub use memory::{MemoryLog, MemorySnapshots};
+pub use pacer::Pacer;
 pub use scrub::{Scrubber, StoredFile, StoredKind};
 pub use snapshot_file::FileSnapshots;
 pub use wal::{FileLog, LogOptions};

@@ -37,14 +37,12 @@ pub(super) use self::check::check_directory;
 use self::meta::StoredMeta;
 use super::directory::sync_parents;
 use super::fs::{File, FileSystem, LockGuard, StdFileSystem, is_store_entry};
+use super::pacer::Pacer;
 use super::{RETAINED_MIN, SnapshotSink, SnapshotStore, StorageError, is_full};
 use crate::core::SnapshotMeta;
 use crate::fence::Record;
 
 const BUFFER: usize = 256 << 10;
-/// Bytes of state written between syncs. A concurrent commit waits for at most this much data. Without these
-/// syncs it would wait for the whole state, because file systems also flush other files' dirty data.
-const SYNC_BYTES: u64 = 1 << 20;
 /// The default number of received bytes between saves of a transfer's progress. Syncing this much takes about as
 /// long as a few commits.
 const PROGRESS_INTERVAL: u64 = 16 << 20;
@@ -274,7 +272,7 @@ impl FileSnapshots {
             files: Some(SinkFiles { meta: meta_file, state: state_file }),
             crc,
             written,
-            synced: written,
+            pacer: Pacer::default(),
             buffer: Vec::with_capacity(BUFFER),
             failed: false,
         })
@@ -482,8 +480,7 @@ struct FileSink {
     crc: Digest,
     /// Bytes written to the file.
     written: u64,
-    /// How many of them are durable.
-    synced: u64,
+    pacer: Pacer,
     buffer: Vec<u8>,
     /// A write failed. The file may have a gap, so the snapshot must never be finished.
     failed: bool,
@@ -500,19 +497,15 @@ impl FileSink {
     }
 
     fn write_through(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.failed {
+        let Some(SinkFiles { state, .. }) = self.files.as_mut().filter(|_| !self.failed) else {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
-        }
+        };
         self.failed = true;
-        for chunk in bytes.chunks(SYNC_BYTES as usize) {
-            let offset = self.written;
-            self.files().state.write_at(offset, chunk)?;
+        for chunk in bytes.chunks(Pacer::STEP_BYTES) {
+            state.write_at(self.written, chunk)?;
             self.crc.write(chunk);
             self.written += chunk.len() as u64;
-            if self.written - self.synced >= SYNC_BYTES {
-                self.files().state.sync_data()?;
-                self.synced = self.written;
-            }
+            self.pacer.wrote(chunk.len(), || state.sync_data())?;
         }
         self.failed = false;
         Ok(())

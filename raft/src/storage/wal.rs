@@ -43,6 +43,7 @@ use raft_types::{EntryId, LogIndex};
 
 use super::fs::{File, FileSystem, LockGuard};
 use super::memory::invalid_write;
+use super::pacer::LOG_WRITES;
 use super::validation::LogState;
 use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
@@ -74,8 +75,6 @@ impl Default for LogOptions {
 
 /// The batch buffer is freed if it grows beyond this size.
 const BUFFER_RETAINED_MAX: usize = 4 << 20;
-/// The most file descriptors that one compaction holds for removed segments.
-const CLOSING_MAX: usize = 128;
 /// A frame above this size accepts no more writes. A read needs a whole frame in memory, for its checksum.
 const FRAME_BYTES: usize = 1 << 20;
 
@@ -312,26 +311,12 @@ impl FileLog {
         active.synced = active.offset;
         self.reader.index().record(writes, &self.locations);
         self.advance_watermark(&active, first_needed_segment);
-        self.remove_segments(std::iter::from_fn(|| active.segments.pop_before(first_needed_segment)));
+        while let Some(sequence) = active.segments.pop_before(first_needed_segment) {
+            remove_segment(self.fs.as_ref(), &self.segment_path(sequence));
+        }
         active.writes = active.writes.saturating_add(1);
         self.seal_deferring_error(active);
         Ok(())
-    }
-
-    /// Freeing a file's blocks takes milliseconds, and happens when its last handle is closed. That is left to the
-    /// background, so that no write waits for it.
-    fn remove_segments(&self, sequences: impl Iterator<Item = u64>) {
-        let mut handles = Vec::new();
-        for path in sequences.map(|sequence| self.segment_path(sequence)) {
-            // Windows may keep the name of an open file.
-            if cfg!(unix) && handles.len() < CLOSING_MAX {
-                handles.extend(self.fs.reader(&path));
-            }
-            remove_segment(self.fs.as_ref(), &path);
-        }
-        if !handles.is_empty() {
-            self.fs.spawn_background(Box::new(move || drop(handles)));
-        }
     }
 
     /// Seals a write that is already durable, and makes `active` the open segment. A failure is reported by the next
@@ -575,6 +560,7 @@ impl LogStore for FileLog {
         if writes.iter().all(is_empty) {
             return Ok(());
         }
+        let _running = LOG_WRITES.begin();
         let result = self.try_write(writes);
         // A write that was rolled back leaves `active` in place.
         self.poisoned |= self.active.is_none();

@@ -10,9 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 
 use super::super::fs::{File, FileSystem};
-
-/// Bytes written per sync. Kept small because the log's own syncs queue behind it.
-const SYNC_BYTES: usize = 1 << 20;
+use super::super::pacer::{self, Pacer};
 
 /// A preallocated segment file, finished or in progress.
 pub(super) struct PreallocatedSegment {
@@ -76,16 +74,18 @@ impl Drop for PreallocatedSegment {
 }
 
 fn fill(fs: &dyn FileSystem, path: &Path, bytes: u64, cancelled: &AtomicBool) -> io::Result<Box<dyn File>> {
-    let zeros = vec![0; usize::try_from(bytes).map_or(SYNC_BYTES, |bytes| bytes.min(SYNC_BYTES))];
+    let zeros =
+        vec![0; usize::try_from(bytes).map_or(Pacer::STEP_BYTES, |bytes| bytes.min(Pacer::STEP_BYTES))];
     let mut file = fs.create(path)?;
     let mut at = 0;
     while at < bytes {
         if cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "the log was closed"));
         }
-        let length = usize::try_from(bytes - at).map_or(SYNC_BYTES, |left| left.min(SYNC_BYTES));
+        let length =
+            usize::try_from(bytes - at).map_or(Pacer::STEP_BYTES, |left| left.min(Pacer::STEP_BYTES));
         file.write_at(at, &zeros[..length])?;
-        file.sync_data()?;
+        pacer::step(|| file.sync_data())?;
         at += length as u64;
     }
     Ok(file)

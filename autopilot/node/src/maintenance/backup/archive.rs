@@ -6,6 +6,7 @@ use std::path::Path;
 use autopilot_operator::clock::unix_ms;
 use autopilot_operator::http::ApiError;
 use raft::core::SnapshotMeta;
+use raft::storage::Pacer;
 use raft::transport::SnapshotState;
 use raft::{EntryId, Raft, SnapshotError};
 use tokio_util::sync::CancellationToken;
@@ -53,24 +54,21 @@ pub(super) fn write_with(
     state: SnapshotState,
     cancelled: &CancellationToken,
 ) -> io::Result<u64> {
-    /// The file is synced in steps of this size, so that it delays an fsync of the Raft log only briefly.
-    const SYNC_BYTES: usize = 1 << 20;
     let write = || {
         let mut packer = Packer::new(meta, state, unix_ms() / 1000)?;
         let mut file = files::create(path)?;
-        let mut buffer = Vec::new();
+        let (mut buffer, mut pacer) = (Vec::new(), Pacer::default());
         let mut has_more = true;
         while has_more {
             if cancelled.is_cancelled() {
                 return Err(io::Error::other("it was cancelled"));
             }
             has_more = packer.write(&mut buffer)?;
-            if buffer.len() >= SYNC_BYTES || !has_more {
-                file.write_all(&buffer)?;
-                file.sync_data()?;
-                buffer.clear();
-            }
+            file.write_all(&buffer)?;
+            pacer.wrote(buffer.len(), || file.sync_data())?;
+            buffer.clear();
         }
+        file.sync_data()?;
         Ok(file.metadata()?.len())
     };
     write().inspect_err(|_| drop(std::fs::remove_file(path)))
