@@ -27,6 +27,10 @@ const RECORD_END: u8 = 3;
 /// The write buffer size, in bytes.
 const BLOCK_BYTES: usize = 64 << 10;
 
+/// A restored value of this size stays in its record, as a written one stays in its command. Both are then in one size
+/// class of the allocator, also if the value's size is a power of two, so overwrites reuse the memory.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
+
 /// Writes records and computes their checksum.
 pub(super) struct RecordWriter<W> {
     out: W,
@@ -200,10 +204,17 @@ fn read_record(input: &mut dyn Read, record: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// Decodes a key and its entry from the bytes after the tag. Copies the value, which may outlive the buffer.
-fn read_entry(mut fields: &[u8]) -> Result<(&str, Entry), DecodeError> {
+fn read_entry(record: &[u8]) -> Result<(&str, Entry), DecodeError> {
+    let mut fields = record;
     let key = str::from_utf8(take_field(&mut fields, "key", KEY_BYTES_MAX)?);
     let key = key.map_err(|_| DecodeError::NotUtf8 { what: "key" })?;
-    let value = Bytes::copy_from_slice(take_field(&mut fields, "value", VALUE_BYTES_MAX)?);
+    let value = take_field(&mut fields, "value", VALUE_BYTES_MAX)?;
+    let value = if value.len() < LARGE_VALUE_BYTES {
+        Bytes::copy_from_slice(value)
+    } else {
+        let end = record.len() - fields.len();
+        Bytes::copy_from_slice(record).slice(end - value.len()..end)
+    };
     let mut number = || fields.try_get_u64_le().map_err(|_| DecodeError::Short);
     let entry = Entry { value, flags: number()?, create_index: number()?, modify_index: number()? };
     if fields.is_empty() { Ok((key, entry)) } else { Err(DecodeError::Trailing { count: fields.len() }) }
@@ -285,6 +296,23 @@ mod tests {
         );
         assert_eq!(store.keys("", None).value, ["b/c"]);
         assert_eq!(store.autopilot().expect("restored settings").value.min_quorum, 3);
+    }
+
+    #[test]
+    fn large_values_are_restored_exactly() {
+        for length in [LARGE_VALUE_BYTES - 1, LARGE_VALUE_BYTES, VALUE_BYTES_MAX] {
+            let value: Bytes = (0..=250).cycle().take(length).collect();
+            let mut state = State::default();
+            state
+                .entries
+                .insert("key", Entry { value: value.clone(), flags: 1, create_index: 2, modify_index: 3 });
+            let mut bytes = Vec::new();
+            write(state, &mut bytes).unwrap();
+            assert!(
+                read(&mut bytes.as_slice()).unwrap().entries.get("key").unwrap().value == value,
+                "{length}"
+            );
+        }
     }
 
     #[test]
