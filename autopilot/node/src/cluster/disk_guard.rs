@@ -18,9 +18,9 @@ use super::reports::store::Reports;
 use crate::config::AgentConfig;
 use crate::machine::control::Control;
 use crate::system::disk::budget::Budget;
-use crate::system::disk::usage::{Demand, Usage};
+use crate::system::disk::usage::{Demand, ReserveAction, Usage};
 use crate::system::disk::volume;
-use crate::system::files;
+use crate::system::{files, ticks};
 
 /// The disk is measured before writes at this rate could use up its headroom, within the limits below.
 const BYTES_PER_MILLISECOND: u64 = 2 << 20;
@@ -130,7 +130,9 @@ async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
             Ok((usage, is_low, volume::adjust_reserve(&budget.data_dir, usage.reserve_action(is_low))))
         };
         let mut pause = POLL_INTERVAL_MAX;
-        match files::unblock(poll).await {
+        let is_settled =
+            enforced.is_some_and(|it| it.reserve_action(it.is_low(was_low)) == ReserveAction::Keep);
+        match if is_settled { poll() } else { files::unblock(poll).await } {
             Ok((usage, is_low, reserve_result)) => {
                 if let Err(error) = reserve_result
                     && !std::mem::replace(&mut warned_about_reserve, true)
@@ -158,7 +160,7 @@ async fn monitor_usage(guard: &DiskGuard, measured: watch::Sender<Usage>) {
             }
             Err(error) => tracing::debug!(%error, "cannot determine the free disk space"),
         }
-        tokio::time::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        ticks::next(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use autopilot::Supervisor;
 use autopilot::health::MemberReport;
 use autopilot_operator::http::{Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::Method;
@@ -10,7 +11,7 @@ use axum::http::Method;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::DiskGuard;
 use crate::cluster::replica::Replica;
-use crate::cluster::reports::report::{PATH, Problems, Report};
+use crate::cluster::reports::report::{CANDIDATE, PATH, Problems, Report};
 use crate::cluster::reports::{links, poll};
 use crate::compat::cluster::reports as compat;
 use crate::machine::work;
@@ -19,6 +20,7 @@ use crate::server::monitor::SecurityMonitor;
 
 pub(super) struct Reporter {
     pub(super) replica: Arc<Replica>,
+    pub(super) supervisor: Arc<Supervisor>,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) monitor: Arc<SecurityMonitor>,
     pub(super) conditions: Arc<Conditions>,
@@ -59,16 +61,20 @@ impl Reporter {
     pub(super) async fn run(self: Arc<Self>) {
         let cluster = || Arc::clone(&self.replica.cluster);
         let record_backup = |backup| self.conditions.schedule.record_backup(backup);
+        let candidates =
+            || self.supervisor.current().map_or_else(Vec::new, |it| links::candidates(&it.state()));
         tokio::join!(
             links::run(cluster()),
-            poll::run(Arc::clone(&self.replica), || self.report(), record_backup),
+            poll::run(Arc::clone(&self.replica), || self.report(), candidates, record_backup),
             compat::push(cluster(), || self.disk.local_shortage(), || self.monitor.security.expires())
         );
     }
 
     pub(super) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let report = async |reporter: Arc<Self>, call: Arc<Call>| {
-            *reporter.replica.cluster.reports.polled_at.lock() = Some(Instant::now());
+            let reports = &reporter.replica.cluster.reports;
+            *reports.polled_at.lock() = Some(Instant::now());
+            reports.name_candidates(call.params.all(CANDIDATE).map(Into::into).collect());
             Ok(Reply::json(&call, &reporter.report()))
         };
         let progress = async |reporter: Arc<Self>, call: Arc<Call>| {

@@ -172,6 +172,7 @@ fn assemble(spec: ServerSpec, started: Started, metrics: Metrics, runtimes: Runt
     let maintenance = Maintenance::new(&replica, startup_parts, &settings);
     let reporter = Arc::new(Reporter {
         replica: Arc::clone(&replica),
+        supervisor: Arc::clone(&membership.supervisor),
         disk: Arc::clone(&disk),
         monitor: Arc::clone(&monitor),
         conditions: Arc::clone(&maintenance.conditions),

@@ -16,6 +16,8 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
 const POLLED_INTERVAL: Duration = Duration::from_millis(1);
+/// After a quiet time, it may catch up on this much of them at once. That covers the responses to a round of heartbeats.
+const POLLED_BURST: Duration = Duration::from_millis(8);
 
 pub(in crate::driver) struct Publisher {
     metrics: MetricsPublisher,
@@ -23,10 +25,10 @@ pub(in crate::driver) struct Publisher {
     log_age: LogAge,
     /// When subscribers next get a routine update.
     due: Time,
-    /// When the metrics that callers poll are next refreshed.
+    /// When the metrics that callers poll would next be refreshed, without a burst.
     polled_due: Time,
     changed: bool,
-    /// Whether the actor has run since the last update for subscribers.
+    /// Whether a caller or a subscriber lacks the result of the last iteration of the actor.
     is_behind: bool,
 }
 
@@ -59,13 +61,14 @@ impl Publisher {
     }
 
     pub(in crate::driver) fn is_due(&self, now: Time) -> bool {
-        self.changed || now >= self.due.min(self.polled_due)
+        self.changed || now >= self.due || now + POLLED_BURST >= self.polled_due
     }
 
     pub(in crate::driver) fn publish(&mut self, now: Time, core: &RaftCore, metrics: Metrics) {
-        self.polled_due = now + POLLED_INTERVAL;
+        self.polled_due = self.polled_due.clamp(now, now + POLLED_BURST) + POLLED_INTERVAL;
         if !self.changed && now < self.due {
-            return self.metrics.replace_without_notifying(metrics);
+            self.is_behind = self.metrics.replace_without_notifying(metrics);
+            return;
         }
         let changed = std::mem::take(&mut self.changed);
         if changed {

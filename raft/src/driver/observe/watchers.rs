@@ -284,9 +284,16 @@ impl MetricsPublisher {
         self.update(is_required, |state| state.replace(metrics));
     }
 
-    /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns.
-    pub(in crate::driver) fn replace_without_notifying(&self, metrics: Metrics) {
-        self.subscribers.0.lock().replace(metrics);
+    /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns. Returns whether a
+    /// subscriber may be waiting for the update.
+    pub(in crate::driver) fn replace_without_notifying(&self, metrics: Metrics) -> bool {
+        let mut state = self.subscribers.0.lock();
+        state.replace(metrics);
+        let mut channels = state.current.iter().chain(&state.stale);
+        self.synchronous
+            || state.has_new_status
+            || !state.writing.is_empty()
+            || channels.any(|channel| channel.interest == Interest::Everything && channel.is_watched())
     }
 
     fn update(&self, is_required: bool, change: impl FnOnce(&mut State)) {

@@ -7,13 +7,14 @@ use std::time::Duration;
 use super::admission::is_requested;
 use super::departure::Stage;
 use super::{Membership, requests};
+use crate::system::ticks;
 
 /// How often a server without a leader, or outside its own configuration, asks whether it was removed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops.
 pub(crate) async fn watch(membership: Arc<Membership>) {
-    while membership.replica.stopping.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while membership.replica.stopping.run_until_cancelled(ticks::next(POLL_INTERVAL)).await.is_some() {
         let metrics = membership.cluster.raft.current_metrics();
         let is_member = metrics.configuration.server(&membership.cluster.id).is_some();
         if is_member && metrics.leader.is_some() {

@@ -9,6 +9,7 @@ use raft::{LogIndex, Role};
 use tokio::runtime::Handle;
 
 use crate::cluster::replica::Replica;
+use crate::system::ticks;
 
 const TICK: Duration = Duration::from_millis(250);
 /// The ticks without progress after which the server counts as stalled: 3.5 s, as for a disk. Counting ticks instead of
@@ -22,7 +23,7 @@ pub(crate) async fn run(replica: Arc<Replica>, runtime: Handle) {
     let mut applied = LogIndex::ZERO;
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
-        tokio::time::sleep(TICK).await;
+        ticks::next(TICK).await;
         blocked_ticks = blocked_ticks.saturating_add(1);
         if probe.is_finished() {
             probe = runtime.spawn(async {}.boxed());

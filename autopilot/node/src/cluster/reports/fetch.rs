@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use autopilot::health::Enforcement;
+use autopilot_operator::http::params::encode;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use raft::ServerId;
 
-use super::report::{PATH, Report, TIMEOUT};
+use super::report::{CANDIDATE, PATH, Report, TIMEOUT};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
 use crate::compat::cluster::reports as compat;
@@ -15,8 +16,20 @@ use crate::network::security::posture::Posture;
 
 /// Returns `None` if the server does not respond with a report. It is asked whatever gossip says about its liveness.
 pub(crate) async fn fetch(cluster: &ClusterClient, id: &ServerId) -> Option<Report> {
+    fetch_naming(cluster, id, &[]).await
+}
+
+/// Like [`fetch`], and tells the member which servers may be promoted soon. Releases before 0.1.4 ignore that.
+pub(super) async fn fetch_naming(
+    cluster: &ClusterClient,
+    id: &ServerId,
+    candidates: &[ServerId],
+) -> Option<Report> {
+    let query: Vec<_> =
+        candidates.iter().map(|id| format!("{CANDIDATE}={}", encode(id.as_str(), ""))).collect();
+    let path = if query.is_empty() { PATH.to_owned() } else { format!("{PATH}?{}", query.join("&")) };
     let peer = cluster.peer(id)?;
-    let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, PATH, TIMEOUT).await? {
+    let report: Report = match cluster.peers.get(cluster_of(&cluster.raft), &peer, &path, TIMEOUT).await? {
         (StatusCode::OK, body) => serde_json::from_slice(&body).ok()?,
         _ => compat::fetch(cluster, id, &peer).await?,
     };

@@ -1,20 +1,22 @@
 //! Measures this server's round trips to the other members, for its report. From its own measurements alone, the leader
 //! cannot tell whether its link is slow or all servers are far apart, nor whether two followers reach each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use autopilot::{BlockedBy, Reason, State};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft::{ServerId, Suffrage};
 use tokio::net::TcpStream;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::timeout;
 
 use super::report::TIMEOUT;
 use crate::cluster::client::ClusterClient;
 use crate::network::gossip::Liveness;
+use crate::system::ticks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many members are measured, voters first. As many again are added that gossip does not list as alive, because
@@ -22,33 +24,58 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MEMBERS_MAX: usize = 12;
 /// A request of this size fills an Ethernet frame, and so reveals a wrong MTU.
 pub(crate) const FRAME_BYTES: usize = 1_600;
-/// The same for jumbo frames. To save traffic, a working link is tried with this size only every tenth time.
+/// The same for jumbo frames.
 const JUMBO_FRAME_BYTES: usize = 9_300;
-const JUMBO_PERIOD: u64 = 10;
+/// To save traffic, a working link is tried with these sizes only once in this many tests.
+const FRAME_PERIOD: u64 = 10;
+const JUMBO_PERIOD: u64 = 60;
+/// Long enough for a failed test to count as a broken link.
+const PROMOTION_NOTICE: Duration = Duration::from_secs(10);
+
+/// Returns the size of the next test of a link that has passed this many in a row.
+const fn padding(passed: u64) -> usize {
+    match (passed % JUMBO_PERIOD, passed % FRAME_PERIOD) {
+        (0, _) => JUMBO_FRAME_BYTES,
+        (_, 0) => FRAME_BYTES,
+        _ => 0,
+    }
+}
+
+/// Returns the servers that may be promoted soon. All tests of their links have the full size.
+pub(crate) fn candidates(state: &State) -> Vec<ServerId> {
+    let ends_soon = |wait: &BlockedBy| match wait.reason {
+        Reason::NextRound | Reason::OneStepAtATime { .. } => true,
+        _ => wait.earliest.is_some_and(|at| at.since(state.at) <= PROMOTION_NOTICE),
+    };
+    let waiting = state.servers.values().filter(|server| server.blocked_by.as_ref().is_some_and(ends_soon));
+    waiting.take(MEMBERS_MAX).map(|server| server.id.clone()).collect()
+}
 
 /// Runs until the server stops.
 pub(crate) async fn run(cluster: Arc<ClusterClient>) {
     let mut running = FuturesUnordered::new();
     let mut pending = BTreeSet::new();
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut passed = BTreeMap::new();
+    let mut ticks = ticks::every(INTERVAL);
     let (cluster, round_trips) = (&*cluster, &cluster.reports.round_trips);
-    let mut tick = 0;
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                tick += 1;
                 let targets = targets(cluster);
                 round_trips.lock().retain(|id, _| targets.contains(id));
+                let is_routine = |id: &ServerId| ![id, &cluster.id].iter().any(|end| cluster.reports.is_candidate(end));
+                passed.retain(|id, _| targets.contains(id) && is_routine(id));
                 let idle = targets.into_iter().filter(|id| pending.insert(id.clone()));
                 running.extend(idle.map(|id| {
-                    let has_failed = round_trips.lock().get(&id) == Some(&None);
-                    let bytes = if has_failed || tick % JUMBO_PERIOD == 1 { JUMBO_FRAME_BYTES } else { FRAME_BYTES };
+                    let bytes = padding(*passed.entry(id.clone()).or_default());
                     async move { (measure(cluster, &id, bytes, TIMEOUT).await, id) }
                 }));
             }
             Some((round_trip, id)) = running.next() => {
                 pending.remove(&id);
+                if let Some(count) = passed.get_mut(&id) {
+                    *count = round_trip.map_or(0, |_| *count + 1);
+                }
                 round_trips.lock().insert(id, round_trip);
             }
         }
@@ -90,4 +117,40 @@ pub(crate) async fn measure(
 async fn connect(address: SocketAddr) -> Option<Duration> {
     let started = Instant::now();
     TcpStream::connect(address).await.ok().map(|_| started.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Node;
+    use crate::testing::TestCluster;
+    use crate::testing::support::{keep_leader, tolerate_load, wait_until};
+    use crate::tests::Counter;
+
+    #[test]
+    fn new_or_failed_link_gets_the_full_size_and_a_working_one_rarely() {
+        let tests = |bytes| (0..=60).filter(|passed| padding(*passed) > bytes).collect::<Vec<_>>();
+        assert_eq!(tests(9000), [0, 60]);
+        assert_eq!(tests(1500), [0, 10, 20, 30, 40, 50, 60]);
+        assert_eq!(tests(0), tests(1500));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn members_hear_of_a_candidate_until_it_is_promoted() {
+        let builder = || Node::builder("counter", Counter(0));
+        let mut nodes = TestCluster::start_with(2, builder, |config| {
+            tolerate_load(config);
+            keep_leader(config);
+            config.autopilot.server_stabilization_time = PROMOTION_NOTICE;
+        })
+        .await;
+        let new = nodes.add().await;
+        let id = &nodes.node(new).server.cluster.id;
+        let reports = || nodes.running().map(|node| &node.server.cluster.reports);
+        wait_until("the candidate", async || {
+            reports().all(|it| it.candidates.lock().as_ref().is_some_and(|(_, ids)| ids.contains(id)))
+        })
+        .await;
+        wait_until("the end of the notice", async || !reports().any(|it| it.is_candidate(id))).await;
+    }
 }

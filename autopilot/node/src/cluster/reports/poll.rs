@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use raft::{Role, ServerId};
 use tokio::time::MissedTickBehavior;
 
-use super::fetch::{fetch, infer_security};
+use super::fetch::{fetch_naming, infer_security};
 use super::report::Report;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
@@ -23,6 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run<F: Future<Output = ()>>(
     replica: Arc<Replica>,
     own_report: impl Fn() -> Report,
+    candidates: impl Fn() -> Vec<ServerId>,
     record_backup: impl Fn(Option<Backup>) -> F,
 ) {
     let raft = &replica.raft;
@@ -48,8 +49,10 @@ pub(crate) async fn run<F: Future<Output = ()>>(
                     let ids: BTreeSet<_> = metrics.configuration.all_servers().map(|server| &server.id).collect();
                     reports.retain(|id| ids.contains(id));
                     reports.record(0, own_report());
+                    let candidates = candidates();
+                    reports.name_candidates(candidates.clone());
                     let idle = ids.into_iter().filter(|id| **id != replica.cluster.id && pending.insert((*id).clone()));
-                    running.extend(idle.map(|id| poll(&replica.cluster, &record_backup, id.clone())));
+                    running.extend(idle.map(|id| poll(&replica.cluster, &record_backup, id.clone(), candidates.clone())));
                 }
             }
             Some(id) = running.next() => drop(pending.remove(&id)),
@@ -65,11 +68,12 @@ async fn poll<F: Future<Output = ()>>(
     cluster: &ClusterClient,
     record_backup: &impl Fn(Option<Backup>) -> F,
     id: ServerId,
+    candidates: Vec<ServerId>,
 ) -> ServerId {
     let Some(generation) = cluster.members.member(id.as_str()).map(|member| member.generation()) else {
         return id;
     };
-    match fetch(cluster, &id).await {
+    match fetch_naming(cluster, &id, &candidates).await {
         Some(report) => {
             let last_backup = report.backup.last.clone();
             cluster.reports.record(generation, report);

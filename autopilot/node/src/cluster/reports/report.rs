@@ -15,6 +15,8 @@ use crate::system::notes;
 use crate::system::scripts::Scripts;
 
 pub(crate) const PATH: &str = "/v1/agent/report";
+/// The parameter that names a server that may be promoted soon.
+pub(crate) const CANDIDATE: &str = "candidate";
 /// The timeout of a request to a member, which may have to connect first.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -9,7 +9,7 @@ use autopilot::health::{Enforcement, MemberReport};
 use parking_lot::Mutex;
 use raft::ServerId;
 
-use super::report::Report;
+use super::report::{Report, TIMEOUT};
 use crate::compat::cluster::pushed::Pushed;
 
 /// One server's round trips to the others; `None` for a member that it cannot reach.
@@ -22,6 +22,8 @@ pub(crate) struct Reports {
     /// Includes this server. Empty unless it leads.
     members: Mutex<BTreeMap<ServerId, Polled>>,
     pub(crate) round_trips: Mutex<RoundTrips>,
+    /// The servers that may be promoted soon, and when the leader named them.
+    pub(super) candidates: Mutex<Option<(Instant, Vec<ServerId>)>>,
     /// When this server was last asked for its report.
     pub(crate) polled_at: Mutex<Option<Instant>>,
     /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
@@ -42,6 +44,17 @@ struct Polled {
 }
 
 impl Reports {
+    /// An empty list changes nothing, because other servers than the leader ask for reports too.
+    pub(crate) fn name_candidates(&self, ids: Vec<ServerId>) {
+        if !ids.is_empty() {
+            *self.candidates.lock() = Some((Instant::now(), ids));
+        }
+    }
+
+    pub(super) fn is_candidate(&self, id: &ServerId) -> bool {
+        self.candidates.lock().as_ref().is_some_and(|(at, ids)| at.elapsed() < TIMEOUT && ids.contains(id))
+    }
+
     pub(crate) fn record(&self, generation: u64, report: Report) {
         let (id, for_autopilot) = (report.id.clone(), report.for_autopilot());
         self.members.lock().insert(id, Polled { generation, report: Some(Arc::new(report)), for_autopilot });

@@ -26,6 +26,7 @@ use crate::cluster::reports::report::{Problems, Report, TIMEOUT};
 use crate::cluster::reports::store::RoundTrips;
 use crate::network::security::certificates::{EXPIRY_WARNING_PERIOD, time_until};
 use crate::network::security::posture::Posture;
+use crate::system::ticks;
 
 const CONDITION: &str = "/v1/agent/condition";
 const ROUND_TRIPS: &str = "/v1/agent/autopilot/round-trips";
@@ -116,7 +117,7 @@ pub(crate) async fn push(
     let id = encode(cluster.id.as_str(), "");
     let mut has_warned = false;
     loop {
-        tokio::time::sleep(PUSH_INTERVAL).await;
+        ticks::next(PUSH_INTERVAL).await;
         let is_polled = cluster.reports.polled_at.lock().is_some_and(|at| at.elapsed() < UNPOLLED_AFTER);
         if is_polled || cluster.raft.current_metrics().role == Role::Leader {
             continue;

@@ -24,6 +24,7 @@ use crate::cluster::replica::Replica;
 use crate::cluster::reports::backup_status::BackupStatus;
 use crate::config::BackupConfig;
 use crate::system::files;
+use crate::system::ticks;
 
 /// The file in the data directory that holds the latest known backup.
 const FILE: &str = "last-backup";
@@ -168,7 +169,7 @@ impl Schedule {
                 // The disk budget may delete backups at any time, also during a long upload.
                 let follow_history = async {
                     loop {
-                        sleep(TICK).await;
+                        ticks::next(TICK).await;
                         update_position(raft, &directory).await;
                     }
                 };
@@ -195,7 +196,7 @@ impl Schedule {
         let interval = attempts.directory.config.interval;
         let mut quorum_since = Instant::now();
         while attempts.directory.cluster == self.cluster() {
-            sleep(TICK).await;
+            ticks::next(TICK).await;
             let Some((delay, stagger)) = self.delays(interval) else { continue };
             self.record_backup(None).await;
             if !at_once && !self.status().is_due(unix_ms(), delay) {

@@ -20,6 +20,7 @@ use crate::cluster::peer_client::Peer;
 use crate::cluster::replica::Replica;
 use crate::cluster::status::{Status, entries};
 use crate::network::gossip::{Liveness, RELATIVES_MAX};
+use crate::system::ticks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, a [contact](raft::fence::Contact) has lasted.
@@ -93,7 +94,7 @@ impl Relatives {
         let mut changes = replica.raft.status_changes();
         loop {
             tokio::select! {
-                () = sleep(INTERVAL) => {}
+                () = ticks::next(INTERVAL) => {}
                 Ok(()) = changes.changed() => {}
             }
             for peer in suspects(replica) {
@@ -213,7 +214,7 @@ async fn spread_fences(replica: &Replica) {
             (informed.contains(&process) || inform(replica, &peer, &own).await?).then_some(process)
         });
         informed = join_all(calls).await.into_iter().flatten().collect();
-        sleep(INTERVAL).await;
+        ticks::next(INTERVAL).await;
     }
 }
 

@@ -21,6 +21,7 @@ use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
 use crate::compat::maintenance as compat;
 use crate::system::files;
+use crate::system::ticks;
 
 const TICK: Duration = Duration::from_millis(250);
 
@@ -54,7 +55,7 @@ pub(crate) async fn run(
     let mut repair = inbox.published.borrow().clone();
     loop {
         let (request, done) = tokio::select! {
-            () = tokio::time::sleep(TICK) => (None, None),
+            () = ticks::next(TICK) => (None, None),
             Some(request) = inbox.requests.recv() => (Some(request), None),
             Some(done) = task.work.join_next() => (None, done.ok().flatten()),
         };

@@ -16,6 +16,7 @@ use super::identity::DATAGRAM_BYTES_MAX;
 use super::peer_file;
 use super::swim::{ANNOUNCE_INTERVAL, Gossip, Request};
 use crate::network::partition::Partition;
+use crate::system::ticks;
 
 const REJECTED_METRIC: &str = "autopilot_gossip_refused";
 
@@ -57,8 +58,7 @@ impl Driver {
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX + 1];
-        let mut announce_timer = tokio::time::interval(ANNOUNCE_INTERVAL);
-        announce_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut announce_timer = ticks::every(ANNOUNCE_INTERVAL);
         loop {
             self.flush().await;
             let next_timer = self.gossip.next_timer();

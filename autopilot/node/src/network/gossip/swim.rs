@@ -204,9 +204,12 @@ impl Gossip {
         self.outbox.datagrams.pop_front()
     }
 
-    /// Returns the next deadline for [`Gossip::run_timers`].
+    /// Returns the next deadline for [`Gossip::run_timers`]. It may have passed.
     pub(super) fn next_timer(&self) -> Option<Instant> {
-        self.timers.first_key_value().map(|((at, _), _)| *at)
+        // Without updates, periodic gossip sends nothing.
+        let has_work =
+            |timer: &Timer<_>| !matches!(timer, Timer::PeriodicGossip(_)) || self.foca.updates_backlog() > 0;
+        self.timers.iter().find(|(_, timer)| has_work(timer)).map(|((at, _), _)| *at)
     }
 
     pub(super) fn run_timers(&mut self, now: Instant) {
@@ -218,6 +221,7 @@ impl Gossip {
                 self.removal_timers.remove(&id.address);
             }
             if self.is_refuted(&timer) {
+                tracing::debug!("a gossip suspicion has ended before its timeout");
                 continue;
             }
             if let Err(error) = self.foca.handle_timer(timer, &mut self.outbox) {

@@ -10,6 +10,7 @@ use autopilot::ledger::StoredLedger;
 use parking_lot::Mutex;
 
 use crate::machine::control::{Control, KeptLedger, LedgerVersion};
+use crate::system::ticks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -24,7 +25,7 @@ impl LedgerArrival {
             if let Some(ledger) = control.state().ledger {
                 self.held_for(ledger.made);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            ticks::next(POLL_INTERVAL).await;
         }
     }
 

@@ -9,6 +9,7 @@ use crate::network::security::certificates::{
 };
 use crate::network::security::chain::date;
 use crate::system::tasks::spawn_blocking;
+use crate::system::ticks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the certificate files are checked for changes.
@@ -33,7 +34,7 @@ pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
 pub(crate) async fn reload_changed_files(monitor: Arc<SecurityMonitor>, certificates: Arc<Certificates>) {
     let mut last_fingerprint = Vec::new();
     loop {
-        tokio::time::sleep(FILE_INTERVAL).await;
+        ticks::next(FILE_INTERVAL).await;
         let _reloading = monitor.security.reloading.lock().await;
         let polled = Arc::clone(&certificates);
         let before = std::mem::take(&mut last_fingerprint);
