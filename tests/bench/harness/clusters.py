@@ -51,6 +51,17 @@ class Agents:
         ]
         self.servers.start(server, [*command, *options])
 
+    def join(self) -> int:
+        """Starts one more server, and returns its number."""
+        for addresses in (self.addresses, self.raft, self.gossip):
+            addresses.append(free_address())
+        self.start(len(self.addresses) - 1)
+        return len(self.addresses) - 1
+
+    def has_key(self, server: int, key: str) -> bool:
+        """Whether the key is in the server's own state."""
+        return request(self.addresses[server], "GET", f"/v1/kv/{key}?stale") is not None
+
     def state(self) -> dict[str, Any]:
         """Returns the autopilot state, or an empty dictionary if it is unavailable."""
         address = self.addresses[min(self.servers.running)]
@@ -80,7 +91,7 @@ class Etcd:
         self.addresses = [free_address() for _ in range(size)]
         self.peers = [f"http://{free_address()}" for _ in range(size)]
 
-    def start(self, server: int) -> None:
+    def start(self, server: int, *options: str) -> None:
         members = ",".join(f"n{member}={url}" for member, url in enumerate(self.peers))
         command = [
             self.program,
@@ -94,7 +105,21 @@ class Etcd:
             "--logger=zap",
             "--log-level=error",
         ]
-        self.servers.start(server, command)
+        self.servers.start(server, [*command, *options])
+
+    def join(self) -> int:
+        """Starts one more server as a learner, and returns its number."""
+        self.addresses.append(free_address())
+        self.peers.append(f"http://{free_address()}")
+        member = json.dumps({"peerURLs": self.peers[-1:], "isLearner": True})
+        self.servers.wait_for("a new member", lambda: request(self.addresses[0], "POST", "/v3/cluster/member/add", member))
+        self.start(len(self.addresses) - 1, "--initial-cluster-state=existing")
+        return len(self.addresses) - 1
+
+    def has_key(self, server: int, key: str) -> bool:
+        """Whether the key is in the server's own state."""
+        body = json.dumps({"key": b64encode(key.encode()).decode(), "serializable": True})
+        return "kvs" in (request(self.addresses[server], "POST", "/v3/kv/range", body) or {})
 
     def wait_until_healthy(self) -> None:
         self.servers.wait_for("etcd", lambda: all(request(each, "GET", "/health") for each in self.addresses))

@@ -12,8 +12,10 @@ from .process import BenchError, Servers, process_number
 
 PROGRAMS = ["autopilot", "etcd"]
 SIZES = [3, 15]
-DEFAULT_SECONDS = 20.0
-SETTLE_SECONDS = 25
+AGENTS_MAX = 45
+# The agents' largest link tests repeat once a minute.
+DEFAULT_SECONDS = 60.0
+SETTLE_SECONDS = 15
 KEYS = 64
 VALUE_BYTES = 16 << 10
 WRITES = 16_000
@@ -44,6 +46,8 @@ def measure(system: type[Agents | Etcd], program: Path, size: int, seconds: floa
         for server in range(size):
             cluster.start(server)
         cluster.wait_until_healthy()
+        if isinstance(cluster, Agents):
+            servers.wait_for("the promotions", lambda: len(cluster.state().get("Voters", [])) == size, 300, 1)
         time.sleep(SETTLE_SECONDS)
         sent, busy = loopback_bytes(), cpu_seconds(servers)
         time.sleep(seconds)
@@ -57,6 +61,7 @@ def run(programs: Programs, _rounds: int, seconds: float | None) -> str:
     seconds = seconds or DEFAULT_SECONDS
     systems = [(Agents, programs["autopilot"]), (Etcd, programs["etcd"])]
     rows = [measure(system, program, size, seconds) for size in SIZES for system, program in systems]
+    rows.append(measure(Agents, programs["autopilot"], AGENTS_MAX, seconds))
     caption = (
         f"Traffic on the loopback interface, and the CPU time of all servers in % of a core, over {seconds:.0f} s without "
         f"requests. Then {CLIENTS} clients overwrite 1 MB of 16 KiB values {WRITES:,} times; etcd keeps every revision."

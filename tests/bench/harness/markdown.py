@@ -14,6 +14,8 @@ def number(value: float) -> str:
 
 def spread(values: list[float]) -> str:
     """Formats the median and the range."""
+    if len(values) == 1:
+        return number(values[0])
     return f"{number(median(values))} ({number(min(values))} to {number(max(values))})" if values else MISSING
 
 

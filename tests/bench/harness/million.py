@@ -6,7 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from . import kvload
+from . import disk, kvload
 from .build import Programs
 from .clusters import Agents, bootstrap, request
 from .markdown import method, section
@@ -63,13 +63,13 @@ def row(programs: Programs, rounds: int, seconds: float, keys: int) -> list[str]
         bootstrap(cluster)
         fill_errors = fill(cluster, keys)
         measure = partial(kvload.measure, programs["kvload"], cluster, "put", 64, seconds)
-        writes = alternate(rounds, {"agent": measure})["agent"]
+        syncs, writes = alternate(rounds, {"disk": partial(disk.measure, seconds), "agent": measure}).values()
         cluster.wait_until_healthy()
         memory = [process_number(process.pid, "status", "VmRSS") * 1024 / 1e6 for process in servers.running.values()]
         restart = restart_follower(cluster, keys)
     resources = [f"{min(memory):.0f} to {max(memory):.0f} MB", f"{restart:.2f} s"]
     errors = f"{fill_errors} / {writes.errors()}"
-    return [f"{keys:,}", writes.rate(), writes.p99(), writes.max_latency(), *resources, errors]
+    return [f"{keys:,}", writes.rate(), writes.p99(), writes.max_latency(), syncs.max_latency(), *resources, errors]
 
 
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:
@@ -77,7 +77,8 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     rows = [row(programs, rounds, seconds, keys) for keys in KEYS]
     caption = (
         "Three agents hold values of 100 bytes, and 64 clients write over HTTP: "
-        f"{method(rounds, seconds)}. Errors are during the initial load / during the measurement."
+        f"{method(rounds, seconds)}. The longest sync is the disk's, in as many rounds without clients. "
+        "Errors are during the initial load / during the measurement."
     )
-    header = ["keys", "writes/s", "p99", "max latency", "memory per server", "killed follower serves keys after"]
+    header = ["keys", "writes/s", "p99", "max latency", "longest sync", "memory per server", "killed follower serves keys after"]
     return section("A million keys", caption, [*header, "errors"], rows)
