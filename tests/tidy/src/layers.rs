@@ -37,6 +37,7 @@ const LAYERS: &[Layer] = &[
             "bytes",
             "crc32fast",
             "crc64fast",
+            "rustix",
             "serde",
             "serde_json",
             "thiserror",
