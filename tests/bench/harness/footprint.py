@@ -13,9 +13,9 @@ from .process import BenchError, Servers, process_number
 PROGRAMS = ["autopilot", "etcd"]
 SIZES = [3, 15]
 AGENTS_MAX = 45
-# The agents' largest link tests repeat once a minute.
-DEFAULT_SECONDS = 60.0
-SETTLE_SECONDS = 15
+# The agents' link tests repeat every 20 s, and are larger for 30 s after a promotion.
+DEFAULT_SECONDS = 40.0
+SETTLE_SECONDS = 35
 KEYS = 64
 VALUE_BYTES = 16 << 10
 WRITES = 16_000

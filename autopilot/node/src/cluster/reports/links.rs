@@ -26,18 +26,22 @@ const MEMBERS_MAX: usize = 12;
 pub(crate) const FRAME_BYTES: usize = 1_600;
 /// The same for jumbo frames.
 const JUMBO_FRAME_BYTES: usize = 9_300;
-/// To save traffic, a working link is tried with these sizes only once in this many tests.
-const FRAME_PERIOD: u64 = 10;
-const JUMBO_PERIOD: u64 = 60;
+/// A link is padded in this many tests after its start or a failure, and then only once in [`PADDING_PERIOD`].
+const FIRST_TESTS: u64 = 30;
+const PADDING_PERIOD: u64 = 10;
 /// Long enough for a failed test to count as a broken link.
 const PROMOTION_NOTICE: Duration = Duration::from_secs(10);
 
 /// Returns the size of the next test of a link that has passed this many in a row.
-const fn padding(passed: u64) -> usize {
-    match (passed % JUMBO_PERIOD, passed % FRAME_PERIOD) {
-        (0, _) => JUMBO_FRAME_BYTES,
-        (_, 0) => FRAME_BYTES,
-        _ => 0,
+const fn padding(passed: u64, is_between_voters: bool) -> usize {
+    // A standby may have to replace a voter without notice.
+    let jumbo_period = if is_between_voters { 2 * PADDING_PERIOD } else { PADDING_PERIOD };
+    if passed.is_multiple_of(jumbo_period) {
+        JUMBO_FRAME_BYTES
+    } else if passed < FIRST_TESTS || passed.is_multiple_of(PADDING_PERIOD) {
+        FRAME_BYTES
+    } else {
+        0
     }
 }
 
@@ -65,9 +69,11 @@ pub(crate) async fn run(cluster: Arc<ClusterClient>) {
                 round_trips.lock().retain(|id, _| targets.contains(id));
                 let is_routine = |id: &ServerId| ![id, &cluster.id].iter().any(|end| cluster.reports.is_candidate(end));
                 passed.retain(|id, _| targets.contains(id) && is_routine(id));
+                let metrics = cluster.raft.current_metrics();
                 let idle = targets.into_iter().filter(|id| pending.insert(id.clone()));
                 running.extend(idle.map(|id| {
-                    let bytes = padding(*passed.entry(id.clone()).or_default());
+                    let is_between_voters = [&id, &cluster.id].iter().all(|end| metrics.configuration.is_voter(end));
+                    let bytes = padding(*passed.entry(id.clone()).or_default(), is_between_voters);
                     async move { (measure(cluster, &id, bytes, TIMEOUT).await, id) }
                 }));
             }
@@ -128,11 +134,13 @@ mod tests {
     use crate::tests::Counter;
 
     #[test]
-    fn new_or_failed_link_gets_the_full_size_and_a_working_one_rarely() {
-        let tests = |bytes| (0..=60).filter(|passed| padding(*passed) > bytes).collect::<Vec<_>>();
-        assert_eq!(tests(9000), [0, 60]);
-        assert_eq!(tests(1500), [0, 10, 20, 30, 40, 50, 60]);
-        assert_eq!(tests(0), tests(1500));
+    fn new_or_failed_link_is_always_padded_and_a_working_one_rarely() {
+        for (is_between_voters, jumbo_period) in [(true, 20), (false, 10)] {
+            let above = |bytes| (0..=60).filter(move |passed| padding(*passed, is_between_voters) > bytes);
+            assert!(above(9000).eq((0..=60).step_by(jumbo_period)));
+            assert!(above(1500).eq((0..=30).chain([40, 50, 60])));
+            assert!(above(0).eq(above(1500)));
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
