@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,11 +18,11 @@ fn directory() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Returns a handle that shows the file's length after its deletion.
+/// Returns a handle that shows the file's length after its deletion. It cannot read, so the file does not count as open.
 fn large_file(path: &Path) -> File {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, vec![7; BYTES]).unwrap();
-    File::open(path).unwrap()
+    File::options().read(true).custom_flags(libc::O_PATH).open(path).unwrap()
 }
 
 fn wait_until_freed(file: &File) {
@@ -47,12 +48,12 @@ fn file_is_freed_after_its_last_reader() {
     let snapshot = directory.path().join("snapshot");
     let path = snapshot.join("state.bin");
     let file = large_file(&path);
-    let readers = [0, 5].map(|offset| (offset, StdFileSystem.reader_at(&path, offset as u64).unwrap()));
+    let readers = [StdFileSystem.reader(&path).unwrap(), Box::new(File::open(&path).unwrap())];
     StdFileSystem.remove_dir_all(&snapshot).unwrap();
     assert!(!snapshot.exists());
-    for (offset, mut reader) in readers {
+    for mut reader in readers {
         free_another(&directory);
-        assert_eq!(reader.read_to_end(&mut Vec::new()).unwrap(), BYTES - offset);
+        assert_eq!(reader.read_to_end(&mut Vec::new()).unwrap(), BYTES);
     }
     wait_until_freed(&file);
 }
@@ -67,9 +68,26 @@ fn removing_a_link_leaves_the_file_whole() {
     std::os::unix::fs::symlink(&path, &soft).unwrap();
     std::os::unix::fs::symlink(path.parent().unwrap(), &parent).unwrap();
     StdFileSystem.remove_file(&hard).unwrap();
+    free_another(&directory);
     StdFileSystem.remove_file(&soft).unwrap();
     StdFileSystem.remove_dir_all(&parent).unwrap();
     StdFileSystem.remove_file(path.parent().unwrap()).expect_err("it is a directory");
     free_another(&directory);
     assert_eq!(file.metadata().unwrap().len(), BYTES as u64);
+}
+
+#[test]
+fn caller_can_wait_for_the_space_but_not_take_it_from_a_reader() {
+    let directory = directory();
+    let path = directory.path().join("backup");
+    let file = large_file(&path);
+    let _reader = File::open(&path).unwrap();
+    StdFileSystem::remove_and_free(&path).unwrap();
+    assert_eq!(file.metadata().unwrap().len(), BYTES as u64);
+    // A process that another test is starting briefly shares the handle that wrote the file.
+    assert!((0..10).any(|_| {
+        let file = large_file(&path);
+        StdFileSystem::remove_and_free(&path).unwrap();
+        file.metadata().unwrap().len() == 0
+    }));
 }

@@ -13,7 +13,7 @@ mod cluster;
 mod cluster_id;
 mod compaction;
 mod core_restart;
-#[cfg(unix)]
+#[cfg(target_os = "linux")]
 mod deleted_files;
 mod durable;
 mod election;

@@ -207,8 +207,7 @@ pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io
 
 /// The operating system's file system.
 ///
-/// On Unix, it frees a large removed file by shortening it in the background. The file stays whole for a
-/// [`FileSystem::reader`] and for a hard link, but not for a handle that was opened in another way.
+/// On Linux, it frees a large removed file in steps and in the background, once that has no other link or handle.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFileSystem;
 
@@ -217,6 +216,19 @@ impl StdFileSystem {
     #[must_use]
     pub fn shared() -> Arc<dyn FileSystem> {
         Arc::new(Self)
+    }
+
+    /// Like [`FileSystem::remove_file`], but frees the space before it returns, unless the file is open elsewhere.
+    ///
+    /// # Errors
+    /// Any I/O error; nothing was removed.
+    #[cfg(unix)]
+    pub fn remove_and_free(path: &Path) -> io::Result<()> {
+        for mut file in super::reclaim::unlink(path, || fs::remove_file(path))? {
+            // After an error, closing the file frees the rest.
+            let _ = file.shorten();
+        }
+        Ok(())
     }
 }
 
@@ -270,16 +282,12 @@ impl FileSystem for StdFileSystem {
     }
 
     fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
-        self.reader_at(path, 0)
+        Ok(Box::new(fs::File::open(path)?))
     }
 
     fn reader_at(&self, path: &Path, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         let mut file = fs::File::open(path)?;
-        if offset > 0 {
-            file.seek(SeekFrom::Start(offset))?;
-        }
-        #[cfg(unix)]
-        let file = super::reclaim::Reader::new(file, path)?;
+        file.seek(SeekFrom::Start(offset))?;
         Ok(Box::new(file))
     }
 

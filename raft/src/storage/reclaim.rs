@@ -1,15 +1,16 @@
 //! Frees the space of large deleted files in steps.
 //!
 //! A file system frees all blocks of a file when its last name and handle are gone, and syncs of the log wait meanwhile.
-//! So a deleted file is kept open, and a thread shortens it once this process no longer reads it. If the process ends
-//! first, the file system frees the rest.
+//! So a deleted file is kept open, and shortened once no other handle is left. If the process ends first, the file system
+//! frees the rest.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::pacer;
 
@@ -20,131 +21,109 @@ const FILES_MAX: usize = 128;
 /// Files are freed at once unless the disk has this much free space, plus [`FREE_FACTOR`] times their size.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_FACTOR: u64 = 4;
+/// A file that is still open elsewhere is tried again this often, and then left to its last reader.
+const RETRIES: u32 = 600;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A device and an inode number.
-type FileId = (u64, u64);
-
-static IN_USE: Mutex<BTreeMap<FileId, Weak<InUse>>> = Mutex::new(BTreeMap::new());
 /// The files that wait on each device. A device has a thread while it has an entry, so a hung disk delays no other.
-static QUEUES: Mutex<BTreeMap<u64, VecDeque<Deleted>>> = Mutex::new(BTreeMap::new());
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Keeps a file from being shortened.
-struct InUse {
-    id: FileId,
-    deleted: OnceLock<Deleted>,
-}
-
-impl InUse {
-    fn of(file: &Metadata) -> Arc<Self> {
-        let id = (file.dev(), file.ino());
-        let mut all = lock(&IN_USE);
-        all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let first = Arc::new(Self { id, deleted: OnceLock::new() });
-            all.insert(id, Arc::downgrade(&first));
-            first
-        })
-    }
-}
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        lock(&IN_USE).retain(|_, file| file.strong_count() > 0);
-        if let Some(deleted) = self.deleted.take() {
-            enqueue(self.id.0, deleted);
-        }
-    }
-}
-
-/// A file that stays whole for as long as it is read.
-pub(super) struct Reader {
-    /// Declared first, so that closing it does not free the blocks.
-    file: File,
-    _in_use: Arc<InUse>,
-}
-
-impl Reader {
-    pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
-        let reader = Self { _in_use: InUse::of(&file.metadata()?), file };
-        // It may have been deleted before it was marked.
-        fs::metadata(path).map(|_| reader)
-    }
-}
-
-impl Read for Reader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read(buffer)
-    }
+fn queues() -> MutexGuard<'static, BTreeMap<u64, VecDeque<Deleted>>> {
+    static QUEUES: Mutex<BTreeMap<u64, VecDeque<Deleted>>> = Mutex::new(BTreeMap::new());
+    QUEUES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Calls `remove`, which deletes the file or directory at `path`, and leaves its large files to the background.
 pub(super) fn remove_gradually(path: &Path, remove: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    unlink(path, remove).map(|files| files.into_iter().for_each(enqueue))
+}
+
+/// Like [`remove_gradually`], but returns the large files.
+pub(super) fn unlink(path: &Path, remove: impl Fn() -> io::Result<()>) -> io::Result<Vec<Deleted>> {
     let children = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let open = |child: PathBuf| {
         fs::symlink_metadata(&child).ok().filter(|it| it.is_file() && it.len() > STEP_BYTES)?;
         let file = File::options().write(true).open(&child).ok()?;
-        let metadata = file.metadata().ok()?;
+        let (device, bytes) = file.metadata().map(|it| (it.dev(), it.len())).ok()?;
         let directory = std::path::absolute(path).ok()?.parent()?.to_owned();
-        let deleted = Deleted { file, bytes: metadata.len(), directory };
         // On a full disk, the caller counts on the space of a snapshot. The log never waits for that of a segment.
-        (child == path || deleted.can_wait(deleted.bytes)).then(|| (InUse::of(&metadata), deleted))
+        Some(Deleted { file, device, bytes, directory, retries: 0 })
+            .filter(|it| child == path || it.can_wait())
     };
-    let files: Vec<_> = children.chain([path.to_owned()]).filter_map(open).take(FILES_MAX).collect();
+    let mut files: Vec<_> = children.chain([path.to_owned()]).filter_map(open).take(FILES_MAX).collect();
     match remove() {
         // NFS and FUSE keep an open file in its directory, under another name.
         Err(_) if !files.is_empty() => {
-            drop(files);
-            remove()
+            files.clear();
+            remove()?;
         }
-        removed => {
-            for (in_use, deleted) in files {
-                // Another hard link still needs the data.
-                if deleted.file.metadata().is_ok_and(|file| file.nlink() == 0) {
-                    let _ = in_use.deleted.set(deleted);
-                }
-            }
-            removed
-        }
+        removed => removed?,
     }
+    // Another hard link still needs the data.
+    files.retain(|deleted| deleted.file.metadata().is_ok_and(|file| file.nlink() == 0));
+    Ok(files)
 }
 
-struct Deleted {
+/// Dropping it frees the rest of the file at once, unless that is open elsewhere.
+pub(super) struct Deleted {
     file: File,
+    device: u64,
     bytes: u64,
     /// Syncing it makes the deletion durable.
     directory: PathBuf,
+    retries: u32,
 }
 
 impl Deleted {
-    /// Whether its disk can do without this much space for a while.
-    fn can_wait(&self, bytes: u64) -> bool {
+    /// Whether its disk can do without the space of all deleted files for a while.
+    fn can_wait(&self) -> bool {
+        let queued: u64 = queues().get(&self.device).into_iter().flatten().map(|file| file.bytes).sum();
         let free = rustix::fs::fstatvfs(&self.file).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        free.saturating_sub(FREE_BYTES_MIN) / FREE_FACTOR >= bytes
+        free.saturating_sub(FREE_BYTES_MIN) / FREE_FACTOR >= self.bytes + queued
     }
 
-    /// `waiting` returns the size of the files behind this one.
-    fn shorten(&self, waiting: impl Fn() -> u64) -> io::Result<()> {
-        let has_room = |bytes| self.can_wait(waiting().saturating_add(bytes));
-        let mut bytes = self.bytes;
-        if !has_room(bytes) {
-            return Ok(());
-        }
-        // Otherwise a power failure could bring back a part of the file.
-        File::open(&self.directory)?.sync_all()?;
-        while bytes > 0 && has_room(bytes) {
-            bytes = bytes.saturating_sub(STEP_BYTES);
-            // A file system with a journal frees the blocks only at the sync.
-            pacer::step(|| self.file.set_len(bytes).and_then(|()| self.file.sync_data()))?;
+    /// Fails with `WouldBlock` while the file is open elsewhere.
+    pub(super) fn shorten(&mut self) -> io::Result<()> {
+        let mut is_durable = false;
+        while self.bytes > 0 && self.can_wait() {
+            check_only_handle(&self.file)?;
+            if std::mem::replace(&mut is_durable, true) {
+                self.bytes = self.bytes.saturating_sub(STEP_BYTES);
+                // A file system with a journal frees the blocks only at the sync.
+                pacer::step(|| self.file.set_len(self.bytes).and_then(|()| self.file.sync_data()))?;
+            } else {
+                // Otherwise a power failure could bring back a part of the file.
+                File::open(&self.directory)?.sync_all()?;
+            }
         }
         Ok(())
     }
 }
 
-fn enqueue(device: u64, deleted: Deleted) {
-    let mut queues = lock(&QUEUES);
+/// Linux grants a write lease only if no other handle of the file exists, in any process.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "neither std nor rustix has leases")]
+fn check_only_handle(file: &File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    const F_SETSIG: libc::c_int = 10;
+    // An open during the lease raises a signal. SIGIO would end the process, whereas SIGURG is ignored.
+    let calls =
+        [(F_SETSIG, libc::SIGURG), (libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETLEASE, libc::F_UNLCK)];
+    for (command, argument) in calls {
+        // SAFETY: The descriptor is open, and these commands take an integer and access no memory.
+        if unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn check_only_handle(_: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+fn enqueue(deleted: Deleted) {
+    let (mut queues, device) = (queues(), deleted.device);
     let start = || std::thread::Builder::new().name("raft-reclaim".to_owned()).spawn(move || drain(device));
     if queues.get(&device).map_or_else(|| start().is_ok(), |queue| queue.len() < FILES_MAX) {
         queues.entry(device).or_default().push_back(deleted);
@@ -153,17 +132,25 @@ fn enqueue(device: u64, deleted: Deleted) {
 
 fn drain(device: u64) {
     let next = || {
-        let mut queues = lock(&QUEUES);
+        let mut queues = queues();
         let next = queues.get_mut(&device)?.pop_front();
         if next.is_none() {
             queues.remove(&device);
         }
         next
     };
-    let waiting = || lock(&QUEUES).get(&device).into_iter().flatten().map(|file| file.bytes).sum();
-    while let Some(deleted) = next() {
-        if let Err(error) = deleted.shorten(waiting) {
-            tracing::debug!(%error, "freeing the rest of a deleted file at once");
+    while let Some(mut deleted) = next() {
+        match deleted.shorten() {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && deleted.retries < RETRIES => {
+                deleted.retries += 1;
+                enqueue(deleted);
+                // One pause for each pass through the queue.
+                let files = queues().get(&device).map_or(1, VecDeque::len).max(1);
+                #[allow(clippy::disallowed_methods, reason = "nothing signals the end of another handle")]
+                std::thread::sleep(RETRY_PAUSE / u32::try_from(files).unwrap_or(1));
+            }
+            Err(error) => tracing::debug!(%error, "cannot free a deleted file in steps"),
         }
     }
 }

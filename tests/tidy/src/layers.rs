@@ -37,6 +37,7 @@ const LAYERS: &[Layer] = &[
             "bytes",
             "crc32fast",
             "crc64fast",
+            "libc",
             "rustix",
             "serde",
             "serde_json",

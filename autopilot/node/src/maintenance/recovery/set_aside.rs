@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use autopilot_operator::clock::unix_ms;
 use raft::EntryId;
-use raft::storage::{FileSystem, StdFileSystem};
 
 use crate::cluster::replica::Replica;
 use crate::config::application;
@@ -70,15 +69,10 @@ fn copy_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::R
         if source.ends_with("state.bin") && fs::hard_link(&source, &target).is_ok() {
             continue;
         }
-        // This reader keeps a file whole if it is deleted during the copy.
-        match StdFileSystem.reader(&source) {
+        match fs::copy(&source, &target) {
             // Compaction has deleted a segment. The last one, which is copied later, records that.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            reader => {
-                let (mut reader, mut copy) = (reader?, files::create(&target)?);
-                io::copy(&mut reader, &mut copy)?;
-                copy.sync_all()?;
-            }
+            copied => copied.and_then(|_| File::open(&target)?.sync_all())?,
         }
     }
     File::open(to)?.sync_all()
