@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests wait on a real clock")]
 
+mod access;
 mod cluster;
 mod databases;
 mod failures;

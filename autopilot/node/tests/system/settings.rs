@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{counter, http, with_local_ports};
 
 /// The SHA-256 of `abc`.
-const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+pub(crate) const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_settings_override_only_what_they_name() {

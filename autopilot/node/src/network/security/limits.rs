@@ -144,6 +144,8 @@ mod tests {
         let retry_after = limits.request(ip("10.0.0.1"), start).expect_err("the limit is exceeded");
         assert!(retry_after > Duration::ZERO && retry_after <= Duration::from_millis(100), "{retry_after:?}");
         assert!(limits.request(ip("10.0.0.2"), start).is_ok(), "other addresses are unaffected");
+        let later = start + Duration::from_micros(62_500);
+        assert_eq!(limits.request(ip("10.0.0.1"), later), Err(Duration::from_micros(37_500)));
         assert_eq!(served(Duration::from_millis(501)), 5);
         assert_eq!(served(Duration::from_secs(3600)), 10, "the bucket holds at most one second");
     }
@@ -165,7 +167,9 @@ mod tests {
         assert!(connect().is_over_limit, "two connections are still open");
         drop((second, third));
         assert!(!connect().is_over_limit);
-        assert!((0..1000).all(|_| limits.request(from, now).is_ok()), "0 is no limit");
+        let unlimited = LimitsConfig { requests_per_second: 0, connections: 0 };
+        assert_eq!([limits.renew(unlimited), limits.renew(unlimited)], [true, false]);
+        assert!(![(); 3].map(|()| connect()).iter().any(|guard| guard.is_over_limit), "0 is no limit");
     }
 
     #[test]
@@ -176,11 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_clients_are_evicted() {
-        let (limits, start) = (limits(10, 0), Instant::now());
+    fn only_idle_clients_are_evicted() {
+        let (limits, start) = (limits(10, 1), Instant::now());
+        let _open = limits.connected(ip("10.0.0.1"), start);
         for address in 0..u32::try_from(2 * ADDRESSES_MAX).expect("the count fits") {
             let _ = limits.request(IpAddr::V4(address.into()), start + Duration::from_secs(address.into()));
         }
         assert!(limits.clients.lock().len() <= ADDRESSES_MAX);
+        assert!(limits.connected(ip("10.0.0.1"), start).is_over_limit);
     }
 }

@@ -243,8 +243,23 @@ mod tests {
     }
 
     #[test]
+    fn likely_mistakes_in_prefixes_are_reported() {
+        let warnings = |prefix| {
+            Tokens { known: vec![token("t", &Secret::new("s"), &[prefix], &[])], ..Tokens::default() }
+                .warnings()
+        };
+        for (prefix, part) in
+            [("a/*", "wildcard"), ("/a", "slash"), ("a,b", "list"), ("a/ b/", "list"), ("a/ ", "whitespace")]
+        {
+            assert!(warnings(prefix).concat().contains(part), "{prefix:?}");
+        }
+        assert!(warnings("a b/").is_empty() && warnings("").is_empty());
+    }
+
+    #[test]
     fn debug_output_redacts_secrets() {
         let secret = Secret::new("hidden");
+        assert_eq!(secret.reveal(), "hidden");
         assert!(
             !format!("{:?}", Tokens { server_token: Some(secret), ..Tokens::default() }).contains("hidden")
         );

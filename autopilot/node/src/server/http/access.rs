@@ -154,3 +154,6 @@ pub(super) fn rate_limit(
     let reply = reply.with_header(NOT_APPLIED, 1).with_header("retry-after", wait);
     Some(if over_connection_limit { reply.with_header("connection", "close") } else { reply })
 }
+
+#[cfg(test)]
+mod tests;
