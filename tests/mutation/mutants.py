@@ -1,18 +1,38 @@
-"""Runs cargo-mutants on the scratch copy, which keeps its build between runs."""
+"""Applies the mutants of cargo-mutants to the scratch copy, and runs the tests of their crate.
 
+cargo-mutants only lists them. It cannot run a given selection, because its filters let every deleted struct field through.
+"""
+
+import functools
 import json
 import os
-import re
 import subprocess
 import sys
-from collections.abc import Iterator
+import tempfile
+from dataclasses import dataclass
 
-from scratch import COPY, ENVIRONMENT, OUTPUT
+from scratch import COPY, ENVIRONMENT, OUTPUT, package_of
+from suite import MEMORY_KIB, FAIL_QUICKLY
 
-COMMAND = ["cargo", "mutants", "--workspace"]
-VERDICTS = {"caught": "noticed", "timeout": "noticed", "missed": "missed"}
-# All mutants were caught, some were missed, or some timed out.
-COMPLETED = (0, 2, 3)
+LOG = OUTPUT / "mutants.log"
+# The exit codes of nextest. The last is that of a failed build.
+VERDICTS = {0: "missed", 100: "noticed", 101: None}
+
+
+@dataclass(frozen=True, order=True)
+class Mutant:
+    name: str
+    package: str
+    file: str
+    # Line and column, from 1.
+    start: tuple[int, int]
+    end: tuple[int, int]
+    replacement: str
+
+    def apply(self, source: str) -> str:
+        lines = source.split("\n")
+        start, end = (sum(len(text) + 1 for text in lines[: line - 1]) + column - 1 for line, column in (self.start, self.end))
+        return f"{source[:start]} {self.replacement} {source[end:]}"
 
 
 def require_tools() -> None:
@@ -21,19 +41,45 @@ def require_tools() -> None:
             sys.exit(f"error: this needs `cargo install --locked cargo-{tool}`")
 
 
-def find(lines: dict[str, set[int]]) -> list[str]:
+def find(lines: dict[str, set[int]]) -> list[Mutant]:
     if not lines:
         return []
-    listed = json.loads(subprocess.check_output([*COMMAND, "--list", "--json", *(f"--file={file}" for file in lines)], cwd=COPY))
-    spans = ((each, range(each["span"]["start"]["line"], each["span"]["end"]["line"] + 1)) for each in listed)
-    return sorted(each["name"] for each, span in spans if lines[each["file"]].intersection(span))
+    selection = sorted({f"--package={package_of(file)}" for file in lines} | {f"--file={file}" for file in lines})
+    listed = subprocess.run(["cargo", "mutants", "--list", "--json", *selection], cwd=COPY, stdout=subprocess.PIPE)
+    if listed.returncode != 0:
+        sys.exit("error: cargo-mutants cannot list the mutants")
+    found = []
+    for each in json.loads(listed.stdout):
+        start, end = ((each["span"][side]["line"], each["span"][side]["column"]) for side in ("start", "end"))
+        if lines[each["file"]].intersection(range(start[0], end[0] + 1)):
+            found.append(Mutant(each["name"], each["package"], each["file"], start, end, each["replacement"]))
+    return sorted(found)
 
 
-def test(names: list[str]) -> Iterator[tuple[str, str]]:
-    """Yields the verdict on each of these mutants that compiles."""
-    command = [*COMMAND, "--in-place", f"--output={OUTPUT}", *(f"--re=^{re.escape(name)}$" for name in names)]
-    if subprocess.run(command, cwd=COPY, env=os.environ | ENVIRONMENT, stdout=sys.stderr).returncode not in COMPLETED:
-        sys.exit(f"error: cargo-mutants failed; see {OUTPUT / 'mutants.out/log'}")
-    for outcome, verdict in VERDICTS.items():
-        for name in (OUTPUT / f"mutants.out/{outcome}.txt").read_text().splitlines():
-            yield name, verdict
+def run_tests(package: str, title: str) -> int:
+    command = ["cargo", "nextest", "run", "--profile=mutants", f"--package={package}", "--all-features", "--lib", "--test=*"]
+    with open(LOG, "a") as log, tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
+        print(f"== {title}", file=log, flush=True)
+        limited = ["sh", "-c", f'ulimit -c 0; ulimit -d {MEMORY_KIB}; exec "$@"', "sh", *command]
+        environment = os.environ | ENVIRONMENT | FAIL_QUICKLY | {"TMPDIR": temporary}
+        return subprocess.run(limited, cwd=COPY, env=environment, stdout=log, stderr=log).returncode
+
+
+@functools.cache
+def require_passing_tests(package: str) -> None:
+    print(f"building and running the tests of {package}", file=sys.stderr)
+    if run_tests(package, package) != 0:
+        sys.exit(f"error: the tests of {package} fail without a mutant; see {LOG}")
+
+
+def verdict(mutant: Mutant) -> str | None:
+    """Returns `None` if the mutant does not compile."""
+    require_passing_tests(mutant.package)
+    path = COPY / mutant.file
+    original = path.read_bytes()
+    path.write_bytes(mutant.apply(original.decode()).encode())
+    code = run_tests(mutant.package, mutant.name)
+    path.write_bytes(original)
+    if code not in VERDICTS:
+        sys.exit(f"error: nextest failed; see {LOG}")
+    return VERDICTS[code]

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -28,6 +29,11 @@ def git(*arguments: str) -> str:
 def files(*paths: str) -> list[str]:
     listed = git("ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths).split("\0")
     return sorted(name for name in listed if (PROJECT / name).is_file())
+
+
+def package_of(file: str) -> str:
+    manifest = PROJECT / file.partition("/src/")[0] / "Cargo.toml"
+    return str(tomllib.loads(manifest.read_text())["package"]["name"])
 
 
 def update(switched: dict[str, bytes]) -> None:

@@ -16,6 +16,7 @@ SLOWDOWN_MAX = 10
 SPARE_CPU_SECONDS = 2
 SPARE_SECONDS = 30
 MEMORY_KIB = 4 << 20
+FAIL_QUICKLY = {"PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1", "RUST_BACKTRACE": "0"}
 
 
 @dataclass(eq=False)
@@ -33,11 +34,10 @@ class Test:
         cpu_limit = int(SPARE_CPU_SECONDS + SLOWDOWN_MAX * self.cpu_seconds)
         limits = f'ulimit -c 0; ulimit -t {cpu_limit}; ulimit -d {MEMORY_KIB}; exec "$@"'
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
-            fixed = {"TMPDIR": temporary, "PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
             process = subprocess.Popen(
                 ["sh", "-c", limits, "sh", self.program, "--exact", self.name],
                 cwd=self.crate,
-                env=os.environ | fixed | environment,
+                env=os.environ | FAIL_QUICKLY | {"TMPDIR": temporary} | environment,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 start_new_session=True,

@@ -49,7 +49,7 @@ fn describe_der(content: &[u8]) -> Option<&'static str> {
         [2, 1, 3, ..] => {
             "it is a PKCS #12 bundle; convert it to PEM with: openssl pkcs12 -nodes -in FILE -out NEW_FILE"
         }
-        [2, 1, ..] | [0x30, ..0x80, 6, ..] => {
+        [2, 1, ..] | [0x30, 0..0x80, 6, ..] => {
             "it is a private key in DER; convert it to PEM with: openssl pkey -inform DER -in FILE -out NEW_FILE"
         }
         [6, ..] => {
