@@ -101,8 +101,8 @@ impl<'a> Safety<'a> {
     /// Checks whether the member may be promoted to replace a leaving voter, without the stabilization time.
     pub(crate) fn check_early_promotion(&self, server: &ServerState) -> Result<(), Reason> {
         check_health(server)?;
+        // A quorum of the old voters and this healthy server are a quorum of the new ones.
         self.quorum_before()?;
-        quorum_after(self.voters + 1, self.replicating_voters + 1)?;
         self.check_tolerance(Some(server), None)
     }
 

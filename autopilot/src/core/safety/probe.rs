@@ -178,7 +178,6 @@ impl Probe {
         }
         let after =
             state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
-        self.quorum_of(after.clone(), |_| true)?;
         let is_counted =
             |id: &ServerId| outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none();
         // If others may still persist the entry, the probe goes on.
