@@ -33,6 +33,7 @@ mod repairs;
 mod reports;
 mod requests;
 mod round;
+mod rules;
 mod settings;
 mod support;
 mod wanted_voters;

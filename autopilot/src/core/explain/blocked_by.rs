@@ -75,3 +75,20 @@ fn blocked_by(
     };
     Some(BlockedBy { reason, earliest })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::promoter::StablePromoter;
+    use crate::testing::Situation;
+
+    #[test]
+    fn staging_server_is_left_to_the_engine() {
+        let situation = Situation::new("n1").nonvoter("n2");
+        let mut server = situation.state(&StablePromoter).servers[&"n2".into()].clone();
+        server.raft_state = RaftState::Staging;
+        let promoter = &mut GuardedPromoter::new(&situation.inputs, &StablePromoter);
+        let blocked = blocked_by(&situation.inputs, &Config::default(), None, promoter, &server);
+        assert_eq!(blocked, Some(BlockedBy { reason: Reason::IsStaging, earliest: None }));
+    }
+}

@@ -105,3 +105,15 @@ pub(crate) fn witnesses<'a>(reports: impl Iterator<Item = &'a MemberReport>, id:
     }
     witnesses
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn witnesses_are_the_members_that_tried() {
+        let attempts = [("n1", None), ("n1", None), ("n1", Some(Duration::ZERO)), ("n2", None)];
+        let reports = attempts.map(|(to, time)| MemberReport::with_round_trips([(to.into(), time)]));
+        assert_eq!(witnesses(reports.iter(), &"n1".into()), Witnesses { dead: 2, alive: 1 });
+    }
+}

@@ -76,4 +76,11 @@ mod tests {
         assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);
         assert_ne!(stable_hash(&1_u32), stable_hash(&2_u32));
     }
+
+    #[test]
+    fn integers_hash_alike_on_every_platform() {
+        assert_eq!(stable_hash(&1_u16), fnv(&[1, 0]));
+        let wide = [stable_hash(&1_u64), stable_hash(&1_usize), stable_hash(&1_isize)];
+        assert_eq!(wide, [fnv(&[1, 0, 0, 0, 0, 0, 0, 0]); 3]);
+    }
 }

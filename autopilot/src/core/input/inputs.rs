@@ -165,3 +165,16 @@ impl CoolDown {
         self.step.demoted_or_removed().filter(|_| self.error == codes::FOUND_ALIVE)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn label_is_the_name_or_else_the_id() {
+        for (name, label) in [("alpha", "alpha"), ("", "n1")] {
+            let server = KnownServer { name: name.into(), ..KnownServer::alive("n1", "n1:1") };
+            assert_eq!(KnownServers::from_iter([server]).label(&"n1".into()), label);
+        }
+    }
+}

@@ -122,3 +122,26 @@ impl Room<'_> {
 const fn is_quorum(working: usize, voters: usize) -> bool {
     working > voters / 2
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::input::evidence::Evidence;
+    use crate::core::input::settings::Settings;
+    use crate::promoter::StablePromoter;
+    use crate::testing::Situation;
+
+    /// This is a second defence: `could_have_quorum` does not count on such a demotion either.
+    #[test]
+    fn no_demotion_leaves_fewer_than_three_voters_after_the_departure() {
+        let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").failed("n4");
+        let (state, evidence) = (situation.state(&StablePromoter), Evidence::default());
+        let config = Settings::of(&situation.inputs, &evidence);
+        let safety = &Safety::new(&situation.inputs, &evidence, &config, &state);
+        for (departure, voters, demotes) in [(Departure::Stop, 4, true), (Departure::Removal, 3, false)] {
+            let (departing, stopped) = (&state.servers[&"n3".into()], vec![&state.servers[&"n4".into()]]);
+            let room = Room { safety, departing, departure, voters, working: 2, standbys: vec![], stopped };
+            assert_eq!(room.demotion().is_some(), demotes);
+        }
+    }
+}

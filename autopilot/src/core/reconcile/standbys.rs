@@ -60,3 +60,30 @@ pub(crate) fn wanted_without(
     }
     wanted
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::input::evidence::Evidence;
+    use crate::promoter::{PromoterExt, StablePromoter};
+    use crate::testing::Situation;
+
+    #[test]
+    fn standby_of_the_departing_voter_precedes_that_of_a_dead_one() {
+        // Wants a stable standby, such as b2, once its voter, b, is gone.
+        let paired = StablePromoter.extend_with(|input, changes| {
+            changes.promotions.retain(|it| {
+                input.state.server(&it.server.as_str()[..1].into()).is_none()
+                    && input.state.servers[&it.server].health.is_stable(input.stabilization(), input.now)
+            });
+        });
+        let voters = Situation::new("a").voter("b").voter("c").failed("b");
+        let situation = voters.nonvoter("a2").nonvoter("b2").nonvoter("c2").recovered("c2");
+        let (inputs, state, evidence) = (&situation.inputs, situation.state(&paired), Evidence::default());
+        let config = Settings::of(inputs, &evidence);
+        let safety = Safety::new(inputs, &evidence, &config, &state);
+        let promoter = &mut GuardedPromoter::new(inputs, &paired);
+        let wanted = wanted_without(&"c".into(), inputs, &config, state.clone(), &safety, promoter);
+        assert_eq!(wanted, ["c2", "b2"].map(ServerId::from));
+    }
+}

@@ -12,3 +12,6 @@ pub(crate) mod probing;
 pub(crate) mod safe_to_stop;
 pub(crate) mod tolerance;
 pub(crate) mod voter_count;
+
+#[cfg(test)]
+mod tests;
