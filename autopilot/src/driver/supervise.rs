@@ -205,9 +205,7 @@ impl SupervisorTask {
         self.stop().await;
         self.term = term;
         self.restart = None;
-        if term.is_some() {
-            self.start().await;
-        }
+        self.start().await;
     }
 
     async fn start(&mut self) {

@@ -19,8 +19,9 @@ impl Handler<'_, '_> {
         }
         // A leader that has failed to read the ledger in time cannot serve either, and any successor is better.
         let cannot_serve = faulty_leader::cause(state).is_some() || (self.caller.has_waited && to.is_none());
-        self.check_ledger(if cannot_serve { Origin::FaultyLeader } else { Origin::Transfer })?;
-        self.check_limits(Origin::Transfer, None).map_err(|reason| refusal(&reason, &reason))?;
+        if !cannot_serve {
+            self.check(Origin::Transfer, None)?;
+        }
         let refuse = |reason: Reason| match to {
             Some(id) => {
                 Err(refusal(&reason, format!("leadership was not transferred to {id}: {reason}")).into())

@@ -94,7 +94,7 @@ impl Task {
     }
 
     async fn ask(&self, question: Question) -> Advice {
-        let Some(round) = self.cx.recent_rounds.newest_round().cloned() else { return Ok(Vec::new()) };
+        let round = self.cx.recent_rounds.newest_round().expect("every operation rests on a round").clone();
         let state = self.cx.state();
         let ask = move |promoter: Option<&dyn Promoter>| {
             question.ask(&round.record.inputs, &round.evidence, &state, promoter)
