@@ -26,6 +26,7 @@ mod promoter_faults;
 mod raft_adapter;
 mod raft_application;
 mod raft_conformance;
+mod raft_ports;
 mod reference;
 mod rejoin;
 mod removal;

@@ -1,11 +1,15 @@
 //! Autopilot's async driver on a fake Raft implementation and a fake application. Time is paused, so no test waits for
 //! the clock.
 
+mod calls;
 mod faults;
+mod handle;
 mod leadership;
 mod lifecycle;
+mod outcomes;
 mod reconcile;
 mod requests;
+mod spy;
 
 use autopilot::membership::ConfigurationChange;
 use autopilot::{ClusterView, EventKind, LogIndex};

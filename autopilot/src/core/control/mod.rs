@@ -15,3 +15,6 @@ mod roster;
 pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;
+
+#[cfg(test)]
+pub(super) mod tests;

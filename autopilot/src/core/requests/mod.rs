@@ -20,3 +20,6 @@ pub use request::{Caller, Request, Response};
 pub use sequence::RequestSequence;
 
 pub use crate::model::Change;
+
+#[cfg(test)]
+mod tests;

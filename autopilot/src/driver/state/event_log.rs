@@ -73,3 +73,21 @@ impl EventLog {
         std::mem::take(&mut self.undelivered)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routine_entries_displace_actions_up_to_a_quarter_of_the_log() {
+        for (routine, oldest) in [(16, "draining"), (17, "paused")] {
+            let kinds =
+                [vec!["paused", "draining"], vec!["undrained"; routine - 1], vec!["cordoned"; 64 - routine]];
+            let mut log = EventLog::default();
+            for kind in kinds.concat() {
+                log.append_audit_entry(AuditEntry { kind: kind.into(), ..AuditEntry::default() });
+            }
+            assert_eq!((log.audit_log.len(), log.audit_log[0].kind.as_str()), (64, oldest));
+        }
+    }
+}

@@ -80,7 +80,7 @@ impl RecentRounds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{OverrideRequest, Overrides};
+    use crate::model::{Actor, OverrideRequest, Overrides, Performed, PromoterMemory, Reason};
     use crate::testing::Situation;
 
     fn cordoned(servers: usize) -> Situation {
@@ -119,5 +119,27 @@ mod tests {
         (0..RecentRounds::ROUNDS_MAX)
             .for_each(|_| drop(records.push(Situation::new("n1").inputs, Arc::default(), None, None)));
         assert_eq!(records.size, RecentRounds::ROUNDS_MAX, "evicted rounds no longer count");
+    }
+
+    #[test]
+    fn overrides_tombstones_and_memory_count_towards_the_size() {
+        let (mut situation, mut memory) = (cordoned(1).drained("n2"), PromoterMemory::default());
+        let (lasts, why) = (Overrides::LEAVING, String::new());
+        situation.apply_override(OverrideRequest::Schedule { server: None, starts_in: lasts, lasts, why });
+        let mut inputs = situation.inputs;
+        let (at, term, by, why) = (inputs.now, inputs.term, &Actor::REQUESTER, &Reason::Requested);
+        let details = Performed { at, term, by, why, index: None, incarnation: None };
+        inputs.memory.removed(&"n3".into(), false, &details);
+        inputs.hand.leaving.insert("n4".into(), at);
+        memory.set("key", "x".repeat(RecentRounds::JSON_BYTES_PER_UNIT));
+        let evidence = Evidence { promoter_memory: memory.entries, ..Evidence::default() };
+        assert_eq!(RecentRounds::size_of(&inputs, &evidence, None), 7, "one server, and one of each");
+    }
+
+    #[test]
+    fn newest_round_is_kept_whatever_its_size() {
+        let mut records = RecentRounds { size: RecentRounds::SIZE_MAX, ..RecentRounds::default() };
+        records.push(Situation::new("n1").inputs, Arc::default(), None, None);
+        assert!(records.newest_round().is_some());
     }
 }

@@ -1,0 +1,164 @@
+//! When a run updates, reconciles and probes, and what it counts.
+
+use super::*;
+use crate::core::{Mode, Trigger};
+use crate::model::{ClusterError, MemberReport, NodeStatus, PlannedStep, Step};
+use crate::promoter::{Requirements, StablePromoter};
+
+#[test]
+fn first_round_waits_for_the_view_the_state_machine_and_the_voters() {
+    type Edit = fn(&mut Inputs);
+    let cases: [(Edit, bool, bool); 9] = [
+        (|_| (), true, true),
+        (|_| (), false, false),
+        (|it| it.view.term = Term(2), true, false),
+        (|it| it.view.term = Term(4), false, true),
+        (|it| it.view.leader = None, true, false),
+        (|it| it.view.is_leader = false, false, true),
+        (|it| stats(it, "n4").last_contact = None, true, false),
+        (|it| stats(it, "n3").last_term = Term(0), true, false),
+        (|it| stats(it, "n4").last_term = Term(0), true, true),
+    ];
+    for (row, (edit, caught_up, expected)) in cases.into_iter().enumerate() {
+        let situation = cluster(3, 1).with(edit);
+        let (view, state) = (&situation.inputs.view, situation.state(&StablePromoter));
+        assert_eq!(
+            run_in(&situation).is_first_round_complete(view, &state, caught_up),
+            expected,
+            "row {row}"
+        );
+    }
+    let wait = |update| Run::new(Term(3), NOW, update, SECOND).first_round_wait();
+    assert_eq!([MS * 100, SECOND].map(wait), [MS * 50, MS * 400]);
+}
+
+#[test]
+fn faulty_leader_and_returned_server_bring_an_update_forward() {
+    let faulty = || cluster(3, 0).report("n1", MemberReport::not_ready("hung"));
+    let returned =
+        cluster(2, 1).recovered("n3").with(|it| it.memory.removed(&id("n3"), true, &for_silence(NOW)));
+    for (situation, plan, expected) in [
+        (faulty(), deferring(Action::Transfer, Reason::NextRound), Some((MS * 5, Trigger::Repair))),
+        (faulty(), deferring(Action::Transfer, Reason::NoSuccessor), None),
+        (cluster(3, 0), deferring(Action::Transfer, Reason::NextRound), None),
+        (returned, Plan::default(), Some((MS * 100, Trigger::Return))),
+    ] {
+        let state = situation.state(&StablePromoter);
+        assert_eq!(run_in(&situation).early_update(&state, &plan, &Overrides::default(), NOW), expected);
+    }
+}
+
+#[test]
+fn extra_update_confirms_that_a_voter_with_a_standby_is_down() {
+    let failed = |it: Situation, millis| silent(it.failed("n3"), "n3", millis);
+    let cases = [
+        (failed(cluster(3, 1), 500), Some(MS * 1_500)),
+        (failed(cluster(3, 1), 2_000), None),
+        (failed(cluster(3, 0), 500), None),
+        (failed(cluster(2, 2), 500), None),
+        (failed(cluster(3, 1).recovered("n4"), 500), None),
+        (failed(cluster(3, 1), 10), None),
+        // A suspect needs a second sample.
+        (silent(cluster(3, 1), "n3", 2_999), Some(SECOND)),
+        (silent(cluster(3, 1), "n3", 3_000), None),
+    ];
+    for (row, (situation, delay)) in cases.into_iter().enumerate() {
+        let (mut run, mut round) = (run_in(&situation), situation.round(&StablePromoter));
+        let (plan, overrides) = (&Plan::default(), &Overrides::default());
+        run.decided(&mut round);
+        assert_eq!(run.extra_update(&round.state, plan, overrides), delay.map(|it| NOW + it), "row {row}");
+        run.check_repair(&round.state, plan, overrides, NOW + delay.unwrap_or_default());
+        assert_eq!(run.extra_update(&round.state, plan, overrides), None, "row {row}");
+    }
+}
+
+#[test]
+fn each_failure_gets_one_early_reconciliation() {
+    let situation = cluster(3, 1).failed("n3");
+    let (state, plan) = (situation.state(&StablePromoter), deferring(Action::Swap, Reason::NextRound));
+    for (seconds_ago, expected) in [(61, Some(NOW)), (60, None), (59, None)] {
+        let mut run = run_in(&situation);
+        run.check_repair(&state, &plan, &Overrides::default(), NOW - SECOND * seconds_ago);
+        assert_eq!(run.extra_update(&state, &plan, &Overrides::default()), expected);
+    }
+}
+
+#[test]
+fn approved_restart_postpones_reconciliation_for_one_and_a_half_intervals() {
+    let down_for = |seconds| cluster(3, 1).failed("n3").healthy_for("n3", SECOND * seconds);
+    for (situation, mode) in [
+        (held(down_for(14), "n3"), Mode::Watch),
+        (held(down_for(15), "n3"), Mode::Reconcile),
+        (held(down_for(14), "n3").config(|it| it.removal.swap = false), Mode::Reconcile),
+        (down_for(14), Mode::Reconcile),
+    ] {
+        let mut run = run_in(&situation);
+        run.check_repair(&situation.state(&StablePromoter), &Plan::default(), &situation.inputs.hand, NOW);
+        assert_eq!([run.mode(NOW), run.mode(NOW + SECOND * 2)], [mode, Mode::Reconcile]);
+    }
+}
+
+#[test]
+fn periodic_probe_may_be_half_an_update_early() {
+    let mut run = Run::new(Term(3), NOW, SECOND * 2, SECOND * 10);
+    assert_eq!([8, 9, 17, 18].map(|second| run.probe_due(NOW + SECOND * second)), [false, true, false, true]);
+}
+
+#[test]
+fn end_of_a_hold_must_be_stored() {
+    let up = held(cluster(3, 0), "n3");
+    let down = up.clone().failed("n3").status("n3", NodeStatus::Alive);
+    let (mut run, mut overrides) = (run_in(&up), up.inputs.hand.clone());
+    let ended = [&up, &down, &up].map(|it| run.end_holds(&mut overrides, &it.state(&StablePromoter)));
+    assert_eq!((ended, run.has_unstored_promise), ([vec![], vec![], vec![id("n3")]], true));
+}
+
+#[test]
+fn optional_transfers_count_for_twenty_minutes() {
+    let mut run = run_in(&cluster(3, 0));
+    let optional = || Reason::Outlier { leader: id("n1"), why: String::new() };
+    for (second, reason) in [(0, optional()), (1, optional()), (1_200, optional()), (1_200, Reason::Draining)]
+    {
+        let planned = PlannedStep { step: Step::Transfer { id: id("n2") }, reason };
+        run.count_optional_transfer(&planned, NOW + SECOND * second);
+    }
+    assert_eq!(observe(&mut run, &cluster(3, 0)).1.transfers, [NOW + SECOND, NOW + SECOND * 1_200]);
+}
+
+#[test]
+fn timers_restart_after_more_than_three_update_intervals() {
+    for (gap, restarts) in [(6_000, false), (6_001, true)] {
+        let mut run = run_in(&cluster(3, 0).with(|it| it.memory.last_state_at = Some(NOW - MS * gap)));
+        assert_eq!(observe(&mut run, &cluster(3, 0)).0.memory.first_state_at.is_none(), restarts);
+    }
+}
+
+#[test]
+fn demotion_and_removal_of_a_server_count_once() {
+    for situation in [cluster(5, 0), cluster(5, 0).failed("n4")] {
+        let mut run = run_in(&situation);
+        run.removed(&id("n5"), true, &for_silence(NOW));
+        run.performed(&Step::Demote { id: id("n4") }, &for_silence(NOW));
+        run.removed(&id("n4"), false, &for_silence(NOW));
+        assert_eq!(run.memory.removals, [NOW, NOW]);
+    }
+}
+
+#[test]
+fn cool_down_that_has_just_ended_prolongs_no_other() {
+    let (mut run, error) = (run_in(&cluster(3, 0)), ClusterError::Unsupported { what: "demote" });
+    run.failed(NOW - SECOND * 20, &Step::Demote { id: id("n2") }, &error);
+    run.failed(NOW, &Step::Demote { id: id("n3") }, &error);
+    assert_eq!(observe(&mut run, &cluster(3, 0)).0.cool_downs[0].until, NOW + SECOND * 20);
+}
+
+#[test]
+fn first_capacity_needs_this_term_and_a_committed_configuration() {
+    for (term, is_committed, is_known) in [(3, true, true), (4, true, false), (3, false, false)] {
+        let mut inputs = cluster(3, 0).inputs;
+        (inputs.view.term, inputs.view.configuration_committed) = (Term(term), is_committed);
+        let (mut run, round) = (run_in(&cluster(3, 0)), cluster(3, 0).round(&StablePromoter));
+        let capacity = run.track(&inputs, &Evidence::default(), &round, &Requirements::default());
+        assert_eq!(capacity.is_some(), is_known);
+    }
+}
