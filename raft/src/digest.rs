@@ -196,4 +196,24 @@ mod tests {
         assert_eq!(verdict("BAA", program), Verdict::Diverged(vec!["n0".into()]));
         assert_eq!(verdict("AAA", program), Verdict::Agree);
     }
+
+    #[test]
+    fn digest_of_a_former_member_is_ignored() {
+        let digests = BTreeMap::from([
+            ("a".into(), Digest::new(0, 1)),
+            ("b".into(), Digest::new(0, 1)),
+            ("gone".into(), Digest::new(0, 2)),
+        ]);
+        let members = Configuration::new(vec![Server::voter("a", "a"), Server::voter("b", "b")]);
+        assert_eq!(compare(&members, &digests), Verdict::Agree);
+    }
+
+    #[test]
+    fn digest_of_a_snapshot_is_its_checksum() {
+        // The check value of CRC-64/XZ.
+        assert_eq!(
+            of_snapshot(Box::new(|out| out.write_all(b"123456789")))().unwrap(),
+            0x995d_c9bb_df19_39fa
+        );
+    }
 }

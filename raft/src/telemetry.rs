@@ -160,3 +160,51 @@ impl Saturation {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use metrics::{
+        Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
+    };
+
+    use super::*;
+
+    #[derive(Clone)]
+    struct Samples(mpsc::Sender<f64>);
+
+    impl HistogramFn for Samples {
+        fn record(&self, value: f64) {
+            self.0.send(value).unwrap();
+        }
+    }
+
+    impl Recorder for Samples {
+        fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+        fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+        fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+        fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> Counter {
+            Counter::noop()
+        }
+        fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
+            Gauge::noop()
+        }
+        fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+            Histogram::from_arc(Arc::new(self.clone()))
+        }
+    }
+
+    #[test]
+    fn saturation_is_the_fraction_of_time_that_is_not_idle() {
+        let (sender, samples) = mpsc::channel();
+        let mut saturation = Saturation { idle: Duration::from_secs(1), ..Saturation::new(MAIN_SATURATION) };
+        saturation.last_reported -= Duration::from_secs(4);
+        // So the time that this test takes counts as busy.
+        saturation.idle_from += Duration::from_secs(3600);
+        metrics::with_local_recorder(&Samples(sender), || saturation.busy());
+        assert!((0.75..1.0).contains(&samples.try_recv().unwrap()));
+        saturation.idle();
+        assert!(saturation.idle_from <= Instant::now());
+    }
+}

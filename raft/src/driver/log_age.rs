@@ -58,4 +58,19 @@ mod tests {
         }
         assert!(age.0.len() <= SAMPLES_MAX);
     }
+
+    #[test]
+    fn age_is_exact_up_to_the_limit_of_samples() {
+        let mut age = LogAge::default();
+        let mut record = |millis, first, last| {
+            age.record(Time::from_millis(millis), LogIndex(first), LogIndex(last)).as_millis()
+        };
+        for second in 1..=1024 {
+            record(second * 1000, 1, second);
+        }
+        assert_eq!(record(1_024_000, 2, 1024), 1_022_000);
+        assert_eq!(record(1_024_100, 1024, 1024), 100);
+        assert_eq!(record(1_024_200, 1025, 1024), 0);
+        assert_eq!(record(1_024_300, 1025, 1025), 300, "an entry after the last sample takes its time");
+    }
 }

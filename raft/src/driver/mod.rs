@@ -46,6 +46,8 @@ mod snapshot_worker;
 mod snapshots;
 mod state;
 mod stats;
+#[cfg(test)]
+mod tests;
 mod weak_handle;
 
 pub use self::metrics::{Leadership, LeadershipWatch, Metrics, PeerMetrics};

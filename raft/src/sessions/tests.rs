@@ -272,3 +272,73 @@ impl StateMachine for NoopMachine {
         Ok(())
     }
 }
+
+fn with_one_session() -> SessionStateMachine<Journal> {
+    let mut machine = SessionStateMachine::new(Journal::default());
+    machine.apply(&[entry(1, OPEN, ""), request(2, 1, 1)]);
+    machine
+}
+
+#[test]
+fn snapshot_fails_if_any_write_fails() {
+    /// Fails once, after this many writes.
+    struct Flaky(i32);
+    impl Write for Flaky {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 -= 1;
+            if self.0 == -1 { Err(io::Error::other("injected")) } else { Ok(bytes.len()) }
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    for mut out in (0..20).map(Flaky) {
+        assert_eq!(with_one_session().snapshot()(&mut out).is_err(), out.0 < 0);
+    }
+}
+
+#[test]
+fn invalid_snapshot_is_told_from_a_short_one() {
+    let session = |length: u32| [&[0; 33][..], &length.to_le_bytes()].concat();
+    for (start, rest, expected) in [
+        (b"RSs2\0\0\0\0", Vec::new(), io::ErrorKind::InvalidData),
+        (b"RSs1\0\0\0\0", b"not text: \xff".to_vec(), io::ErrorKind::InvalidData),
+        (b"RSs1\x02\0\0\0", session(0).repeat(2), io::ErrorKind::InvalidData),
+        (b"RSs1\x01\0\0\0", session(RESPONSE_BYTES_MAX + 1), io::ErrorKind::InvalidData),
+        (b"RSs1\x01\0\0\0", session(RESPONSE_BYTES_MAX), io::ErrorKind::UnexpectedEof),
+    ] {
+        let snapshot = [&start[..], &rest].concat();
+        assert_eq!(with_one_session().restore(&mut &snapshot[..]).unwrap_err().kind(), expected);
+    }
+}
+
+#[test]
+fn stored_sessions_must_belong_to_the_checkpoint() {
+    let mut checkpoint = Checkpoint::default();
+    let mut table = Table::take_from(&mut checkpoint).unwrap();
+    table.open(1, NONCE, SessionLimits::default());
+    checkpoint.applied = EntryId::new(1, 1);
+    table.add_changes_to(&mut checkpoint).unwrap();
+    // Index 0 precedes a restore.
+    for (index, expected) in [(0, Some(&table)), (1, Some(&table)), (2, None)] {
+        checkpoint.applied.index = LogIndex(index);
+        assert_eq!(Table::take_from(&mut checkpoint.clone()).ok().as_ref(), expected);
+    }
+}
+
+#[cfg(feature = "tokio")]
+#[test]
+fn client_tells_the_refusals_apart() {
+    for (reply, error) in [
+        (Reply::Expired, SessionError::Expired),
+        (Reply::Superseded, SessionError::Overtaken),
+        (Reply::NotCached, SessionError::AnswerNotKept),
+        (Reply::Malformed, SessionError::NoSessions),
+    ] {
+        assert_eq!(SessionRequest::decode(&reply.encode()), Err(error));
+        assert_eq!(Session::opened(NONCE, &reply.encode()).unwrap_err(), SessionError::NoSessions);
+    }
+    assert!(
+        Session::is_opening(&Session::opening(NONCE)) && !Session::is_opening(&request(2, 1, 1).extensions)
+    );
+}

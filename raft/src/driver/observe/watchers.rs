@@ -328,3 +328,100 @@ impl Drop for MetricsPublisher {
         self.subscribers.0.work.notify_all();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::{Peer, Persisted, RaftCore};
+    use crate::driver::metrics::collect_metrics;
+    use crate::driver::observe::observers::Observers;
+    use crate::{Config, Time};
+
+    fn metrics() -> Metrics {
+        let (me, config) = (Peer::new("a", "a"), Config::default());
+        let core =
+            RaftCore::restore(me, &config, 1, Time::ZERO, Persisted::default(), &mut Vec::new()).unwrap();
+        collect_metrics(&core, &Observers::new(core.configuration()).0, None)
+    }
+
+    /// A publisher that is at its limit of threads, so that the test can do their work.
+    fn manual(channels: usize) -> (MetricsPublisher, Arc<Shared>, Vec<watch::Receiver<Arc<Metrics>>>) {
+        let publisher = MetricsPublisher::new(metrics(), false);
+        let subscribers = publisher.subscribers();
+        subscribers.0.lock().threads = WRITING_MAX + 1;
+        let receivers = (0..channels).map(|_| subscribers.watch(Interest::Everything)).collect();
+        (publisher, subscribers.0, receivers)
+    }
+
+    #[test]
+    fn quiet_update_reports_whether_a_subscriber_lacks_it() {
+        let (publisher, shared, receivers) = manual(1);
+        let _status = publisher.subscribers.watch(Interest::Status);
+        assert!(publisher.replace_without_notifying(metrics()));
+        publisher.publish(metrics(), false);
+        let Some(Work::Write { channel, .. }) = shared.take() else { panic!("expected a write") };
+        assert!(publisher.replace_without_notifying(metrics()));
+        drop(receivers);
+        assert!(shared.requeue(channel).is_some(), "no one watches it");
+        for _ in 0..100 {
+            publisher.subscribers.watch(Interest::Everything);
+        }
+        assert!(shared.lock().current.len() < 10, "abandoned channels should not accumulate");
+        assert!(!publisher.replace_without_notifying(metrics()));
+        assert!(publisher.replace_without_notifying(Metrics { quarantined: true, ..metrics() }));
+    }
+
+    #[test]
+    fn calls_wait_only_for_required_updates_of_channels_that_are_not_blocked() {
+        for is_required in [false, true] {
+            let (publisher, shared, _receivers) = manual(1);
+            publisher.publish(metrics(), is_required);
+            let call = std::pin::pin!(publisher.subscribers.wait_until_visible());
+            assert_eq!(
+                call.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending(),
+                is_required
+            );
+            let mut state = shared.lock();
+            assert!(matches!(state.next(), Some(Work::Write { .. })));
+            state.writing[0].since += Duration::from_secs(3600);
+            assert_eq!(state.has_required_update(), is_required);
+            state.writing[0].since = Instant::now() - BLOCKED_AFTER;
+            assert_eq!(matches!(state.next(), Some(Work::WakeWaiters(_))), is_required);
+        }
+    }
+
+    #[test]
+    fn threads_and_concurrent_writes_are_bounded() {
+        let (publisher, shared, _receivers) = manual(WRITING_MAX + 1);
+        publisher.publish(metrics(), false);
+        let mut state = shared.lock();
+        assert_eq!(state.threads, WRITING_MAX + 1);
+        assert_eq!(std::iter::from_fn(|| state.next()).count(), WRITING_MAX);
+        state.threads = WRITING_MAX;
+        assert!(shared.wake_thread(&mut state));
+        assert_eq!(state.threads, WRITING_MAX + 1, "one more releases the calls that wait");
+    }
+
+    #[test]
+    fn thread_that_may_block_leaves_other_work_to_a_helper_that_stays_until_the_stop() {
+        for (channels, calls, helpers) in [(1, 0, 0), (2, 0, 1), (1, 1, 1)] {
+            let (publisher, shared, receivers) = manual(channels);
+            let wait_for_idle = |count| {
+                let (start, counts) = (Instant::now(), |state: &State| [state.threads, state.idle]);
+                while counts(&shared.lock()) != [count; 2] {
+                    assert!(start.elapsed().as_secs() < 60, "timed out waiting for {count} idle threads");
+                    thread::yield_now();
+                }
+            };
+            publisher.publish(metrics(), true);
+            shared.lock().waiters.resize_with(calls, || oneshot::channel().0);
+            shared.lock().threads = 0;
+            assert!(shared.take().is_some());
+            assert_eq!(shared.lock().threads, helpers);
+            wait_for_idle(helpers);
+            shared.lock().writing.clear();
+            drop((receivers, publisher));
+            wait_for_idle(0);
+        }
+    }
+}

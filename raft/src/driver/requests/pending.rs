@@ -124,4 +124,15 @@ mod tests {
         assert_eq!(outcomes[..4], [Err(ProposeError::AbortedByRestore), Ok(12), Ok(13), Ok(14)]);
         assert_eq!(outcomes[4..], vec![Err(ProposeError::OutcomeUnknown); 3]);
     }
+
+    #[test]
+    fn command_gets_no_result_from_the_entry_that_replaced_it() {
+        let (reply, mut done) = tokio::sync::oneshot::channel();
+        let (mut pending, since) = (Pending::default(), Instant::now());
+        pending.push(EntryId::new(2, 11), since, ApplyReply::One(reply));
+        apply(&mut pending, &[]);
+        assert_eq!([10, 11].map(|through| pending.oldest(LogIndex(through))), [None, Some(since)]);
+        apply(&mut pending, &[(3, 11)]);
+        assert!(pending.is_empty() && done.try_recv().is_err());
+    }
 }

@@ -1,0 +1,112 @@
+//! When the state machine and the disk get their work, and when they report.
+
+use std::time::Instant;
+
+use super::*;
+use crate::core::Write;
+use crate::driver::apply::Work;
+use crate::driver::queues::Report;
+use crate::driver::requests::replies::ApplyReply;
+
+fn threaded() -> Actor {
+    Setup { has_threads: true, ..Setup::default() }.start()
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_delays_only_a_small_batch_that_no_request_waits_for() {
+    let proposal_waits: Change =
+        |it| it.pending.push(after_base(1), Instant::now(), ApplyReply::One(oneshot::channel().0));
+    let is_delayed = |mut actor: Actor, count, change: Change| {
+        commit(&mut actor, count);
+        // Otherwise a requested compaction would go first.
+        TAKING(&mut actor);
+        change(&mut actor);
+        actor.feed_state_machine();
+        !actor.feed.is_busy()
+    };
+    assert_eq!([63, 64].map(|count| is_delayed(threaded(), count, |_| ())), [true, false]);
+    let requests = [proposal_waits, READ_WAITS, SNAPSHOT_WAITS, CHECKPOINT_WAITS];
+    assert_eq!(requests.map(|request| is_delayed(threaded(), 1, request)), [false; 4]);
+    assert!(!is_delayed(actor(), 1, |_| ()), "a task is cheap to wake");
+}
+
+#[test]
+fn delay_ends_two_milliseconds_after_the_commit() {
+    let mut actor = threaded();
+    actor.feed_state_machine();
+    commit(&mut actor, 1);
+    let due = Time::from_millis(3);
+    for (now, expected) in [(1, (false, due)), (2, (false, due)), (3, (true, Time::NEVER))] {
+        actor.now = Time::from_millis(now);
+        actor.feed_state_machine();
+        assert_eq!((actor.feed.is_busy(), actor.feed.next_wake(actor.apply_limit())), expected);
+    }
+}
+
+#[test]
+fn actor_waits_for_a_busy_state_machine_only_on_behalf_of_other_work() {
+    let waits = |changes: &[Change]| {
+        let mut actor = threaded();
+        changes.iter().for_each(|change| change(&mut actor));
+        actor.waits_for_state_machine()
+    };
+    assert!(!waits(&[BUSY]) && !waits(&[COMMITTED]));
+    assert_eq!(
+        [COMMITTED, RESTORE_WAITS, READ_WAITS, SNAPSHOT_WAITS].map(|work| waits(&[BUSY, work])),
+        [true; 4]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_machine_wakes_the_actor_only_on_request() {
+    for is_requested in [false, true] {
+        let mut actor = actor_after(&[COMMITTED, Actor::feed_state_machine]);
+        assert!(!is_requested || actor.apply.request_report());
+        run_jobs().await;
+        assert_eq!(matches!(actor.reports.try_recv(), Ok(Report::Applied)), is_requested);
+        assert!(!actor.apply.request_report(), "it has finished");
+    }
+}
+
+#[test]
+fn actor_does_the_work_that_never_blocks_unless_it_is_a_backlog() {
+    for (never_blocks, size, expected) in [(true, 100, 64), (true, 1 << 20, 0), (false, 100, 0)] {
+        let machine = Machine { never_blocks, ..Machine::default() };
+        let mut actor = Setup { has_threads: true, machine, ..Setup::default() }.start();
+        commit_sized(&mut actor, 64, size);
+        actor.feed_state_machine();
+        assert_eq!((actor.apply.is_inline(), APPLIED_ON_THIS_THREAD.take()), (never_blocks, expected));
+        actor.disk.push(Write::default());
+        assert!(matches!(actor.disk.submit(), Some(Report::Persisted { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_fail_beyond_the_stall_limit_except_during_a_restore() {
+    for (work, now, fails) in [
+        (Work::Snapshot(meta(BASE)), 30_000, false),
+        (Work::Snapshot(meta(BASE)), 30_001, true),
+        (Work::Restore(meta(BASE)), 30_001, false),
+    ] {
+        let mut actor = actor_after(&[READ_WAITS]);
+        actor.submit_work(work);
+        actor.now = Time::from_millis(now);
+        actor.handle_apply_stall();
+        assert_eq!(actor.reads.is_empty(), fails, "{now}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_do_nothing_after_a_failure() {
+    let mut actor = actor();
+    // Both fail, because the stores are empty.
+    for reports in [2, 0] {
+        let entries = vec![Entry::new(BASE, EntryKind::Noop, Bytes::new())];
+        actor.disk.push(Write { entries, ..Write::default() });
+        actor.disk.submit();
+        actor.disk.batch_persisted();
+        actor.apply.submit(Work::Restore(meta(BASE)));
+        run_jobs().await;
+        assert_eq!(std::iter::from_fn(|| actor.reports.try_recv().ok()).count(), reports);
+    }
+}
