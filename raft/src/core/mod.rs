@@ -315,6 +315,7 @@ impl RaftCore {
         let mut core =
             Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;
         core.set_meeting_timeout(self.integrity.meeting_timeout);
+        core.set_snapshot_schedule(self.compaction.chosen_schedule);
         core.lease.promise = self.lease.promise;
         core.cache.limit = self.cache.limit;
         // Responses to the old requests may still arrive.
