@@ -13,13 +13,14 @@ use raft::core::SnapshotMeta;
 use raft::telemetry::{Kind, METRICS};
 use raft::{Config, EntryId};
 
-use crate::support::{Cluster, address, run_in_own_process};
+use crate::support::{Cluster, CommandRecorder, Stores, address, executor, run_in_own_process};
 
 /// The kind and the reported values of each metric.
 type Samples = Arc<Mutex<BTreeMap<String, (Kind, Vec<f64>)>>>;
 
+/// The samples, and the counters that were described.
 #[derive(Clone, Default)]
-struct TestRecorder(Samples);
+struct TestRecorder(Samples, Arc<Mutex<Vec<KeyName>>>);
 
 struct MetricHandle {
     samples: Samples,
@@ -74,7 +75,9 @@ impl TestRecorder {
 }
 
 impl Recorder for TestRecorder {
-    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_counter(&self, name: KeyName, _: Option<Unit>, _: SharedString) {
+        self.1.lock().unwrap().push(name);
+    }
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
@@ -133,6 +136,19 @@ async fn reported_metrics_match_documented_metrics() {
     assert_eq!(samples["raft_peers"].1.last(), Some(&4.0));
     assert_eq!(samples["raft_restore"].1, [1.0]);
     assert_eq!(samples["raft_barrier"].1, [1.0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_reports_milliseconds_to_its_own_recorder() {
+    let (mut cluster, recorder) = (Cluster::in_memory(Config::default()), TestRecorder::default());
+    let executor = executor().with_recorder(recorder.clone());
+    cluster.add_with("a", Stores::default(), CommandRecorder::default(), |it| it.executor(executor)).await;
+    assert!(recorder.1.lock().unwrap().contains(&"raft_apply".into()));
+    let _cluster = cluster.with_voters(&["b"]).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let latest = |name| *recorder.0.lock().unwrap().get::<str>(name).unwrap().1.last().unwrap();
+    assert!((1900.0..4000.0).contains(&latest("raft_leader_oldestLogAge")));
+    assert!(latest("raft_leader_lastContact") <= 50.0);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use tokio::sync::mpsc;
+
 use super::*;
 use crate::core::Write;
 use crate::driver::apply::Work;
@@ -66,6 +68,18 @@ async fn state_machine_wakes_the_actor_only_on_request() {
         assert_eq!(matches!(actor.reports.try_recv(), Ok(Report::Applied)), is_requested);
         assert!(!actor.apply.request_report(), "it has finished");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_does_not_sleep_if_the_state_machine_has_just_finished() {
+    let mut actor = actor_after(&[COMMITTED, Actor::feed_state_machine, Actor::publish]);
+    let (index, (reply, mut read)) = (after_base(2).index, oneshot::channel());
+    actor.reads.wait(index, Reader::Index(reply));
+    run_jobs().await;
+    let ((_handle, commands), (_transport, inbox)) = (mpsc::channel(1), mpsc::channel(1));
+    tokio::spawn(actor.run(Vec::new(), commands, inbox, CancellationToken::new()));
+    run_jobs().await;
+    assert_eq!(read.try_recv(), Ok(Ok(index)));
 }
 
 #[test]

@@ -120,3 +120,12 @@ async fn fence_is_stored_at_once_and_again_after_five_seconds() {
         assert_eq!(actor.is_fence_due(), is_due);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_end_of_a_rewrite_does_not_report_a_failed_server_as_repaired() {
+    let (mut actor, (reply, result)) = (actor(), oneshot::channel());
+    actor.on_repair(RepairCommand { action: Action::RewriteLog, reply });
+    FAILED(&mut actor);
+    actor.finish_rewrite(Ok(()));
+    assert!(result.await.is_err());
+}

@@ -34,6 +34,7 @@ async fn snapshot_is_stored_only_if_it_is_whole_and_may_be_installed() {
         (&[], incoming(newer(), Some(ClusterId(7))), None),
         (&[], incoming(SnapshotMeta { size: 1, ..newer() }, None), None),
         (&[], IncomingSnapshot { resume: abandoned, ..incoming(newer(), None) }, None),
+        (&[], IncomingSnapshot { request: Request::ReadIndex, ..incoming(newer(), None) }, None),
         (&[FAILED], incoming(newer(), None), None),
         (&[RECEIVING], incoming(newer(), None), None),
         (&[], incoming(rollback(), None), Some(CLUSTER.0)),
