@@ -5,3 +5,5 @@ mod eligibility;
 mod examples;
 mod policies;
 mod read_replica;
+mod scenarios;
+mod tables;

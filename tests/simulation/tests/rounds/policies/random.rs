@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use autopilot::ServerId;
+use autopilot::{NodeStatus, ServerId};
 use promoter_plugins::{Policies, Spread, Upgrade, Zones};
 
 use super::cluster::SimCluster;
@@ -38,6 +38,10 @@ impl Rng {
 }
 
 impl SimCluster {
+    fn is_up(&self, id: &ServerId) -> bool {
+        self.known.get(id).is_some_and(|server| server.node_status == NodeStatus::Alive)
+    }
+
     /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`, which is
     /// a tag such as `version=1.4.0`, or empty for no change. A voter fails only if the quorum survives that.
     fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {

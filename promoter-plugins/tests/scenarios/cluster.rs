@@ -140,10 +140,6 @@ impl SimCluster {
         details.chain(decisions.map(|decision| decision.reason.to_string())).collect()
     }
 
-    pub(crate) fn is_up(&self, id: &ServerId) -> bool {
-        self.known.get(id).is_some_and(|server| server.node_status == NodeStatus::Alive)
-    }
-
     /// How many voters may fail, as far as autopilot knows.
     pub(crate) fn tolerance(&self) -> usize {
         let voters: Vec<&Server> = self.view.configuration.voters().collect();
@@ -198,11 +194,19 @@ impl SimCluster {
     }
 
     pub(crate) fn run_until_converged(&mut self, location: &str) {
-        let mut last = 0;
-        for round in 0..CONVERGENCE_ROUNDS {
+        let (mut round, mut last) = (0, 0);
+        while round < CONVERGENCE_ROUNDS {
             if self.round() {
                 last = round;
             }
+            // The longer the cluster has been quiet, the more rounds are skipped, but never the last one.
+            let limits = [round - last, (CONVERGENCE_ROUNDS - round).saturating_sub(2)];
+            let skipped = limits.into_iter().fold(super::SKIPPED_ROUNDS_MAX, usize::min);
+            for _ in 0..skipped {
+                self.now = self.now + ROUND_INTERVAL;
+                self.run.memory.last_state_at = Some(self.now);
+            }
+            round += 1 + skipped;
         }
         assert!(
             last < CONVERGENCE_ROUNDS - QUIET_ROUNDS,

@@ -120,7 +120,7 @@ fn run_scenario(name: &str, text: &str) {
 }
 
 fn run_scenarios(policy: &str) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(policy);
+    let dir = Path::new(super::TESTDATA).join(policy);
     let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());
