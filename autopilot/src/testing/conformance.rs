@@ -306,3 +306,69 @@ fn check_memory(promoter: &dyn Promoter, situation: &Situation) {
         );
     }
 }
+
+/// The public functions reach these parts only after thousands of situations.
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::model::State;
+    use crate::promoter::{PromoterExt, StablePromoter};
+
+    /// Proposes nothing, and records whether each server votes and is healthy in each round.
+    #[derive(Default)]
+    struct Observer(Mutex<Vec<BTreeMap<ServerId, [bool; 2]>>>);
+
+    impl Promoter for Observer {
+        fn name(&self) -> &str {
+            "observer"
+        }
+
+        fn changes(&self, _: &PromoterInput<'_>) -> Changes {
+            Changes::default()
+        }
+
+        fn remember(&self, input: &PromoterInput<'_>, _: &mut crate::model::PromoterMemory) {
+            let servers = input.state.servers.values();
+            self.0
+                .lock()
+                .push(servers.map(|it| (it.id.clone(), [it.is_voter(), it.health.healthy])).collect());
+        }
+
+        fn node_type(&self, _: &ServerState, _: &State) -> NodeType {
+            NodeType::ZONE_VOTER
+        }
+
+        fn server_details(&self, _: &ServerState, _: &State) -> BTreeMap<String, String> {
+            [("tier".into(), "gold".into())].into()
+        }
+    }
+
+    #[test]
+    fn churn_fails_and_recovers_every_follower() {
+        let observer = Observer::default();
+        Conformance::new().check_churn(&observer);
+        let rounds = observer.0.into_inner();
+        assert!((1_000..1_100).contains(&rounds.len()), "{}", rounds.len());
+        assert_eq!((rounds[0].values().filter(|[votes, _]| *votes).count(), rounds[0].len()), (4, 8));
+        for id in rounds[0].keys() {
+            let mut health: Vec<bool> = rounds.iter().filter_map(|round| Some(round.get(id)?[1])).collect();
+            health.dedup();
+            assert!(
+                if id.as_str() == "n0" { health == [true] } else { health.len() > 4 },
+                "{id}: {health:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn valid_proposals_and_descriptions_pass() {
+        let cluster = Situation::new("n0").voter("n1").nonvoter("n2");
+        let proposes = |promoter: &dyn Promoter| cluster.ask(promoter, |input| check(promoter, input));
+        assert!(proposes(&StablePromoter.extend_with(|_, it| it.transfer_to(&"n1".into(), "its turn"))));
+        assert!(!proposes(&Observer::default()));
+    }
+}

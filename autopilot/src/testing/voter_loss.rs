@@ -89,3 +89,81 @@ fn problem(
     (replaced.failure_tolerance > state.failure_tolerance)
         .then(|| format!("keeps a dead voter beside the usable standby {standby}"))
 }
+
+/// The public suite reaches this part only after thousands of situations.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Decision, Verdict};
+    use crate::promoter::{PromoterExt, StablePromoter};
+
+    fn voters(count: usize) -> Situation {
+        (2..=count).fold(Situation::new("n1"), |it, number| it.voter(&format!("n{number}")))
+    }
+
+    fn take(count: usize, counts_dead: bool) -> impl Promoter {
+        StablePromoter.extend_with(move |input, changes| {
+            let voters = input.voters().filter(|it| counts_dead || it.health.healthy);
+            *changes = input.changes_to(voters.chain(input.candidates()).take(count), "so many vote");
+        })
+    }
+
+    /// Judges an end without any failure tolerance, in which one of the voters is dead.
+    fn judge(count: usize, asked: usize, left: usize, decisions: Vec<Decision>) -> Option<String> {
+        let end = voters(count).failed("n2");
+        let mut round = end.round(&StablePromoter);
+        (round.state.failure_tolerance, round.plan.decisions) = (0, decisions);
+        problem(&StablePromoter, end, &round, &"n2".into(), asked, left)
+    }
+
+    #[test]
+    fn sound_promoters_pass() {
+        check(&take(3, false), voters(1).nonvoter("n2").nonvoter("n3").nonvoter("n4"));
+        check(&take(1, false), voters(3));
+        // To replace a fourth voter adds no failure tolerance here.
+        let end = voters(4).nonvoter("n5").failed("n2");
+        let mut round = end.round(&take(4, true));
+        round.plan.decisions.clear();
+        round.state.failure_tolerance = 1;
+        assert_eq!(problem(&take(4, true), end, &round, &"n2".into(), 4, 0), None);
+    }
+
+    #[test]
+    fn demoted_server_is_not_reported_as_a_dead_voter() {
+        let end = voters(2).nonvoter("n3").nonvoter("n4").failed("n3");
+        let round = end.round(&take(2, false));
+        assert_eq!(problem(&StablePromoter, end, &round, &"n3".into(), 2, 0), None);
+    }
+
+    #[test]
+    #[should_panic = "keeps a dead voter beside the usable standby n4, after n1 failed"]
+    fn promoter_that_counts_dead_voters_fails() {
+        check(&take(3, true), voters(3).nonvoter("n4"));
+    }
+
+    #[test]
+    fn expected_tolerance_is_that_of_the_asked_size_less_an_unreplaced_voter() {
+        for (count, asked, left, expected) in
+            [(5, 4, 0, 1), (6, 5, 0, 2), (6, 6, 3, 1), (7, 7, 3, 2), (7, 7, 1, 1)]
+        {
+            let complaint = format!("leaves a failure tolerance of 0 instead of {expected}");
+            assert_eq!(judge(count, asked, left, Vec::new()), Some(complaint), "{asked} of {count}");
+        }
+        assert_eq!(judge(3, 3, 0, Vec::new()), None);
+    }
+
+    #[test]
+    fn vetoed_demotion_or_delayed_change_excuses_the_promoter() {
+        let veto = Reason::KeptByPolicy { promoter: "any".into(), text: String::new() };
+        for (action, reason, is_excused) in [
+            (Action::Demote, veto.clone(), true),
+            (Action::Transfer, veto, false),
+            (Action::Demote, Reason::TooFewEligible { voters: 3, rule: String::new() }, false),
+            (Action::Promote, Reason::NextRound, true),
+            (Action::Remove, Reason::NextRound, false),
+        ] {
+            let decision = Decision { server: "n2".into(), action, verdict: Verdict::Refused, reason };
+            assert_eq!(judge(4, 3, 0, vec![decision.clone()]).is_none(), is_excused, "{decision}");
+        }
+    }
+}
