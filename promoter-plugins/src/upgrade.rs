@@ -118,6 +118,9 @@ pub struct UpgradeInfo {
     /// Which server may restart on the new version now. Only for [`UpgradeMode::Rolling`].
     pub next: Option<ServerId>,
     /// The canary whose failure halts the upgrade, until [`Upgrade::halted_version`] records it.
+    ///
+    /// A published state does not show the operator overrides of an unhealthy server. Before you record the halt, check
+    /// with [`Overrides::is_blocked`](autopilot::Overrides::is_blocked) that it was not stopped on purpose.
     pub failed_canary: Option<ServerId>,
     /// How many voters a blue/green upgrade keeps.
     pub(crate) desired_voter_count: Option<usize>,
