@@ -138,7 +138,8 @@ impl<'a> Candidates<'a> {
     pub(crate) fn choose_successors(&self, target_count: usize, predecessors: &[usize]) -> Vec<usize> {
         const RESTARTS_MAX: usize = 16;
         let first = self.choose(target_count, Candidate::is_new);
-        if self.rules.len() < 2 || self.is_as_spread(&first, predecessors) {
+        // Zones alone already cover as many domains as possible. `NoMajority` may leave two voters in one domain.
+        if self.rules == [Rule::Even] || self.is_as_spread(&first, predecessors) {
             return first;
         }
         let starts = (0..self.eligible.len()).filter(|at| self.eligible[*at].is_new()).take(RESTARTS_MAX);
