@@ -101,3 +101,23 @@ async fn dropping_last_handle_stops_server() {
     }
     assert_eq!(last, Some((Role::Shutdown, None)));
 }
+
+#[tokio::test]
+async fn each_election_has_a_higher_term_and_stopping_ends_the_timer() {
+    let mut config = ElectionConfig::new("n1", ["n1"]);
+    config.heartbeat_timeout = Duration::from_millis(10);
+    let server = Election::start(config, JsonNetwork::default()).unwrap();
+    assert_eq!(format!("{server:?}"), r#"Election { id: "n1", .. }"#);
+    let mut changes = server.changes();
+    for term in [1, 2] {
+        let elected = async { while changes.next().await.unwrap().role != Role::Leader {} };
+        tokio::time::timeout(TIMEOUT, elected).await.unwrap();
+        assert_eq!((server.term(), server.leader_term()), (term, Some(term)));
+        assert!(tokio::time::timeout(Duration::ZERO, changes.next()).await.is_err(), "nothing has changed");
+        assert!(server.resign());
+    }
+    server.stop().await;
+    assert_eq!(server.leader_term(), None);
+    let metrics = tokio::runtime::Handle::current().metrics();
+    wait_until("the end of the timer", || metrics.num_alive_tasks() == 0).await;
+}

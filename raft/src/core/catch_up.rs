@@ -195,3 +195,17 @@ impl RaftCore {
 fn has_responded(progress: &Progress) -> bool {
     progress.acked_sequence > Sequence(0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn only_a_pending_promotion_is_completed_or_aborted() {
+        for mut server in [Scripted::follower(&[], 0), Scripted::leader("ABCd")] {
+            server.assert_ignores(RaftCore::promote);
+            server.assert_ignores(RaftCore::abort_catch_up);
+        }
+    }
+}

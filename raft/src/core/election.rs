@@ -571,3 +571,14 @@ impl RaftCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn only_a_candidate_counts_votes() {
+        Scripted::follower(&[], 0).assert_ignores(RaftCore::count_votes);
+    }
+}

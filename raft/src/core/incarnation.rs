@@ -330,3 +330,15 @@ impl Leader {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn follower_readmits_no_server() {
+        let mut core = Scripted::follower(&[], 0).core;
+        assert!(core.caught_up_nonvoters().is_empty());
+        assert_eq!(core.next_readmission_step(&core.configuration().servers()[1], &[]), None);
+    }
+}

@@ -383,3 +383,21 @@ impl RaftCore {
         self.continue_catch_up();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn only_a_leader_with_voters_replicates_and_commits() {
+        Scripted::follower(&[], 0).assert_ignores(|core| {
+            core.send_append(&"b".into(), core.last(), Vec::new());
+            core.after_commit();
+            assert!(core.has_announced_commit(&"b".into()));
+        });
+        let mut server = Scripted::leader("ABC");
+        server.core.configurations.push(LogIndex(2), raft_types::Configuration::default());
+        server.assert_ignores(RaftCore::advance_commit);
+    }
+}

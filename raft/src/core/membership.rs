@@ -233,3 +233,16 @@ impl RaftCore {
             .map(|progress| progress.peer.id.clone())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn follower_tracks_no_members() {
+        Scripted::follower(&[], 0).assert_ignores(|core| {
+            core.update_followers();
+            assert_eq!(core.member_without_joint_support(core.configuration()), None);
+        });
+    }
+}

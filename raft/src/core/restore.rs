@@ -298,3 +298,16 @@ impl RaftCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn follower_appends_nothing_after_a_restored_snapshot() {
+        let mut core = Scripted::follower(&[2], 2).core;
+        core.install_restored_snapshot(RequestId(1), core.snapshot_meta(LogIndex(2)));
+        assert_eq!((core.last(), core.is_restoring()), (EntryId::new(2, 2), false));
+    }
+}

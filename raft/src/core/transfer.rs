@@ -183,3 +183,14 @@ impl RaftCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::core::tests::scripted::Scripted;
+
+    #[test]
+    fn transfer_needs_a_leader_and_a_member() {
+        assert!(Scripted::follower(&[], 0).core.transfer_phase_duration(&"b".into()).is_zero());
+        Scripted::leader("ABC").assert_ignores(|core| _ = core.send_timeout_now(&"z".into()));
+    }
+}

@@ -80,7 +80,12 @@ struct TestServer {
 
 impl TestServer {
     fn of_three() -> Self {
-        let core = ElectionCore::new(ElectionConfig::new("n1", ["n1", "n2", "n3"]), 1, Time::ZERO).unwrap();
+        let config = ElectionConfig { minimum_quorum: 2, ..ElectionConfig::new("n1", ["n1", "n2", "n3"]) };
+        Self::new(config, 1)
+    }
+
+    fn new(config: ElectionConfig, seed: u64) -> Self {
+        let core = ElectionCore::new(config, seed, Time::ZERO).unwrap();
         Self { core, now: Time::ZERO, effects: Vec::new() }
     }
 
@@ -92,6 +97,33 @@ impl TestServer {
             server.step(Input::Tick);
         }
         server
+    }
+
+    /// The leader of term 1, whose first heartbeat `n2` has just acknowledged.
+    fn leader() -> Self {
+        let mut server = Self::candidate();
+        server.receive("n2", server.now, vote("n2", 1));
+        assert_eq!(server.core.leader_term(), None);
+        server.receive("n2", server.now, heartbeat_ack("n2", 1));
+        server.effects.clear();
+        server
+    }
+
+    fn advance(&mut self, millis: u64) -> Role {
+        let end = self.now + Duration::from_millis(millis);
+        while self.now < end {
+            self.now = self.core.next_wake().min(end);
+            self.step(Input::Tick);
+        }
+        self.core.state().role
+    }
+
+    fn accepts_heartbeat(&mut self, from: &str, term: u64) -> bool {
+        matches!(self.handle(Request::Heartbeat { from: from.to_owned(), term }), Response::Heartbeat { .. })
+    }
+
+    fn grants_vote(&mut self, candidate: &str, term: u64) -> bool {
+        self.handle(Request::Vote { candidate: candidate.to_owned(), term }) == vote("n1", term)
     }
 
     fn step(&mut self, input: Input) {
@@ -229,4 +261,106 @@ fn stopped_server_rejects_requests() {
     let request = Request::Vote { candidate: String::from("n2"), term: 1 };
     assert_eq!(server.handle(request), Response::Refused { error: String::from("n1 has left the election") });
     assert!(matches!(server.handle(Request::GetState {}), Response::GetState(_)));
+}
+
+#[test]
+fn follower_campaigns_after_its_promise_and_a_sole_server_sooner() {
+    for (peers, earliest, latest) in [(&["n1", "n2"][..], 7200, 13_200), (&["n1"], 1200, 2400)] {
+        for seed in 0..20 {
+            let config = ElectionConfig::new("n1", peers.to_vec());
+            let mut server = TestServer::new(
+                ElectionConfig { leader_quorum_timeout: config.heartbeat_timeout, ..config },
+                seed,
+            );
+            assert_eq!(server.advance(earliest - 1), Role::Follower);
+            assert_ne!(server.advance(latest - earliest + 1), Role::Follower);
+        }
+    }
+}
+
+#[test]
+fn promise_lasts_a_fifth_longer_than_the_heartbeat_timeout() {
+    let mut server = TestServer::candidate();
+    assert!(server.accepts_heartbeat("n2", 1));
+    // A pause of the process counts as one tick of 600 ms.
+    server.now = server.now + Duration::from_secs(60);
+    server.step(Input::Tick);
+    for (millis, is_free) in [(6599, false), (1, true)] {
+        server.advance(millis);
+        assert_eq!(server.accepts_heartbeat("n3", 2), is_free);
+    }
+}
+
+#[test]
+fn leader_sends_three_heartbeats_per_timeout_until_its_quorum_is_lost() {
+    let mut server = TestServer::leader();
+    server.advance(1999);
+    assert_eq!((server.sent_heartbeats(), server.core.next_wake().since(server.now).as_millis()), (false, 1));
+    server.advance(1);
+    assert_eq!((server.sent_heartbeats(), server.core.leader_term()), (true, Some(1)));
+    assert_eq!([9999, 1].map(|millis| server.advance(millis)), [Role::Leader, Role::Follower]);
+}
+
+#[test]
+fn leader_steps_down_if_its_clock_goes_back() {
+    let mut server = TestServer::leader();
+    server.now = server.now - Duration::from_millis(1);
+    server.step(Input::Tick);
+    assert_eq!(server.core.state().role, Role::Follower);
+}
+
+#[test]
+fn leader_yields_to_another_after_a_heartbeat_timeout_without_a_quorum() {
+    let mut server = TestServer::leader();
+    for (millis, yields) in [(5999, false), (1, true)] {
+        server.advance(millis);
+        assert_eq!(server.accepts_heartbeat("n3", 2), yields);
+    }
+    let request = Request::ResetElection { from: Some("n1".into()), term: 2 };
+    assert_eq!(server.effects[0], Effect::Send { to: "n2".into(), request });
+}
+
+#[test]
+fn one_other_peer_gets_the_vote_of_a_plausible_term() {
+    let mut server = TestServer::of_three();
+    for (candidate, term, is_granted) in [
+        ("n1", 1, false),
+        ("n9", 1, false),
+        ("n2", 1, true),
+        ("n2", 1, true),
+        ("n3", 1, false),
+        ("n3", 2 + (1 << 32), false),
+        ("n3", 1 + (1 << 32), true),
+    ] {
+        assert_eq!(server.grants_vote(candidate, term), is_granted, "{candidate} {term}");
+    }
+}
+
+#[test]
+fn candidate_adopts_a_higher_term_and_postpones_its_campaign_only_once() {
+    let mut server = TestServer::candidate();
+    assert_eq!((server.receive("n2", server.now, vote("n2", 5)), server.core.term()), (Role::Follower, 5));
+    server.advance(7000);
+    let requests_votes = |term| {
+        assert!(server.grants_vote("n2", term));
+        server.advance(100);
+        server.core.term() > term
+    };
+    let rounds = (6..200).position(requests_votes).unwrap();
+    assert!((72..=144).contains(&rounds), "{rounds}");
+}
+
+#[test]
+fn leader_contacts_changed_peers_at_once_and_needs_a_majority_of_them() {
+    for (peers, sends, role) in [
+        (&["n3", "n2", "n1"][..], false, Role::Leader),
+        (&["n1", "n2", "n4"], true, Role::Leader),
+        (&["n1", "n2"], true, Role::Leader),
+        (&["n1"], false, Role::Follower),
+    ] {
+        let mut server = TestServer::leader();
+        server.handle(Request::SetPeers { peers: peers.iter().map(ToString::to_string).collect() });
+        assert_eq!((server.sent_heartbeats(), server.core.state().role), (sends, role), "{peers:?}");
+        assert_ne!(server.advance(12_000), Role::Leader, "{peers:?}");
+    }
 }

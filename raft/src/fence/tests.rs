@@ -91,3 +91,131 @@ fn move_counts_in_any_recovery_since_the_split() {
     let copy = Side::new(history.in_cluster(Some(ORIGIN.successor(0).successor(0))), true);
     assert_eq!(outcome(&original(10, true), &copy, Contact::new(false, true)), [None, Some(Reason::Moved)]);
 }
+
+/// A side with the original's cluster id and its first 10 entries, followed by entries with this mark through `last`.
+fn branch(mark: u32, last: u64) -> Side {
+    let mut history = original(0, true).history;
+    history.truncate_after(EntryId::new(1, 10));
+    (11..=last).for_each(|index| history.append(EntryId::new(2, index), mark));
+    Side::new(history, true)
+}
+
+fn with_tail(side: Side, uncommitted: Option<u64>, conflict: Option<u64>) -> Side {
+    Side { uncommitted, conflict: conflict.map(LogIndex), ..side }
+}
+
+#[test]
+fn relatives_have_a_common_origin_and_a_proven_difference() {
+    let conflicting = |index| with_tail(branch(6, 15), None, Some(index));
+    let unrelated = Side::new(History::new(Some(ClusterId::bootstrapped(8 << 32)), EntryId::new(9, 9)), true);
+    for (one, other, are_relatives) in [
+        (branch(6, 15), recovered(false), true),
+        (branch(6, 15), branch(7, 15), true),
+        (branch(6, 15), branch(6, 20), false),
+        (branch(6, 15), Side::new(branch(7, 15).history.tentative(true), true), false),
+        (conflicting(15), branch(6, 20), false),
+        (conflicting(16), branch(6, 20), true),
+        (conflicting(16), Side::new(branch(6, 20).history, false), false),
+        (conflicting(16), unrelated, false),
+    ] {
+        assert_eq!(
+            [one.is_relative(&other), other.is_relative(&one)],
+            [are_relatives; 2],
+            "{one:?} {other:?}"
+        );
+    }
+}
+
+#[test]
+fn uncommitted_entries_put_a_side_ahead_only_if_it_has_a_conflict() {
+    let other = with_tail(branch(6, 15), Some(1), None);
+    for (last, uncommitted, conflict, is_ahead) in [
+        (17, 0, None, true),
+        (16, 0, None, false),
+        (15, 2, None, false),
+        (15, 2, Some(11), true),
+        (15, 1, Some(11), false),
+    ] {
+        assert_eq!(
+            with_tail(branch(6, last), Some(uncommitted), conflict).is_ahead_of(&other),
+            is_ahead,
+            "{last} {uncommitted}"
+        );
+    }
+}
+
+#[test]
+fn side_has_no_unique_writes_only_if_its_log_is_known_to_end_before_the_split() {
+    for (uncommitted, conflict, may_have) in
+        [(Some(0), None, false), (Some(1), None, true), (None, None, true), (Some(0), Some(5), true)]
+    {
+        assert_eq!(
+            with_tail(branch(6, 10), uncommitted, conflict).may_have_unique_writes(&recovered(false)),
+            may_have
+        );
+    }
+}
+
+#[test]
+fn only_a_later_generation_that_has_had_a_leader_replaces_a_cluster() {
+    let leaderless =
+        |uncommitted| Side { has_leader: false, uncommitted, ..recovered(false) }.replaces(ORIGIN);
+    assert_eq!([None, Some(0), Some(1)].map(leaderless), [false, false, true]);
+    let without_history = Side::new(History::new(Some(ORIGIN.successor(0)), EntryId::new(9, 9)), true);
+    assert_eq!([ORIGIN, ORIGIN.successor(512)].map(|it| without_history.replaces(it)), [true, false]);
+}
+
+#[test]
+fn original_does_not_yield_to_a_recovery_that_a_third_cluster_has_fenced() {
+    for (continues, reason, yields) in
+        [(ORIGIN, Reason::Moved, true), (ORIGIN.successor(512), Reason::Moved, false)]
+    {
+        let fences = vec![Fence { reason, ..Fence::recovered(ORIGIN.successor(0), continues) }];
+        let side = original(10, true).after_meeting(&Side { fences, ..recovered(true) }, KNOWN);
+        assert_eq!((side.fence().is_some(), side.fences.len()), (yields, yields.into()));
+    }
+}
+
+#[test]
+fn two_recoveries_that_have_both_moved_do_not_stop_each_other() {
+    let sibling = Side::new(recovered(true).history.in_cluster(Some(ORIGIN.successor(512))), true);
+    assert_eq!(outcome(&sibling, &recovered(true), Contact::new(false, true)), [None, None]);
+}
+
+#[test]
+fn own_fence_outlasts_any_number_of_others() {
+    let mut side = original(10, true).after_meeting(&recovered(false), KNOWN);
+    for hash in 1..40 {
+        Fence { reason: Reason::Copy, ..Fence::recovered(ORIGIN.successor(hash << 9), ORIGIN) }
+            .merge_into(&mut side.fences, ORIGIN);
+    }
+    assert_eq!((side.fences.len(), side.fence().map(|it| it.reason)), (FENCES_MAX, Some(Reason::Recovered)));
+}
+
+#[test]
+fn verdicts_change_at_the_first_meeting_only() {
+    for other in [recovered(false), branch(7, 15).kept(&[branch(6, 15)])] {
+        let met = branch(6, 15).after_meeting(&other, KNOWN);
+        let longer = Side { history: branch(6, 20).history, ..met.clone() };
+        assert!(
+            !met.has_same_verdicts(&branch(6, 15))
+                && met.has_same_verdicts(&longer.after_meeting(&other, KNOWN))
+        );
+        assert_eq!(
+            Side::default().after_meeting(&met, KNOWN).kept(&[met]),
+            Side::default(),
+            "it has no cluster"
+        );
+    }
+}
+
+#[test]
+fn later_choice_still_stops_the_sides_that_an_earlier_one_dropped() {
+    let kept = branch(6, 15).kept(&[branch(7, 15)]).kept(&[branch(8, 15)]);
+    let dropped = branch(7, 15).after_meeting(&kept, KNOWN);
+    assert_eq!(dropped.fence().map(|it| it.reason), Some(Reason::Chosen(2)));
+    let record = Record { fences: dropped.fences, choice: dropped.choice, ..Record::default() };
+    assert_eq!(record.disputed_index(), Some(LogIndex(11)));
+    #[cfg(feature = "tokio")]
+    assert_eq!(record.for_new_data(), Record { choice: kept.choice, ..Record::default() });
+}

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_types::{Configuration, EntryId, LogIndex, Server, Time};
+use raft_types::{ClusterId, Configuration, EntryId, History, LogIndex, Server, Time};
 
 use super::*;
+use crate::core::SnapshotMeta;
 use crate::digest::Digest;
 
 const VERIFY_INTERVAL: Duration = Duration::from_secs(300);
@@ -62,6 +63,9 @@ fn snapshot_of_unknown_origin_is_a_copy() {
     let [Effect::Store(record)] = &effects[..] else { panic!("{effects:?}") };
     let is_copy = |snapshot| Repair::new(VERIFY_INTERVAL, record.clone(), snapshot).is_copy(LogIndex::ZERO);
     assert_eq!([own, EntryId::new(1, 9)].map(is_copy), [false, true]);
+    let mut record = record.clone();
+    record.forget_origin();
+    assert!(Repair::new(VERIFY_INTERVAL, record, own).is_copy(LogIndex::ZERO));
 }
 
 #[test]
@@ -205,5 +209,181 @@ fn only_a_confirmed_author_is_the_first_to_reject() {
     ] {
         let by_id = ids.into_iter().map(Into::into).zip(results.iter().copied()).collect();
         assert_eq!(Resolution::of(&"a".into(), &configuration, &by_id), expected, "{results:?}");
+    }
+}
+
+#[test]
+fn common_rejection_blocks_only_if_a_member_has_accepted() {
+    use MemberResult::{Accepted, Behind, Passed, Rejected};
+    let resolve =
+        |[a, b]: [MemberResult; 2]| Resolution::of_common(&[("a".into(), a), ("b".into(), b)].into());
+    assert_eq!(
+        [[Rejected, Accepted], [Passed, Behind], [Rejected, Behind], [Passed, Passed]].map(resolve),
+        [Resolution::Block, Resolution::Wait, Resolution::Reject, Resolution::Reject]
+    );
+}
+
+#[test]
+fn blocked_error_is_recognized_and_keeps_its_text() {
+    let error = std::io::Error::other(Blocked("unknown command".into()));
+    assert_eq!((Blocked::is(&error), error.to_string().as_str()), (true, "unknown command"));
+}
+
+fn quarantine(repair: &mut Repair) {
+    repair.judged(
+        Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] },
+        Some(1),
+        &mut Vec::new(),
+    );
+}
+
+fn starts_rebuild(repair: &mut Repair, view: View) -> bool {
+    let mut effects = Vec::new();
+    repair.observe(view, &mut effects);
+    matches!(effects.pop(), Some(Effect::Rebuild { .. }))
+}
+
+fn failure(text: &str) -> Failure {
+    Failure { text: text.to_owned(), timed_out: false }
+}
+
+#[test]
+fn fourth_rebuild_needs_another_day_or_another_build() {
+    for (build, unix_ms, starts) in [(0, 86_399_999, false), (0, 86_400_000, true), (1, 0, true)] {
+        let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+        quarantine(&mut repair);
+        for _ in 0..3 {
+            assert!(starts_rebuild(&mut repair, View::default()));
+            repair.rebuilt(Ok(()), &mut Vec::new());
+            quarantine(&mut repair);
+        }
+        assert_eq!(starts_rebuild(&mut repair, View { build, unix_ms, ..View::default() }), starts);
+    }
+}
+
+#[test]
+fn failing_rebuild_backs_off_and_is_reported_once() {
+    let (mut repair, mut effects) =
+        (Repair::new(Duration::from_secs(1200), Record::default(), EntryId::default()), Vec::new());
+    quarantine(&mut repair);
+    let attempts = (0..400).filter(|second| {
+        let starts =
+            starts_rebuild(&mut repair, View { now: Time::from_millis(second * 1000), ..View::default() });
+        repair.rebuilt(Err(failure("down")), &mut effects);
+        starts
+    });
+    assert_eq!(Vec::from_iter(attempts), [0, 1, 3, 7, 15, 31, 63, 127, 247, 367]);
+    assert_eq!(effects, [Effect::Report(Change::Stalled("its rebuild failed, and is retried: down".into()))]);
+}
+
+#[test]
+fn during_a_rebuild_a_recovery_ends_the_quarantine_but_a_verdict_does_not() {
+    let (mut repair, mut effects) =
+        (Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default()), Vec::new());
+    quarantine(&mut repair);
+    assert!(starts_rebuild(&mut repair, View::default()));
+    repair.judged(Verdict { index: LogIndex(6), digest: 1, sources: Vec::new() }, Some(1), &mut effects);
+    assert_eq!(effects, []);
+    repair.recovered(&mut effects);
+    assert_eq!(effects, [Effect::Quarantine(false)]);
+}
+
+#[test]
+fn copy_is_verified_early_and_a_failed_verification_is_repeated() {
+    let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+    let verifications = (0..60).filter(|second| {
+        let members =
+            Some([("b".into(), MemberCondition { is_copy: true, ..MemberCondition::default() })].into());
+        let mut effects = Vec::new();
+        repair.observe(
+            View { now: Time::from_millis(second * 1000), members, ..View::default() },
+            &mut effects,
+        );
+        effects.contains(&Effect::Verify).then(|| repair.verified(false)).is_some()
+    });
+    assert_eq!(Vec::from_iter(verifications), [5, 35]);
+}
+
+#[test]
+fn only_a_leader_is_rebuilt_without_a_quorum() {
+    assert_eq!(
+        [false, true].map(|is_leader| RebuildPlan::new(is_leader, Err("no quorum")).err()),
+        [Some("no quorum"), None]
+    );
+}
+
+#[test]
+fn rejoin_takes_only_a_snapshot_of_its_own_cluster() {
+    for (log, keeps_log) in [(None, false), (Some((EntryId::default(), History::default())), true)] {
+        let remains = Remains { log, committed: Vec::new(), disputed: None };
+        let rejoin = Rejoin { remains, cluster: Some(ClusterId(1)), known: Vec::new() };
+        let check = |id| {
+            rejoin.check(&SnapshotMeta {
+                configuration: Configuration::default().with_raw_cluster_id(id),
+                ..SnapshotMeta::default()
+            })
+        };
+        assert_eq!(
+            ([1, 2].map(check), rejoin.keeps_log()),
+            ([Ok(()), Err("it belongs to another cluster")], keeps_log)
+        );
+    }
+}
+
+#[test]
+fn rejoin_pauses_after_a_failure_and_bounds_its_sources_and_errors() {
+    let (mut attempts, at) = (RejoinAttempts::new(Time::ZERO), Time::from_millis);
+    attempts.failed(at(20_000), &"slow", Failure { timed_out: true, ..failure("") });
+    assert_eq!(attempts.next(at(20_040), &["new"], true), RejoinStep::Wait(Duration::from_millis(60)));
+    assert!(
+        matches!(attempts.next::<&str>(at(34_999), &[], true), RejoinStep::Wait(_)),
+        "a timeout extends it"
+    );
+    for source in 0..1024 {
+        assert!(matches!(attempts.next(at(36_000), &["new"], true), RejoinStep::Fetch { .. }));
+        attempts.failed(at(35_000), &source, failure(&source.to_string()));
+    }
+    assert!(
+        matches!(attempts.next(at(36_000), &["new"], true), RejoinStep::GiveUp { errors } if errors.len() == 32)
+    );
+}
+
+#[test]
+fn operator_cannot_overrule_the_only_voter() {
+    let configuration = Configuration::new(vec![Server::voter("a", "a"), Server::nonvoter("b", "b")]);
+    let digests = [("a".into(), Digest::new(0, 1)), ("b".into(), Digest::new(0, 2))].into();
+    let keeps = |id: &str| {
+        Comparison::new(&"a".into(), &configuration, LogIndex(1), &digests, Some(&id.into())).is_ok()
+    };
+    assert_eq!(["a", "b"].map(keeps), [true, false]);
+}
+
+#[test]
+fn unreadable_member_copies_the_leader_last_and_waits_for_a_successor_or_a_diverged_member() {
+    let voters = ["a", "b", "c"].map(|id| Server::voter(id, id));
+    let configuration = Configuration::new(voters.to_vec()).with(Server::nonvoter("d", "d"));
+    for (leader, states, sources) in [
+        ("a", &[("a", 1), ("b", 1)][..], Some("ba")),
+        ("a", &[("a", 1), ("b", 1), ("d", 2)], None),
+        ("c", &[("d", 1)], None),
+    ] {
+        let digests = states.iter().map(|(id, state)| ((*id).into(), Digest::new(0, *state))).collect();
+        let (leader, unreadable) = (leader.into(), [("c".into(), 0)].into());
+        let comparison =
+            Comparison::new(&leader, &configuration, LogIndex(1), &digests, Some(&states[0].0.into()))
+                .unwrap();
+        let comparison = comparison.with_unreadable(
+            &leader,
+            &configuration,
+            LogIndex(1),
+            &digests,
+            &unreadable,
+            &[].into(),
+        );
+        let verdict = comparison.verdicts.get(&raft_types::ServerId::from("c"));
+        assert_eq!(
+            verdict.map(|it| String::from_iter(it.sources.iter().map(|id| id.as_str()))).as_deref(),
+            sources
+        );
     }
 }

@@ -10,23 +10,31 @@ use rand::RngExt;
 
 use super::*;
 
+mod admission;
 mod apply_stall;
 mod clock_rewind;
 mod cluster_id;
 mod commit_stall;
 mod compaction;
 mod election;
+mod following;
+mod forks;
 mod history;
 mod incarnation;
+mod leading;
 mod leases;
+mod log_limits;
 mod membership;
+mod progress;
 mod promotion;
 mod replication;
 mod restore;
 mod rollback;
+pub(super) mod scripted;
 mod startup;
 mod storage_failure;
 mod transfer;
+mod voting;
 
 struct Cluster {
     now: Time,

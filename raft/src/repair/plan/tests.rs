@@ -168,3 +168,37 @@ fn process_that_the_later_configuration_lists_keeps_its_id() {
         );
     }
 }
+
+#[test]
+fn resumed_recovery_bootstraps_nothing_and_skips_those_that_have_joined() {
+    for (leader, bootstraps, joining) in [(None, true, 2), (Some("a".into()), false, 1)] {
+        let recovered = |id| report(id, "ABCDE", 2, (2 + RECOVERY_TERMS, 10));
+        let plan = plan(
+            &[Report { leader, ..recovered('a') }, recovered('b'), report('c', "ABCDE", 1, (2, 9))],
+            &[],
+        )
+        .unwrap();
+        let [first, second] = plan.stages();
+        assert_eq!((first.len(), second.len()), (bootstraps.into(), joining));
+        assert!(
+            matches!(second[0].1, Action::Join { is_initial_member, .. } if is_initial_member == bootstraps)
+        );
+    }
+}
+
+#[test]
+fn lost_server_may_be_declared_by_name_and_an_empty_one_is_not_lost() {
+    let own = Report { names: [("c".into(), "third".into())].into(), ..report('a', "ABC", 1, (2, 9)) };
+    for name in ["c", "third"] {
+        assert_eq!(
+            plan(&[own.clone(), report('b', "", 0, (0, 0))], &[name]).unwrap().lost,
+            [Server::voter("c", "c")]
+        );
+    }
+}
+
+#[test]
+fn refusal_names_a_conflict_within_the_quorum() {
+    let conflicting = Report { has_conflict: true, ..report('b', "ABC", 1, (2, 9)) };
+    assert!(refusal(&[report('a', "ABC", 1, (2, 9)), conflicting], &[]).contains("the log of b conflicts"));
+}
