@@ -47,12 +47,10 @@ impl RaftCore {
         checked: bool,
     ) {
         let server = id.clone();
-        let add_voter = ConfigurationChange::AddVoter { id: id.clone(), address: address.clone() };
         let add_nonvoter = ConfigurationChange::AddNonvoter { id, address };
-        let with_nonvoter = self.check_change(expected).and_then(|current| {
-            current.apply(&add_voter).map_err(Refusal::Invalid)?;
-            current.apply(&add_nonvoter).map_err(Refusal::Invalid)
-        });
+        let with_nonvoter = self
+            .check_change(expected)
+            .and_then(|current| current.apply(&add_nonvoter).map_err(Refusal::Invalid));
         let with_nonvoter = match with_nonvoter {
             Ok(with_nonvoter) => with_nonvoter,
             Err(refusal) => return self.refuse(request, refusal),
@@ -67,21 +65,22 @@ impl RaftCore {
         let expected = expected.map(|_| self.configuration_index());
         let now = self.now;
         let round_end = self.log.last().index;
-        let Some(leader) = self.leader_mut() else { return };
-        leader.catch_up = Some(CatchUp {
-            request,
-            server,
-            expected,
-            checked,
-            rounds: 1,
-            round_end,
-            round_start: now,
-            done: false,
-            matched: LogIndex::ZERO,
-            last_progress: now,
-            snapshots: 0,
-            receiving_snapshot: false,
-        });
+        if let Some(leader) = self.leader_mut() {
+            leader.catch_up = Some(CatchUp {
+                request,
+                server,
+                expected,
+                checked,
+                rounds: 1,
+                round_end,
+                round_start: now,
+                done: false,
+                matched: LogIndex::ZERO,
+                last_progress: now,
+                snapshots: 0,
+                receiving_snapshot: false,
+            });
+        }
         self.continue_catch_up();
     }
 

@@ -1,5 +1,6 @@
 //! The leader's side of replication: appending, sending and committing entries.
 
+use std::collections::btree_map;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,11 +90,15 @@ impl RaftCore {
             || self.backlog_bytes(self.log.last().index) >= self.config.log_bytes_max
     }
 
-    fn follower_ids(&self) -> Vec<ServerId> {
+    fn followers(&self) -> btree_map::Iter<'_, ServerId, Progress> {
         match &self.role {
-            RoleState::Leader(leader) => leader.followers.keys().cloned().collect(),
-            RoleState::Follower | RoleState::Candidate(_) => Vec::new(),
+            RoleState::Leader(leader) => leader.followers.iter(),
+            RoleState::Follower | RoleState::Candidate(_) => btree_map::Iter::default(),
         }
+    }
+
+    fn follower_ids(&self) -> Vec<ServerId> {
+        self.followers().map(|(id, _)| id.clone()).collect()
     }
 
     pub(super) fn replicate_to_all(&mut self) {
@@ -188,10 +193,8 @@ impl RaftCore {
     fn send_heartbeats(&mut self, is_needed: fn(&Self, &Progress) -> bool) {
         let now = self.now;
         let term = self.hard_state.term;
-        let RoleState::Leader(leader) = &self.role else { return };
-        let expected_peers: Vec<Option<ExpectedPeer>> = leader
-            .followers
-            .iter()
+        let expected_peers: Vec<Option<ExpectedPeer>> = self
+            .followers()
             .map(|(id, progress)| {
                 (progress.may_send_heartbeat() && is_needed(self, progress)).then(|| self.expected_peer(id))
             })

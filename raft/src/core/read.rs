@@ -80,6 +80,10 @@ impl RaftCore {
         if confirmed.is_none_or(|confirmed| confirmed < round) {
             return;
         }
+        self.finish_read_round(round);
+    }
+
+    pub(super) fn finish_read_round(&mut self, round: Sequence) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.read_round = None;
         let in_round = |read: &&PendingRead| read.round.is_some_and(|first| first <= round);

@@ -81,7 +81,7 @@ impl RaftCore {
     }
 
     pub(super) fn begin_restore(&mut self) {
-        if self.restore_due().is_none_or(|due| due > self.now) {
+        if self.restore_due().is_some_and(|due| due > self.now) {
             return;
         }
         let requested = self.leader_mut().and_then(|leader| leader.restore_requested.take());

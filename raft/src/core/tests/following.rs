@@ -153,6 +153,7 @@ fn follower_does_none_of_a_leaders_work() {
         core.run_leader_timers();
         core.start_read_round();
         core.send_read_round();
+        core.finish_read_round(Sequence(1));
         core.finish_change();
         core.finish_restore();
         core.send_snapshot(&id);
