@@ -179,7 +179,7 @@ fn original_does_not_yield_to_a_recovery_that_a_third_cluster_has_fenced() {
 #[test]
 fn two_recoveries_that_have_both_moved_do_not_stop_each_other() {
     let sibling = Side::new(recovered(true).history.in_cluster(Some(ORIGIN.successor(512))), true);
-    assert_eq!(outcome(&sibling, &recovered(true), Contact::new(false, true)), [None, None]);
+    assert_eq!(sibling.after_meeting(&recovered(true), Contact::new(false, true)).fences, []);
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn each_change_of_role_or_term_is_reported_once() {
     (0..3).for_each(|_| server.step(Input::Campaign));
     server.win_pre_vote("b");
     assert!(!server.grants_vote("c", 2, (1, 1)) && server.core.role() == Role::Candidate);
-    for term in [2, 2, 3] {
+    for term in [2, 2, 3, 4] {
         server.heartbeat("b", term);
     }
     server.step(Input::StorageFailed);
@@ -103,7 +103,10 @@ fn each_change_of_role_or_term_is_reported_once() {
         Event::Role { role, term } => Some(format!("{role} {term}")),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(roles), ["candidate 1", "candidate 2", "follower 2", "follower 3"]);
+    assert_eq!(
+        Vec::from_iter(roles),
+        ["candidate 1", "candidate 2", "follower 2", "follower 3", "follower 4"]
+    );
     assert_eq!(server.core.next_wake(), Time::NEVER);
 }
 
