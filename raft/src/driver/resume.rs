@@ -171,5 +171,6 @@ fn prepare(
 }
 
 pub(super) fn log_gap_error(error: RestoreError) -> StartError {
-    StorageError::Corrupt { path: "the log".to_owned(), offset: 0, detail: error.to_string() }.into()
+    let detail = format!("a snapshot is missing or damaged: {error}");
+    StorageError::Corrupt { path: "the snapshot store".to_owned(), offset: 0, detail }.into()
 }

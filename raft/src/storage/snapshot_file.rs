@@ -224,7 +224,11 @@ impl FileSnapshots {
             match check::load_meta(&*self.fs, &self.directory.join(&name)) {
                 Ok(meta) => stored.push(StoredSnapshot { name, meta }),
                 Err(error) if !error.is_damage() => inaccessible.push((entry_in_name(&name), error)),
-                Err(_) => tracing::warn!(snapshot = name, "skipping a snapshot whose metadata is damaged"),
+                // The full text advises to give up the server, which may not need this snapshot.
+                Err(StorageError::Corrupt { detail, .. }) => {
+                    tracing::warn!(snapshot = name, error = %detail, "skipping a damaged snapshot");
+                }
+                Err(error) => tracing::warn!(snapshot = name, %error, "skipping a damaged snapshot"),
             }
         }
         stored.sort_by(|a, b| (b.meta.meta.last, &b.name).cmp(&(a.meta.meta.last, &a.name)));
