@@ -323,6 +323,34 @@ mod tests {
         }
     }
 
+    #[test]
+    fn snapshot_reports_each_failed_write() {
+        /// Fails only the write at which it has counted down to zero.
+        struct Flaky(i32);
+        impl Write for Flaky {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.0 -= 1;
+                if self.0 == 0 { Err(io::ErrorKind::Other.into()) } else { Ok(bytes.len()) }
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let (mut machine, _stream) = channel(1);
+        machine.apply(&commands(1..=1));
+        for mut out in (1..20).map(Flaky) {
+            assert_eq!(machine.snapshot()(&mut out).is_ok(), out.0 > 0);
+        }
+    }
+
+    #[test]
+    fn oversized_capture_is_rejected_before_it_is_read() {
+        for (excess, expected) in [(0, io::ErrorKind::UnexpectedEof), (1, io::ErrorKind::InvalidData)] {
+            let bytes = [&SNAPSHOT_MAGIC[..], &[0; 8], &(PART_BYTES_MAX + excess).to_le_bytes()].concat();
+            assert_eq!(channel(1).0.restore(&mut &bytes[..]).unwrap_err().kind(), expected);
+        }
+    }
+
     /// Builds another server's snapshot: a capture at `capture`, and the commands up to `through`.
     async fn snapshot(capture: u64, name: &'static str, through: u64) -> Vec<u8> {
         let (mut machine, mut stream) = channel(256);

@@ -36,6 +36,7 @@ mod snapshot_streams;
 mod stalled_state_machine;
 mod storage_conformance;
 mod storage_repair;
+mod stores;
 mod stream_layer;
 mod tcp_cluster;
 mod telemetry;
@@ -43,4 +44,5 @@ mod threads;
 #[cfg(feature = "tls")]
 mod tls;
 mod transfer_race;
+mod transports;
 mod wire_vectors;

@@ -142,3 +142,15 @@ impl LazyLog {
         Ok(if checkpoint.is_some() { Ok(Origin { checkpoint, ..origin }) } else { Err(gap) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_holds_its_base_while_later_entries_are_not_loaded() {
+        let recent = Recovered { base: EntryId::new(2, 9), ..Recovered::default() };
+        let log = LazyLog { base: EntryId::new(1, 5), ..recent.into() };
+        assert_eq!([4, 5].map(|index| log.holds(EntryId::new(1, index))), [false, true]);
+    }
+}

@@ -154,3 +154,33 @@ fn drain(device: u64) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_a_large_file_is_kept_open_and_then_a_refused_removal_is_retried() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        for (excess, is_refused, kept) in
+            [(0, false, Some(0)), (1, false, Some(1)), (0, true, None), (1, true, Some(0))]
+        {
+            File::create(&path).unwrap().set_len(STEP_BYTES + excess).unwrap();
+            let refuses = Cell::new(is_refused);
+            let remove = || {
+                if refuses.take() { Err(io::ErrorKind::ResourceBusy.into()) } else { fs::remove_file(&path) }
+            };
+            assert_eq!(unlink(&path, remove).ok().map(|files| files.len()), kept, "{excess} {is_refused}");
+        }
+    }
+
+    #[test]
+    fn file_as_large_as_the_free_space_cannot_wait() {
+        let file = tempfile::tempfile().unwrap();
+        let bytes = rustix::fs::fstatvfs(&file).map(|it| it.f_bavail * it.f_frsize).unwrap();
+        assert!(!Deleted { file, device: 0, bytes, directory: PathBuf::new(), retries: 0 }.can_wait());
+    }
+}

@@ -595,6 +595,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn peer_without_a_certificate_needs_no_name_and_has_no_id() {
+        check_name(None, &"cluster".try_into().unwrap()).unwrap();
+        assert!(server_ids(None).unwrap().is_empty());
+    }
+
+    #[test]
     fn default_server_name_is_the_dialled_host() {
         let name = |address: &str| {
             dialled_host(&Peer { id: "n".into(), address: address.into() })

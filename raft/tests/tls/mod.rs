@@ -6,4 +6,5 @@ mod identity;
 mod migration;
 mod pem_files;
 mod server_names;
+mod streams;
 mod untrusted_peers;

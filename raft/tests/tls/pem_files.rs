@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use raft::transport::tls::{MutualTls, TlsError};
+use raft::transport::tls::{MutualTls, TlsError, read_key};
 
 use super::ca::TestCa;
 
@@ -61,5 +61,20 @@ fn errors_never_hold_the_key() {
                 assert!(!text.contains(line) && !text.contains(bytes.trim_matches(['[', ']'])), "{text}");
             }
         }
+    }
+}
+
+#[test]
+fn unusable_key_error_gives_the_remedy() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("key.pem");
+    for (label, remedy) in [
+        ("ENCRYPTED PRIVATE KEY", "-out plain-key.pem"),
+        ("PRIVATE KEY", "issue the certificate for a P-256"),
+        ("CERTIFICATE", "the key and the certificate are swapped"),
+    ] {
+        fs::write(&path, format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n")).unwrap();
+        let error = read_key(&path).unwrap_err().to_string();
+        assert!(error.contains(remedy), "{error}");
     }
 }

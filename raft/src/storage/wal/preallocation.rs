@@ -90,3 +90,18 @@ fn fill(fs: &dyn FileSystem, path: &Path, bytes: u64, cancelled: &AtomicBool) ->
     }
     Ok(file)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::StdFileSystem;
+
+    #[test]
+    fn dropping_the_segment_cancels_its_filling() {
+        let (cancelled, (_, filled)) = (Arc::default(), mpsc::channel());
+        drop(PreallocatedSegment { filled, cancelled: Arc::clone(&cancelled) });
+        let directory = tempfile::tempdir().unwrap();
+        let error = fill(&StdFileSystem, &directory.path().join("next"), 1, &cancelled).err();
+        assert_eq!(error.map(|error| error.kind()), Some(io::ErrorKind::Interrupted));
+    }
+}

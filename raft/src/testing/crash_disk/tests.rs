@@ -122,3 +122,74 @@ fn locks_are_released_on_drop_or_kill() {
     assert!(fs.try_lock(path).unwrap().is_none(), "a stale guard must not release the new lock");
     drop(other);
 }
+
+#[test]
+fn torn_write_ends_with_its_sector_and_spares_durable_bytes() {
+    let (fs, mut file) = with_file();
+    file.write_at(0, &[1; 610]).and_then(|()| file.sync_data()).unwrap();
+    file.write_at(600, &[7; 2000]).unwrap();
+    fs.crash(&mut Always { kept: Kept { units: 3, torn: Torn::Zeros, hole: false }, names: false });
+    assert_eq!(fs.content(Path::new("d/f")).unwrap(), [&[1; 600][..], &[7; 3], &[1; 7], &[0; 414]].concat());
+}
+
+#[test]
+fn crash_keeps_bit_rot_but_not_an_unsynced_truncation() {
+    let (fs, mut file) = with_file();
+    file.write_at(0, &[0b011]).and_then(|()| file.sync_data()).unwrap();
+    fs.flip(Path::new("d/f"), 0, 0b110);
+    file.set_len(0).unwrap();
+    fs.crash(&mut LOSE_UNSYNCED.clone());
+    assert_eq!(fs.content(Path::new("d/f")).unwrap(), [0b101]);
+}
+
+#[test]
+fn unsynced_entry_follows_its_directory_and_outlives_other_changes() {
+    let (fs, _) = with_file();
+    fs.create(Path::new("d/g")).unwrap();
+    fs.create(Path::new("other")).and_then(|_| fs.remove_file(Path::new("other"))).unwrap();
+    fs.rename(Path::new("d"), Path::new("e")).unwrap();
+    fs.sync_dir(Path::new("")).unwrap();
+    fs.crash(&mut KEEP_UNSYNCED.clone());
+    assert_eq!(fs.list(Path::new("e")).unwrap(), ["f", "g"]);
+}
+
+#[test]
+fn invalid_operations_fail_as_on_a_real_disk() {
+    use io::ErrorKind::{AlreadyExists, InvalidInput, IsADirectory, NotFound};
+    let (fs, mut file) = with_file();
+    let [directory, missing] = ["d", "missing/f"].map(Path::new);
+    for (result, expected) in [
+        (file.write_at(1, b"x"), InvalidInput),
+        (fs.rename(directory, missing), InvalidInput),
+        (fs.create_dir(directory), AlreadyExists),
+        (fs.open(directory).map(drop), IsADirectory),
+        (fs.remove_file(directory), IsADirectory),
+        (fs.create_dir(missing), NotFound),
+        (fs.try_lock(missing).map(drop), NotFound),
+        (fs.sync_dir(missing), NotFound),
+        (fs.remove_dir_all(missing), NotFound),
+    ] {
+        assert_eq!(result.map_err(|error| error.kind()), Err(expected));
+    }
+}
+
+#[test]
+fn stopped_disk_refuses_every_change() {
+    let (fs, mut file) = with_file();
+    let [directory, old, new] = ["d", "d/f", "d/g"].map(Path::new);
+    fs.fail_syncs(1, LostPages::Kept);
+    fs.sync_dir(directory).unwrap_err();
+    fs.stop_after(Some(0));
+    let results = [
+        file.write_at(0, b"x"),
+        file.set_len(1),
+        file.sync_data(),
+        fs.sync_dir(directory),
+        fs.create_dir(new),
+        fs.create(new).map(drop),
+        fs.rename(old, new),
+        fs.remove_file(old),
+        fs.remove_dir_all(directory),
+    ];
+    assert!(results.iter().all(Result::is_err), "{results:?}");
+}

@@ -409,3 +409,27 @@ proptest! {
         let _ = buffer.take_response(Call::AppendEntries);
     }
 }
+
+#[test]
+fn snapshot_carries_its_history() {
+    let history = raft_types::History::new(Some(ClusterId(7)), EntryId::new(2, 9));
+    let configuration = configuration().with_history(Some(history.clone()));
+    let request = Request::InstallSnapshot {
+        term: Term(2),
+        meta: SnapshotMeta { configuration, ..SnapshotMeta::default() },
+    };
+    let received = round_trip(&request, TimeFormat::Legacy).request;
+    assert!(
+        matches!(received, Request::InstallSnapshot { meta, .. } if meta.configuration.history() == Some(&history))
+    );
+}
+
+#[test]
+fn heartbeat_needs_an_address_which_may_have_the_maximum_length() {
+    for length in [0, NAME_BYTES_MAX] {
+        let header = Header { addr: Some(vec![b'a'; length].into()), ..local().header };
+        let request =
+            decode_append(AppendEntriesRequest { header, term: 7, ..AppendEntriesRequest::default() });
+        assert_eq!(matches!(request.unwrap(), Request::Heartbeat { .. }), length > 0);
+    }
+}
