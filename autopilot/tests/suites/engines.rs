@@ -103,7 +103,7 @@ impl Cluster for Adapter {
                 (Flaw::NewServerHasOldTerm, "n4") => stats.last_term = Term(0),
                 (Flaw::NewServerIsSlow, "n4") => stats.last_contact = Some(Duration::from_secs(1)),
                 (Flaw::HidesFailures, _) if down.contains(id) => {
-                    stats.last_contact = Some(Duration::from_secs(1))
+                    stats.last_contact = Some(Duration::from_secs(1));
                 }
                 _ if is_blamed || down.contains(id) => stats.last_contact = Some(Duration::from_secs(60)),
                 _ => {}

@@ -65,22 +65,21 @@ impl RaftCore {
         let expected = expected.map(|_| self.configuration_index());
         let now = self.now;
         let round_end = self.log.last().index;
-        if let Some(leader) = self.leader_mut() {
-            leader.catch_up = Some(CatchUp {
-                request,
-                server,
-                expected,
-                checked,
-                rounds: 1,
-                round_end,
-                round_start: now,
-                done: false,
-                matched: LogIndex::ZERO,
-                last_progress: now,
-                snapshots: 0,
-                receiving_snapshot: false,
-            });
-        }
+        let Some(leader) = self.leader_mut() else { return };
+        leader.catch_up = Some(CatchUp {
+            request,
+            server,
+            expected,
+            checked,
+            rounds: 1,
+            round_end,
+            round_start: now,
+            done: false,
+            matched: LogIndex::ZERO,
+            last_progress: now,
+            snapshots: 0,
+            receiving_snapshot: false,
+        });
         self.continue_catch_up();
     }
 

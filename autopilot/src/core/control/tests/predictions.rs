@@ -70,7 +70,7 @@ fn replay_carries_only_its_own_differences_into_the_next_record() {
         let (mut replay, mut record) =
             (Replay::default(), Record { inputs: cluster(3, 1).inputs, step: None });
         let config = |it: &Config| Config { min_quorum, ..it.clone() };
-        replay.decide(&record, config, &Restless);
+        let _ = replay.decide(&record, config, &Restless);
         record.inputs.memory = cluster(3, 1).round(&StablePromoter).memory;
         record.inputs.now = NOW + SECOND * 4;
         between(&mut record.inputs);
