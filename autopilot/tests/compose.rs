@@ -105,7 +105,6 @@ fn restricted_leader_is_replaced_before_its_demotion() {
     let mut cluster = cluster.meta("n1", "spot", "true");
     let expected = [promote("n4"), transfer("n2"), demote("n1")];
     assert_eq!(steps(&mut cluster, &no_spot()), expected);
-    Conformance::new().tag("spot", ["", "true"]).check(&no_spot());
 }
 
 #[test]

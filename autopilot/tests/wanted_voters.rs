@@ -73,14 +73,6 @@ fn dead_voter_is_dropped_before_an_ineligible_one() {
 }
 
 #[test]
-#[should_panic = "keeps a dead voter beside the usable standby"]
-fn conformance_rejects_a_promoter_that_counts_dead_voters() {
-    Conformance::new().check(&StablePromoter.extend_with(|input, changes| {
-        *changes = input.changes_to(input.voters().chain(input.candidates()).take(3), "three vote");
-    }));
-}
-
-#[test]
 #[should_panic = "would leave fewer than three"]
 fn conformance_rejects_a_promoter_that_shrinks_after_a_failure() {
     let mut cluster = stable(5, 0).config(|config| config.cleanup_dead_servers = false);

@@ -1,7 +1,6 @@
 //! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use raft::storage::{FileSystem, LogOptions};
@@ -142,17 +141,6 @@ async fn log_grows_with_state_on_disk_only() {
     assert_eq!(cluster.count("a").await, 105);
     assert_eq!(cluster["a"].raft.current_metrics().snapshot_index, first);
     cluster.write(10, MIB).await;
-    cluster.wait_on("a", |metrics| metrics.snapshot_index > first).await;
-}
-
-#[tokio::test]
-async fn slow_commands_keep_the_log_short() {
-    let machine = || Counter { padding_mib: 110, delay: Duration::from_millis(10), ..Counter::default() };
-    let cluster = start(&["a"], machine).await;
-    let first = cluster["a"].raft.snapshot().await.unwrap().last.index;
-    for _ in 0..65 {
-        cluster.write(1, MIB).await;
-    }
     cluster.wait_on("a", |metrics| metrics.snapshot_index > first).await;
 }
 

@@ -471,3 +471,10 @@ fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
         .expect("a store that can start is recoverable");
     assert_eq!((recovery.last, machine.0), (last, vec!["command 2".to_owned()]));
 }
+
+/// Survivors that run different releases must derive the same id.
+#[test]
+fn derivation_of_the_recovered_id_is_stable() {
+    let members = Configuration::new(vec![Server::voter("a", "a:1"), Server::nonvoter("b", "b:1")]);
+    assert_eq!(recovered_cluster_id(None, EntryId::new(2, 7), &members), 0xc443_ed13_05b8_dfd5);
+}

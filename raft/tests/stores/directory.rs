@@ -47,6 +47,9 @@ fn real_file_system_reports_errors() {
     assert!(StdFileSystem.sync_dir(&path).is_err());
     assert!(StdFileSystem.create(&path).unwrap().write_at(1 << 63, b"x").is_err());
     assert!(StdFileSystem.reader_at(&path, 1 << 63).is_err());
+    // Linux cannot sync this device, which shows that the call reaches the kernel.
+    #[cfg(target_os = "linux")]
+    assert!(StdFileSystem.open("/dev/null".as_ref()).unwrap().sync_data().is_err());
 }
 
 #[cfg(unix)]

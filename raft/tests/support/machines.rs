@@ -3,7 +3,6 @@
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::{Entry, Write};
@@ -79,8 +78,6 @@ pub(crate) struct Counter {
     pub(crate) database: Option<Arc<Mutex<(u64, EntryId)>>>,
     /// The size of a snapshot beyond the count, in MiB.
     pub(crate) padding_mib: usize,
-    /// The real time that each batch takes.
-    pub(crate) delay: Duration,
     /// Blocks `apply` while closed.
     pub(crate) apply_gate: Gate,
 }
@@ -94,7 +91,6 @@ impl Counter {
 impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.apply_gate.wait();
-        std::thread::sleep(self.delay);
         self.count.fetch_add(commands.len() as u64, Ordering::SeqCst);
         vec![Bytes::new(); commands.len()]
     }
