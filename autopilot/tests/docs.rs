@@ -12,7 +12,7 @@ const TOP_LEVEL: [(&str, &str); 5] = [
     ("max_trailing_logs", "a server that trails the leader by more entries than this is unhealthy"),
     (
         "min_quorum",
-        "no step leaves fewer voters, except for a departure; with 0, automatic removals keep the largest stable number",
+        "no step leaves fewer voters, except for a departure or a replaced voter; with 0, automatic removals keep [the floor](#limits)",
     ),
     ("server_stabilization_time", "how long a server must be healthy before it is promoted"),
 ];
