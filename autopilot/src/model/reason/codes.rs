@@ -58,7 +58,7 @@ meanings! { Reason {
     Self::NoConfig => "no-config", "the application provided no autopilot configuration, so autopilot makes no changes",
         remedy: "return one from `ApplicationIntegration::config`";
     Self::Unsupported { .. } => "unsupported", "the Raft engine does not support the operation";
-    Self::IsLeader => "is-leader", "the server is the leader, which autopilot never demotes or removes",
+    Self::IsLeader => "is-leader", "the server is the leader, which no automatic step demotes or removes",
         remedy: "to stop it, first run `operator raft transfer-leader`";
     Self::IsStaging => "is-staging", "the server is staging: the Raft engine catches it up and promotes it";
     Self::NotVoter => "not-voter", "the server is a non-voter, so it cannot lead or be demoted";
@@ -86,7 +86,7 @@ meanings! { Reason {
     Self::NotDead => "not-dead", "the application does not report the server as failed or left, so it is not removed";
     Self::EngineRefused { .. } => "engine-refused", "the Raft engine returned an error for the change",
         remedy: "fix the reported error if it persists";
-    Self::Cordoned { .. } => "cordoned", "an operator cordoned the server, so it is not promoted or made leader",
+    Self::Cordoned { .. } => "cordoned", "an operator cordoned the server, so autopilot does not promote it or make it leader",
         remedy: "run `uncordon` to undo it";
     Self::Drained { .. } => "drained", "an operator drained the server, so it gives up its vote and leadership",
         remedy: "run `uncordon` to undo it";
@@ -94,7 +94,7 @@ meanings! { Reason {
         remedy: "wait, or run `maintenance --end [SERVER]`";
     Self::Paused { .. } => "paused", "an operator paused autopilot; it resumes when the pause expires",
         remedy: "wait, or run `resume`";
-    Self::Leaving { .. } => "leaving", "the server was recently approved to stop, so it is not promoted or made leader",
+    Self::Leaving { .. } => "leaving", "the server was recently approved to stop, so autopilot does not promote it or make it leader",
         remedy: "restart it, or run `uncordon`";
     Self::RateLimit { .. } => "rate-limit",
         "autopilot already made `changes.max` changes within `changes.window`, or two optional leadership transfers within 20 minutes",
@@ -190,7 +190,7 @@ meanings! { HealthReason {
     Self::RecentMisses { .. } => "recent-misses", "the latest health check passed, but `health.bad_samples` of the last `health.samples` failed";
     Self::Stalled { .. } => "stalled", "the server is behind and has persisted nothing for the stall timeout, as with a hung disk",
         remedy: "check that server's disk";
-    Self::Unreachable { .. } => "unreachable", "most of the other servers that tried cannot connect to the server",
+    Self::Unreachable { .. } => "unreachable", "most of the other voters that tried cannot connect to the server",
         remedy: "check firewalls, routes and the MTU";
     Self::NotReady { .. } => "not-ready", "the server reports that it cannot serve requests, as with a hung or diverged state machine",
         remedy: "fix the reported cause, or restart it";

@@ -94,7 +94,7 @@ pub enum Reason {
     NoConfig,
     /// The Raft engine does not support the operation.
     Unsupported { what: String },
-    /// The server is the leader, which autopilot never demotes or removes.
+    /// The server is the leader, which no automatic step demotes or removes.
     IsLeader,
     /// The server is staging: the Raft engine catches it up and promotes it.
     IsStaging,
