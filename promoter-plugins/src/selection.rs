@@ -227,8 +227,9 @@ impl Selection<'_, '_> {
             pool.iter().for_each(|at| self.select(*at));
             return;
         }
-        while self.selected.len() < self.target_count {
-            let Some(next) = self.cheapest(pool) else { return };
+        while self.selected.len() < self.target_count
+            && let Some(next) = self.cheapest(pool)
+        {
             self.select(next);
         }
     }

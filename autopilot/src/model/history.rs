@@ -205,13 +205,9 @@ impl History {
 
     pub(crate) fn add_tombstone(&mut self, tombstone: Tombstone) {
         self.tombstones.insert(tombstone.id.clone(), tombstone);
-        while self.tombstones.len() > Self::TOMBSTONES_MAX {
-            let oldest = self
-                .tombstones
-                .values()
-                .min_by_key(|tombstone| tombstone.at)
-                .map(|tombstone| tombstone.id.clone());
-            let Some(oldest) = oldest else { return };
+        while self.tombstones.len() > Self::TOMBSTONES_MAX
+            && let Some(oldest) = self.tombstones.values().min_by_key(|it| it.at).map(|it| it.id.clone())
+        {
             self.tombstones.remove(&oldest);
         }
     }

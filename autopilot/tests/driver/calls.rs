@@ -223,3 +223,16 @@ async fn responding_server_that_is_reported_as_failed_stays_out_with_a_finding()
     }
     assert_eq!(spy.cluster.ids().len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn removed_server_is_not_called_again_until_its_call_has_ended() {
+    let (spy, builder) = spy(3, 1);
+    spy.script.lock().identify_delay = SECOND * 9 / 10;
+    let autopilot = builder.update_interval(SECOND / 2).start(TERM).await;
+    kill(&spy.cluster, &spy.application, "n4");
+    sleep_secs(60).await;
+    assert!(!autopilot.state().servers.contains_key(&id("n4")));
+    spy.calls("identify");
+    sleep_secs(10).await;
+    assert_eq!(spy.calls("identify"), ["identify n4"; 10]);
+}

@@ -30,6 +30,18 @@ async fn unknown_outcomes_are_reported_once_a_newer_configuration_is_committed()
 }
 
 #[tokio::test(start_paused = true)]
+async fn stop_reports_an_unknown_outcome_that_has_become_known() {
+    let (cluster, _, builder) = fakes(3, 1);
+    let autopilot = builder.reconciliation(false).start(TERM).await;
+    cluster.fail_next(ClusterError::OutcomeUnknown { reason: "timeout".into() });
+    autopilot.remove_server("n4").await.unwrap_err();
+    let mut events = autopilot.events();
+    cluster.edit(|view| remove_member(view, "n4"));
+    autopilot.stop().await;
+    assert_eq!(drain_events(&mut events), [(EventKind::Removed, "n4".to_owned(), "requested")]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removal_that_a_stop_interrupts_succeeds_only_if_it_is_committed() {
     for (is_committed, expected) in [(true, Ok(LogIndex(51))), (false, Err(RequestError::Stopped.into()))] {
         let (cluster, _, builder) = fakes(3, 1);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use autopilot::health::{Links, ServerStats, Witnesses};
@@ -29,6 +30,7 @@ pub(super) struct Script {
     pub(super) catch_up_error: Option<ClusterError>,
     pub(super) capabilities: Capabilities,
     pub(super) alarms: Vec<Finding>,
+    pub(super) identify_delay: Duration,
     pub(super) noop_panics: bool,
     pub(super) noop_is_disruptive: bool,
     /// The next addition reports that it has begun, and blocks its thread at the barrier.
@@ -89,6 +91,9 @@ impl Cluster for Spy {
     }
 
     async fn identify(&self, id: ServerId, address: ServerAddress) -> Result<bool, ClusterError> {
+        self.record("identify", [&id]);
+        let delay = self.script.lock().identify_delay;
+        tokio::time::sleep(delay).await;
         self.cluster.identify(id, address).await
     }
 

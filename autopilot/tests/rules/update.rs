@@ -147,6 +147,10 @@ fn suspension_starts_extends_and_ends_on_time() {
     assert_eq!(outcome(after(6_000, 0)), None);
     assert_eq!(outcome(after(6_001, 0)), Some((10, true)));
     assert_eq!(outcome(after(6_001, 1)), Some((10, false)));
+    assert_eq!(
+        outcome(after(6_001, 1).with(|it| it.config.as_mut().unwrap().health.suspension = ms(0))),
+        None
+    );
     assert_eq!([9_999, 10_000].map(lost).map(outcome), [Some((10, true)), None]);
 }
 

@@ -92,6 +92,14 @@ fn rewrite_leaves_a_gap_after_the_segment_of_a_failed_rotation() {
     assert_eq!(log.recover().unwrap(), Recovered::default());
 }
 
+#[test]
+fn log_that_has_failed_is_not_rewritten() {
+    let Stores { disk, mut log, .. } = Stores::new();
+    disk.fail_next("write 1.log");
+    log.write(&[append(1, 1..=1, 8)]).unwrap_err();
+    assert_fails(log.rewrite(&Recovered::default()), "the log is not open");
+}
+
 fn preallocating(segment_bytes: u64) -> Stores {
     let mut options = segments_of(segment_bytes);
     options.spare_after_writes = 1;

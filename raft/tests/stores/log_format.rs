@@ -125,3 +125,13 @@ fn scrub_ignores_damage_that_moves_only_in_the_active_segment() {
     assert_fails(sealed, "at byte 0: invalid log segment preamble");
     active.unwrap();
 }
+
+#[test]
+fn preamble_and_padding_of_a_sealed_segment_are_checked() {
+    // The first frame's body ends at 99, and its padding at 104.
+    for (offset, detail) in [(0, "invalid log segment preamble"), (103, "padding is not zero")] {
+        let mut files = [1, 2].map(|sequence| encode(sequence, &[(start(0, 1), 0)]));
+        files[0][offset] ^= 1;
+        assert_fails(recover(1, &files), detail);
+    }
+}

@@ -225,6 +225,23 @@ fn transfer_starts_over_if_its_data_cannot_be_verified() {
 }
 
 #[test]
+fn transfer_starts_over_if_its_saved_state_is_short() {
+    let (store, disk) = new_store();
+    receive(&store, 1, 4).unwrap();
+    disk.put("store/1-1-9-995dc9bbdf1939fa.part.tmp/state.bin", &STATE[..3]);
+    assert_eq!(store.resume(&meta(1), CHECKSUM).unwrap().1, 0);
+}
+
+#[test]
+fn received_state_with_another_checksum_is_not_kept() {
+    let (store, disk) = new_store();
+    let mut sink = store.resume(&meta(1), CHECKSUM).unwrap().0;
+    sink.write_all(b"987654321").unwrap();
+    assert_fails(sink.finish(), "instead of 995dc9bbdf1939fa");
+    assert_eq!(disk.names("store"), [""; 0]);
+}
+
+#[test]
 fn start_keeps_only_a_sole_partial_snapshot_that_is_newer() {
     for (partials, kept) in [(&[3][..], 1), (&[2], 0), (&[3, 4], 0)] {
         let (store, disk) = new_store();
