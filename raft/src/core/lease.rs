@@ -9,7 +9,8 @@ use std::time::Duration;
 use raft_types::{Server, ServerId, Term, Time};
 
 use super::io::{Effect, Outcome, RequestId, Sequence};
-use super::message::Promise;
+use super::message::{Features, Promise};
+use super::progress::Progress;
 use super::quorum;
 use super::role::RoleState;
 use super::state::RaftCore;
@@ -114,13 +115,19 @@ impl RaftCore {
         if !usable || self.is_restore_pending() || self.disk_stalled() {
             return None;
         }
+        // hashicorp/raft obeys a delayed TimeoutNow, and the vote requests that follow override any promise.
+        let is_foreign = |it: &Progress| it.acked_sequence > Sequence(0) && it.features == Features(0);
+        let configuration = self.configuration();
+        if leader.followers.iter().any(|(id, it)| is_foreign(it) && configuration.is_voter(id)) {
+            return None;
+        }
         let promised_until = |server: &Server| {
             if server.id == self.me.id {
                 return self.now + self.without_drift(self.config.election_timeout);
             }
             leader.progress_for_quorum(server).map_or(Time::ZERO, |progress| progress.promised_until)
         };
-        let until = quorum::reached_by_quorum(self.configuration(), promised_until)?;
+        let until = quorum::reached_by_quorum(configuration, promised_until)?;
         (until > Time::ZERO).then_some(until)
     }
 }

@@ -101,6 +101,21 @@ fn lease_needs_the_setting_and_promises_and_excludes_its_end() {
 }
 
 #[test]
+fn voter_of_another_implementation_rules_out_a_lease() {
+    for (letters, has_lease) in [("ABC", false), ("ABc", true)] {
+        let mut server = Scripted::start(disk(members(letters), &[], 0));
+        server.core.config.lease_reads = true;
+        server.features = Features::OURS.with_promise(Promise::MAX);
+        server.elect();
+        server.run_until(50, "b");
+        assert!(server.core.lease().is_some(), "a silent member is no obstacle");
+        server.features = Features(0);
+        server.run_until(150, "c");
+        assert_eq!(server.core.lease().is_some(), has_lease, "{letters}");
+    }
+}
+
+#[test]
 fn restore_waits_for_any_lease_that_the_previous_leader_may_have_had() {
     for (lease_reads, promise, due) in [(true, 0, 400), (false, 800, 800)] {
         let mut server = leader_with_promises(lease_reads, promise);
