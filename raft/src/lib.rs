@@ -1,24 +1,15 @@
 //! Raft consensus: a pure core, a durable log, the hashicorp/raft wire protocol, a tokio driver.
 //!
-//! ```text
-//!             propose, read, change members
-//!                        │
-//!   Transport ──▶ actor ─▼──────────────┐ ──▶ disk thread ──▶ LogStore
-//!   (memory,      │  core::RaftCore     │
-//!    TCP)    ◀──  │  step(now, input)   │ ──▶ apply thread ──▶ StateMachine
-//!                 └─────────────────────┘
-//! ```
+//! | to | use |
+//! |---|---|
+//! | define the replicated state | [`StateMachine`], [`core::Entry`] |
+//! | start a server | [`Raft::builder`], [`Config`], [`storage::DataDirectory`], [`transport::TcpTransport`] |
+//! | create a cluster | [`Raft::bootstrap`], [`Configuration`] |
+//! | write and read | [`Raft::propose`], [`Raft::linearizable_read`] |
+//! | follow leadership and progress | [`Raft::leadership`], [`Raft::metrics`] |
 //!
-//! * [`core`] is the sans-I/O algorithm: no clock, no I/O, no threads. A simulator runs it unchanged.
-//! * [`storage`] keeps term, vote, log and snapshots, in files that survive crashes or in memory.
-//! * `transport` (feature `tokio`) carries requests, over TCP as hashicorp/raft does, over TLS (feature
-//!   `tls`) or in memory.
-//! * `Raft` (feature `tokio`) is the handle of a running server.
-//! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
-//! * [`digest`] finds replicas whose state has diverged, and [`fence`] stops one side of a recovery.
-//! * [`election`] is leader election alone, without a log.
-//! * `compat` (feature `tokio`) is hashicorp/raft's legacy peer API, and `stream` delivers committed commands to an
-//!   application that owns its state.
+//! The crate `autopilot` manages the members of such a cluster. [`Raft`] and [`transport`] need the default feature
+//! `tokio`.
 //!
 //! # A single-server cluster on disk
 //!
@@ -68,7 +59,30 @@
 //! `examples/three_servers.rs` runs three servers, and `examples/bare_core.rs` drives the core from a custom
 //! loop.
 //!
-//! Reading order: [`core`], [`storage`], then the driver behind `Raft`.
+//! # The parts
+//!
+//! ```text
+//!             propose, read, change members
+//!                        │
+//!   Transport ──▶ actor ─▼──────────────┐ ──▶ disk thread ──▶ LogStore
+//!   (memory,      │  core::RaftCore     │
+//!    TCP)    ◀──  │  step(now, input)   │ ──▶ apply thread ──▶ StateMachine
+//!                 └─────────────────────┘
+//! ```
+//!
+//! * [`core`] is the sans-I/O algorithm: no clock, no I/O, no threads. A simulator runs it unchanged.
+//! * [`storage`] keeps term, vote, log and snapshots, in files that survive crashes or in memory.
+//! * [`transport`] carries requests, over TCP as hashicorp/raft does, over TLS (feature `tls`) or in memory.
+//! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
+//! * [`digest`] finds replicas whose state has diverged, and [`fence`] stops one side of a recovery.
+//! * [`election`] is leader election alone, without a log.
+//! * [`stream`] delivers committed commands to an application that owns its state.
+//!
+//! Reading order: [`core`], [`storage`], then the driver behind [`Raft`].
+#![cfg_attr(
+    not(feature = "tokio"),
+    allow(rustdoc::broken_intra_doc_links, reason = "the overview links to the items of every feature")
+)]
 
 #[cfg(feature = "tokio")]
 pub mod compat;
@@ -93,6 +107,7 @@ mod config;
 mod driver;
 #[cfg(feature = "tokio")]
 mod error;
+mod intercept;
 mod state_machine;
 #[cfg(feature = "tokio")]
 pub mod stream;
@@ -101,6 +116,7 @@ pub mod telemetry;
 #[cfg(feature = "tokio")]
 pub mod transport;
 
+pub use bytes::Bytes;
 pub use config::{Config, ConfigError, ReloadableConfig, SnapshotSchedule};
 pub use core::Role;
 #[cfg(feature = "tokio")]
@@ -113,6 +129,7 @@ pub use error::{
     BootstrapError, ChangeError, DigestError, EntryError, IdentifyError, ProposeError, ReadError,
     ReloadError, RepairError, RestoreError, SnapshotError, StartError, TransferError,
 };
+pub use intercept::InterceptStateMachine;
 #[cfg(feature = "tokio")]
 pub use raft_types::Clock;
 pub use raft_types::{

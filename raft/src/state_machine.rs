@@ -23,6 +23,10 @@ use crate::core::Entry;
 /// it is behind the newest snapshot, and it receives only the entries after its checkpoint.
 /// `docs/guides/durable-state.md` is the guide.
 ///
+/// # Wrappers
+/// To time, log or decode the commands of another state machine, use [`InterceptStateMachine`](crate::InterceptStateMachine),
+/// which forwards the optional methods.
+///
 /// # Memory
 /// [`Entry::data`] is a separate allocation, shared only with the log, so a state machine may keep all or
 /// most of it without copying. A small slice keeps the whole buffer alive, even after log compaction: copy a

@@ -24,11 +24,18 @@ impl RaftCore {
         }
     }
 
-    /// The flags that this server advertises: the protocol extensions that it supports, `APPLIED` and `SYNCED`.
+    /// Reports to leaders that the state machine has no snapshot header.
+    #[cfg(feature = "tokio")]
+    pub(crate) const fn report_missing_snapshot_header(&mut self) {
+        self.lacks_snapshot_header = true;
+    }
+
+    /// The flags that this server advertises: the protocol extensions that it supports, and its condition.
     pub(super) fn features(&self) -> Features {
         let applied = if self.applied >= self.commit { Features::APPLIED.0 } else { 0 };
         let is_synced = self.writes.oldest().is_none() && self.writes.durable() >= self.log.last().index;
-        Features(Features::OURS.0 | applied | if is_synced { Features::SYNCED.0 } else { 0 })
+        let header = if self.lacks_snapshot_header { Features::NO_HEADER.0 } else { 0 };
+        Features(Features::OURS.0 | applied | header | if is_synced { Features::SYNCED.0 } else { 0 })
             .with_start_index(self.start_index)
             .with_promise(self.lease.promise)
     }

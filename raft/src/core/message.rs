@@ -257,6 +257,8 @@ impl Features {
     /// Set and removed by the TCP transport: this connection accepts the short form of a repeated request.
     #[cfg(feature = "tokio")]
     pub(crate) const REPEAT: Self = Self(512);
+    /// Set in responses if the state machine has no [snapshot header](crate::StateMachine::snapshot_header).
+    pub(super) const NO_HEADER: Self = Self(1024);
     /// All features that this version supports.
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);

@@ -224,6 +224,7 @@ impl RaftCore {
             freshness: Freshness::default(),
             next_sequence: 1,
             start_index: durable.max(snapshot_last.index),
+            lacks_snapshot_header: false,
             storage_failed: false,
             integrity: Integrity { record, ..Integrity::default() },
             step_down_reason: None,
@@ -322,6 +323,7 @@ impl RaftCore {
         *self = Self {
             next_sequence: self.next_sequence,
             start_index: self.start_index.min(core.start_index),
+            lacks_snapshot_header: self.lacks_snapshot_header,
             ..core
         };
         self.integrity.restored = self.commit;

@@ -60,6 +60,8 @@ pub struct RaftCore {
     pub(super) next_sequence: u64,
     /// The last index of the log at the start, lowered when entries from then are replaced.
     pub(super) start_index: LogIndex,
+    /// Whether the driver has said that the state machine has no snapshot header.
+    pub(super) lacks_snapshot_header: bool,
     pub(super) storage_failed: bool,
     pub(super) integrity: Integrity,
     /// Why this server stepped down, until the driver has taken it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_types::{Configuration, EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 
 use super::io::{HardState, Peer, Role, Sequence};
-use super::message::{Entry, SnapshotMeta};
+use super::message::{Entry, Features, SnapshotMeta};
 use super::progress::{Mode, Progress};
 use super::role::RoleState;
 use super::state::RaftCore;
@@ -73,6 +73,8 @@ pub struct FollowerView {
     pub sync_time: Option<Duration>,
     /// The follower's [start index](RaftCore::start_index), if it has reported one in this term.
     pub start_index: Option<LogIndex>,
+    /// Whether the follower has reported in this term that its state machine has no snapshot header.
+    pub lacks_snapshot_header: bool,
 }
 
 impl RaftCore {
@@ -269,6 +271,7 @@ impl RaftCore {
             requests_in_flight,
             bytes_in_flight,
             start_index: progress.features.start_index(),
+            lacks_snapshot_header: progress.features.contains(Features::NO_HEADER),
             round_trip,
             sync_time: progress
                 .append_latency

@@ -137,6 +137,9 @@ pub struct PeerMetrics {
     pub sync_time: Option<Duration>,
     /// Its [`Metrics::start_index`]; `None` if it has not responded to this leader, or its version reports none.
     pub start_index: Option<LogIndex>,
+    /// Whether it has reported that its state machine has no [snapshot header](crate::StateMachine::snapshot_header), and
+    /// so lacks any wrapper that adds one. Releases before 0.1.4 do not report that.
+    pub lacks_snapshot_header: bool,
 }
 
 /// The leadership state from this server's point of view.
@@ -230,6 +233,7 @@ pub(super) fn collect_metrics(
                 round_trip: view.round_trip,
                 sync_time: view.sync_time,
                 start_index: view.start_index,
+                lacks_snapshot_header: view.lacks_snapshot_header,
                 last_failure: observers.last_failure(&server.id).map(str::to_owned),
             };
             Some((server.id.clone(), peer))

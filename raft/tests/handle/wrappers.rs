@@ -1,8 +1,8 @@
-//! A box or the session layer around a state machine hides none of its features.
+//! A box, an interceptor or the session layer around a state machine hides none of its features.
 
 use raft::core::Entry;
 use raft::sessions::{Session, SessionStateMachine};
-use raft::{Checkpoint, EntryId, LogIndex, StateMachine};
+use raft::{Checkpoint, EntryId, InterceptStateMachine, LogIndex, StateMachine};
 
 use super::scripted::Scripted;
 use crate::support::storage::command;
@@ -12,12 +12,27 @@ fn boxed(machine: &Scripted) -> Box<dyn StateMachine> {
     Box::new(machine.clone())
 }
 
+fn intercepted(machine: &Scripted) -> Box<dyn StateMachine> {
+    Box::new(InterceptStateMachine::new(machine.clone(), StateMachine::try_apply))
+}
+
+#[test]
+fn interceptor_chooses_the_commands_and_may_block() {
+    let inner = Scripted { is_in_memory: true, ..Scripted::default() };
+    let mut wrapped =
+        InterceptStateMachine::new(inner.clone(), |inner, commands| inner.try_apply(&commands[1..]));
+    assert_eq!(wrapped.apply(&[command(1, 1, 0), command(1, 2, 0)]).len(), 1);
+    assert!(inner.counter.count() == 1 && inner.never_blocks() && !wrapped.never_blocks());
+}
+
 #[test]
 fn wrappers_forward_every_call() {
-    for is_in_memory in [false, true] {
+    for (is_in_memory, is_intercepted) in [(false, false), (true, false), (false, true), (true, true)] {
+        let boxed = if is_intercepted { intercepted } else { boxed };
         let inner = Scripted { is_in_memory, ..Scripted::durable() };
         let mut wrapped = SessionStateMachine::new(boxed(&inner));
-        assert_eq!([wrapped.never_blocks(), boxed(&inner).needs_restore()], [is_in_memory; 2]);
+        assert_eq!(wrapped.never_blocks(), is_in_memory && !is_intercepted);
+        assert_eq!(boxed(&inner).needs_restore(), is_in_memory);
         let digest = |machine: &dyn StateMachine| machine.digest().unwrap()().unwrap();
         let snapshot = |machine: &dyn StateMachine| {
             let mut bytes = Vec::new();

@@ -121,6 +121,9 @@ impl Actor {
         if promise < core.longest_promise() {
             core.withhold_promises();
         }
+        if header.is_none() {
+            core.report_missing_snapshot_header();
+        }
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
