@@ -1,9 +1,18 @@
 //! Automatic membership management for Raft clusters. Servers join as non-voters, are promoted once they are
 //! stable, and are removed when they are dead. No change puts quorum at risk, and every decision has a reason.
 //!
-//! The examples use the `raft` crate with [`RaftApplication`], which needs no gossip or registry. They take a running
-//! `raft::Raft`; [a complete program](RaftApplication#with-your-own-http-server) shows how to start one. The guide is
-//! `docs/guides/library.md` in the repository.
+//! | to | use |
+//! |---|---|
+//! | start on leadership gain | [`supervise`], [`Supervisor`], [`Autopilot`], [`RaftApplication`], [`ledger::LedgerStateMachine`] |
+//! | plug in a promoter | [`Promoter`], [`PromoterInput`], [`Changes`] |
+//! | query health | [`State`], [`ServerState`] |
+//! | remove dead servers | [`Autopilot::remove_dead_servers`], [`PruneReport`] |
+//!
+//! The examples below take a running `raft::Raft`. `examples/follow_leadership.rs` is a complete server with a disk and
+//! TCP, and `docs/guides/library.md` in the repository is the guide.
+//!
+//! [`RaftApplication`] needs no gossip or registry. If you have one, implement [`ApplicationIntegration`] in its place,
+//! and report each server as a [`KnownServer`].
 //!
 //! # Start autopilot when this server leads
 //!
@@ -30,7 +39,8 @@
 //! ```
 //!
 //! On the leader, [`Supervisor::current`] returns the [`Autopilot`] handle, and [`Autopilot::add_server`] adds a server.
-//! To keep operator overrides and tombstones across a failover, add [`RaftApplication::ledger`].
+//! On any server, [`Supervisor::leader`] says where such a request must go. To keep operator overrides and tombstones
+//! across a failover, add [`RaftApplication::ledger`].
 //!
 //! # Plug in a custom promoter
 //!
@@ -122,20 +132,6 @@
 //! # }
 //! ```
 //!
-//! # The names you need
-//!
-//! | to | use |
-//! |---|---|
-//! | start | [`supervise`], [`Supervisor`], [`Autopilot`], [`Builder`], [`RaftApplication`], [`Config`] |
-//! | survive a failover | [`ledger::LedgerStateMachine`], [`ledger::ReplicatedLedger`] |
-//! | choose the voters | [`Promoter`], [`PromoterInput`], [`Changes`], [`PromoterExt`], [`StablePromoter`] |
-//! | test a promoter | [`testing::Situation`], [`testing::Conformance`] |
-//! | query health | [`State`], [`ServerState`], [`ServerHealth`], [`HealthReason`], [`ServerId`], [`Finding`] |
-//! | remove dead servers | [`PruneReport`], [`Reason`], [`error::PruneError`], [`RequestError`] |
-//!
-//! If gossip or a registry knows which servers should exist, implement [`ApplicationIntegration`] in place of
-//! [`RaftApplication`], and report each as a [`KnownServer`].
-//!
 //! # Features
 //!
 //! Both are on by default, and an item that requires one says so. Without them, the crate has the promoters, the pure
@@ -203,7 +199,7 @@ pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 #[doc(inline)]
 pub use promoter::{Changes, Eligibility, Promoter, PromoterExt, PromoterInput, StablePromoter};
 #[cfg(feature = "raft")]
-pub use raft_application::RaftApplication;
+pub use raft_application::{Leader, RaftApplication};
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 // Shared with the node and the adapters; not part of the API.
 #[doc(hidden)]

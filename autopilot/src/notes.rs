@@ -69,6 +69,10 @@ pub(crate) const APPLICATION_ERROR: &str = "application-error";
 #[cfg(feature = "tokio")]
 pub(crate) const INVALID_CONFIG: &str = "invalid-config";
 /// Overrides, removed servers and the promoter's memory are forgotten when the leader changes.
-/// Remedy: implement `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`.
+/// Remedy: implement `store_ledger` and `load_ledger`, or use `RaftApplication::ledger` on every server.
 #[cfg(feature = "tokio")]
 pub(crate) const LEDGER_NOT_STORED: &str = "ledger-not-stored";
+/// A wrapper around `LedgerStateMachine` does not forward `snapshot_header`, so restoring a backup would also replace the ledger.
+/// Remedy: use `InterceptStateMachine`, or make `LedgerStateMachine` the outermost wrapper.
+#[cfg(feature = "tokio")]
+pub(crate) const LEDGER_HIDDEN: &str = "ledger-hidden";

@@ -22,14 +22,6 @@ fn run(example: &str) {
     assert!(status.success(), "{example}: {status}");
 }
 
-/// The example ends only once the next leader has three voters.
-#[test]
-fn follow_leadership_removes_the_dead_leader() {
-    run("follow_leadership");
-    let (_, program) = include_str!("../examples/follow_leadership.rs").split_once("\n\n").expect("a header");
-    assert!(include_str!("../../docs/guides/library.md").contains(program), "the guide shows this program");
-}
-
 #[test]
 fn custom_promoters_choose_their_voters() {
     run("custom_promoter");
@@ -51,15 +43,26 @@ fn sqlite_guide_shows_the_shop() {
     assert!(include_str!("../../docs/guides/sqlite.md").contains(program), "the guide shows this program");
 }
 
-#[test]
-fn durable_state_guide_quotes_the_notes() {
+/// Asserts that each listing in a section of a guide is from the example. Empty lines stand for omissions.
+fn assert_quotes(guide: &str, heading: &str, example: &str) {
     let unindent = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let example = unindent(include_str!("../node/examples/notes.rs"));
-    let mut sections = include_str!("../../docs/guides/durable-state.md").split("\n## ");
-    let section = sections.find(|section| section.starts_with("What to implement")).expect("the section");
+    let section = guide.split("\n## ").find(|section| section.starts_with(heading)).expect("the section");
     let listings: Vec<_> = section.split("```").filter_map(|it| it.strip_prefix("rust,ignore\n")).collect();
     assert!(!listings.is_empty());
     for item in listings.iter().flat_map(|listing| listing.split("\n\n")) {
-        assert!(example.contains(&unindent(item)), "the example lacks:\n{item}");
+        assert!(unindent(example).contains(&unindent(item)), "the example lacks:\n{item}");
     }
+}
+
+#[test]
+fn durable_state_guide_quotes_the_notes() {
+    let guide = include_str!("../../docs/guides/durable-state.md");
+    assert_quotes(guide, "What to implement", include_str!("../node/examples/notes.rs"));
+}
+
+/// The system tier runs that example.
+#[test]
+fn library_guide_quotes_the_server() {
+    let guide = include_str!("../../docs/guides/library.md");
+    assert_quotes(guide, "Run it as three processes", include_str!("../examples/follow_leadership.rs"));
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use autopilot::health::MemberReport;
 use autopilot::ledger::{AuditEntry, LedgerStateMachine, ReplicatedLedger, SetTagsError};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Cluster, Config, PromoterExt, RaftApplication, StablePromoter,
-    Supervisor, supervise,
+    ApplicationIntegration, Autopilot, Cluster, Config, PromoterExt, RaftApplication, RequestError,
+    StablePromoter, Supervisor, supervise,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,11 +17,13 @@ use raft::core::Entry;
 use raft::sessions::SessionStateMachine;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
-use raft::{Configuration, Executor, Operation, Raft, SnapshotWriter, StateMachine};
+use raft::{
+    Checkpoint, Configuration, Executor, InterceptStateMachine, Operation, Raft, SnapshotWriter, StateMachine,
+};
 
 use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, members};
 use crate::support::servers::Servers;
-use crate::support::{id, poll, sleep_secs, wait_until};
+use crate::support::{finding_codes, id, poll, sleep_secs, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -45,6 +47,31 @@ impl StateMachine for Note {
     }
 }
 
+/// Forwards `load_checkpoint`, but not `snapshot_header`.
+struct Hiding(LedgerStateMachine<Note>);
+
+impl StateMachine for Hiding {
+    fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        self.0.apply(commands)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        self.0.load_checkpoint()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        self.0.restore(state)
+    }
+}
+
+type Wrap = fn(LedgerStateMachine<Note>) -> Box<dyn StateMachine>;
+const SESSIONS: Wrap = |it| Box::new(SessionStateMachine::new(it));
+const INTERCEPT: Wrap = |it| Box::new(InterceptStateMachine::new(it, StateMachine::try_apply));
+
 struct Member {
     raft: Raft,
     note: Note,
@@ -56,7 +83,9 @@ struct Member {
 #[derive(Default)]
 struct Service {
     config: raft::Config,
-    has_sessions: bool,
+    wrap: Option<Wrap>,
+    /// The server that has no `LedgerStateMachine`.
+    outdated: Option<&'static str>,
     network: MemoryNetwork,
     disks: BTreeMap<String, (MemoryLog, MemorySnapshots)>,
     running: BTreeMap<String, Member>,
@@ -74,9 +103,10 @@ impl Service {
     async fn start(&mut self, id: &str) {
         let note = Note::default();
         let (machine, ledger) = LedgerStateMachine::new(note.clone());
-        let builder = match self.has_sessions {
-            true => Raft::builder(id, SessionStateMachine::new(machine)),
-            false => Raft::builder(id, machine),
+        let builder = match self.wrap {
+            _ if self.outdated == Some(id) => Raft::builder(id, note.clone()),
+            Some(wrap) => Raft::builder(id, wrap(machine)),
+            None => Raft::builder(id, machine),
         };
         let (log, snapshots) = self.disks.entry(id.to_owned()).or_default().clone();
         let builder = builder.config(self.config.clone()).executor(Executor::tasks(|_| Duration::ZERO));
@@ -159,8 +189,8 @@ async fn server_removed_on_request_responds_but_stays_out() {
 
 #[tokio::test(start_paused = true)]
 async fn restore_keeps_overrides_and_tags_although_all_servers_restart() {
-    for has_sessions in [false, true] {
-        let mut service = Service { has_sessions, ..Service::default() }.with_voters(3).await;
+    for wrap in [None, Some(SESSIONS), Some(INTERCEPT)] {
+        let mut service = Service { wrap, ..Service::default() }.with_voters(3).await;
         let (Member { raft, ledger, .. }, autopilot) = service.leader().await;
         raft.propose("old").await.unwrap();
         autopilot.pause(3600 * SECOND, "backup").await.unwrap();
@@ -178,6 +208,71 @@ async fn restore_keeps_overrides_and_tags_although_all_servers_restart() {
         assert_eq!(autopilot.state().servers[&id("n2")].meta["rack"], "b");
         assert_eq!(*leader.note.0.lock(), b"old");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrapper_that_hides_the_header_is_a_finding_but_keeps_its_ledger() {
+    let hiding: Wrap = |it| Box::new(Hiding(it));
+    for (wrap, expected) in [(hiding, &["ledger-hidden"][..]), (INTERCEPT, &[])] {
+        let mut service = Service { wrap: Some(wrap), ..Service::default() }.with_voters(3).await;
+        service.leader().await.1.cordon("n9", "").await.unwrap();
+        service.restart(&["n1", "n2", "n3"]).await;
+        sleep_secs(15).await;
+        let (_, autopilot) = service.leader().await;
+        assert!(autopilot.overrides().await.unwrap().cordoned.contains_key(&id("n9")));
+        assert_eq!(finding_codes(&autopilot), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_record_waits_until_every_member_has_the_ledger_state_machine() {
+    let mut service = Service { outdated: Some("n3"), ..Service::default() }.with_voters(3).await;
+    let Member { raft, ledger, .. } = &service.running["n1"];
+    // The new leader has not heard from n3 yet.
+    service.network.inject_faults(1, 50..=50, 0);
+    raft.status_changes().wait_for(|it| it.role == raft::Role::Leader).await.unwrap();
+    let refused = ledger.set_tags(raft, "n2", [("rack", "b")]).await;
+    assert!(
+        matches!(&refused, Err(SetTagsError::Unsupported { server }) if *server == id("n3")),
+        "{refused:?}"
+    );
+    let (_, autopilot) = service.leader().await;
+    autopilot.cordon("n9", "").await.unwrap();
+    sleep_secs(15).await;
+    assert_eq!(*service.running["n3"].note.0.lock(), b"", "it should get no record as a command");
+    assert_eq!(finding_codes(&autopilot), ["ledger-not-stored"]);
+
+    service.outdated = None;
+    service.restart(&["n3"]).await;
+    sleep_secs(15).await;
+    assert_eq!(finding_codes(&autopilot), [""; 0]);
+    service.restart(&["n1", "n2", "n3"]).await;
+    assert!(service.leader().await.1.overrides().await.unwrap().cordoned.contains_key(&id("n9")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_server_finds_the_leader_and_only_the_leader_gets_a_handle() {
+    let service = Service::default().with_voters(3).await;
+    let find = async |id: &str| service.running[id].supervisor.leader(&service.running[id].raft).await;
+    let first = find("n1").await.unwrap();
+    assert_eq!((first.id.as_str(), first.address.as_str()), ("n1", address("n1").as_str()));
+    first.autopilot.unwrap().add_server("n4", address("n4")).await.unwrap();
+    let seen = find("n2").await.unwrap();
+    assert!(seen.id == first.id && seen.autopilot.is_none(), "{seen:?}");
+
+    service.running["n1"].raft.transfer_leadership(Some(id("n2"))).await.unwrap();
+    let (old, new) = (find("n1").await.unwrap(), find("n2").await.unwrap());
+    assert!(old.id == id("n2") && old.autopilot.is_none(), "{old:?}");
+    assert_eq!(new.autopilot.unwrap().term(), service.running["n2"].raft.current_metrics().term);
+
+    service.running["n1"].supervisor.stop().await;
+    service.running["n3"].raft.shutdown().await;
+    for id in ["n1", "n3"] {
+        assert_eq!(find(id).await.unwrap_err(), RequestError::NotRunning);
+    }
+    service.running["n1"].raft.shutdown().await;
+    sleep_secs(5).await;
+    tokio::time::timeout(60 * SECOND, find("n2")).await.expect_err("there is no quorum");
 }
 
 #[tokio::test(start_paused = true)]

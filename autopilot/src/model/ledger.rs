@@ -61,6 +61,8 @@ pub(crate) struct ExportInfo {
     pub(crate) exported_at: Time,
     /// Set by the default `ApplicationIntegration::store_ledger`, which stores nothing.
     pub(crate) discarded: Arc<AtomicBool>,
+    /// Set by an application in which the restore of a backup would also replace the ledger.
+    pub(crate) is_header_hidden: Arc<AtomicBool>,
 }
 
 impl Eq for ExportInfo {}

@@ -11,16 +11,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::core::Entry;
 use raft::{
-    Checkpoint, Configuration, Digester, LogIndex, ProposeError, Raft, ServerId, SnapshotHeader,
+    Checkpoint, Configuration, Digester, LogIndex, PeerMetrics, ProposeError, Raft, ServerId, SnapshotHeader,
     SnapshotWriter, StateMachine,
 };
 
 use super::record::{MARKER, Record};
-use crate::model::{Ledger, Metadata};
+use crate::model::{Config, Ledger, Metadata};
 use crate::ports::{ApplicationError, StoredLedger};
 
 /// The limit for the id and the tags of one server, which every snapshot and checkpoint repeats.
 const TAG_BYTES_MAX: usize = 4096;
+/// How long the first record waits for members that have neither responded nor failed: the longest supported round trip.
+const RESPONSE_WAIT: Duration = Config::ROUND_TRIP_MAX;
 const NOT_INSTALLED: &str = "the `LedgerStateMachine` of this ledger was not given to `Raft::builder`";
 
 /// Why a server's tags were not set.
@@ -37,6 +39,12 @@ pub enum SetTagsError {
     /// No server has started with this ledger's state machine. Nothing was changed.
     #[error("{NOT_INSTALLED}")]
     NotInstalled,
+    /// A member has no [`LedgerStateMachine`], and would take the tags for a command. Nothing was changed.
+    #[error("server {server} has no `LedgerStateMachine`; retry once it has one")]
+    Unsupported {
+        /// That member.
+        server: ServerId,
+    },
     /// The command failed, or its outcome is unknown. A retry on the leader is safe.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -55,6 +63,8 @@ struct Replica {
     contents: Mutex<Contents>,
     /// Whether a server has started with the state machine.
     is_installed: AtomicBool,
+    /// Whether the server can load the ledger without a restore. An outer wrapper may hide the header from it.
+    is_header_known: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -92,8 +102,7 @@ impl SnapshotHeader for Replica {
     fn replace(&self, backup: &mut dyn Read) -> io::Result<Vec<u8>> {
         let (_, prefix) = Record::read_header(backup)?;
         let mut bytes = Vec::new();
-        self.record().write_snapshot(&mut bytes, |out| out.write_all(&prefix))?;
-        Ok(bytes)
+        self.record().write_snapshot(&mut bytes, |out| out.write_all(&prefix)).map(|()| bytes)
     }
 }
 
@@ -130,6 +139,9 @@ impl ReplicatedLedger {
         if !self.replica.is_installed.load(Ordering::Relaxed) {
             return Err(SetTagsError::NotInstalled);
         }
+        if let Some(server) = self.member_without_ledger(raft).await {
+            return Err(SetTagsError::Unsupported { server });
+        }
         let mut change = Record::default();
         change
             .tags
@@ -160,10 +172,35 @@ impl ReplicatedLedger {
         if !self.replica.is_installed.load(Ordering::Relaxed) {
             return Err(NOT_INSTALLED.into());
         }
+        let is_header_hidden = !self.replica.is_header_known.load(Ordering::Relaxed);
+        ledger.local.is_header_hidden.store(is_header_hidden, Ordering::Relaxed);
+        if self.member_without_ledger(raft).await.is_some() {
+            ledger.local.discarded.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
         raft.propose_in_term(ledger.term(), record, Bytes::from_static(MARKER)).await?;
         Ok(())
+    }
+
+    /// Finds a member that would take the cluster's first record for a command of its own. Its missing header shows that,
+    /// unless this program hides the header anyway.
+    async fn member_without_ledger(&self, raft: &Raft) -> Option<ServerId> {
+        let is_first = self.replica.contents.lock().record.is_empty();
+        if !is_first || !self.replica.is_header_known.load(Ordering::Relaxed) {
+            return None;
+        }
+        // A new leader has only heard from a quorum. It does not wait for members that are down.
+        let mut metrics = raft.metrics();
+        let is_known = |peer: &PeerMetrics| peer.last_contact.is_some() || peer.last_failure.is_some();
+        let all_known = metrics.wait_for(|metrics| metrics.peers.values().all(is_known));
+        drop(tokio::time::timeout(RESPONSE_WAIT, all_known).await);
+        raft.current_metrics()
+            .peers
+            .iter()
+            .find(|(_, peer)| peer.lacks_snapshot_header)
+            .map(|(id, _)| id.clone())
     }
 }
 
@@ -173,14 +210,13 @@ impl ReplicatedLedger {
 /// The inner state machine sees only its own commands. Existing data opens unchanged, and snapshots keep their format
 /// until the first ledger is stored. `Raft::restore` replaces only the inner state.
 ///
-/// Make it the outermost wrapper, or forward [`StateMachine::snapshot_header`] as `SessionStateMachine` does.
+/// `InterceptStateMachine` and `SessionStateMachine` may wrap it. A wrapper that hides its
+/// [`StateMachine::snapshot_header`] raises the finding `ledger-hidden`.
 #[derive(Debug)]
 pub struct LedgerStateMachine<S> {
     inner: S,
     replica: Arc<Replica>,
     changed_since_checkpoint: bool,
-    /// Whether the server can load the ledger without a restore. An outer wrapper may hide the header from it.
-    is_header_known: bool,
 }
 
 impl<S: StateMachine> LedgerStateMachine<S> {
@@ -188,7 +224,7 @@ impl<S: StateMachine> LedgerStateMachine<S> {
     pub fn new(inner: S) -> (Self, ReplicatedLedger) {
         let replica = Arc::<Replica>::default();
         let ledger = ReplicatedLedger { replica: Arc::clone(&replica) };
-        (Self { inner, replica, changed_since_checkpoint: false, is_header_known: false }, ledger)
+        (Self { inner, replica, changed_since_checkpoint: false }, ledger)
     }
 }
 
@@ -246,7 +282,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn snapshot_header(&mut self) -> Option<Arc<dyn SnapshotHeader>> {
-        self.is_header_known = true;
+        self.replica.is_header_known.store(true, Ordering::Relaxed);
         Some(self.replica.clone())
     }
 
@@ -255,7 +291,7 @@ impl<S: StateMachine> StateMachine for LedgerStateMachine<S> {
     }
 
     fn needs_restore(&self) -> bool {
-        !self.is_header_known || self.inner.needs_restore()
+        !self.replica.is_header_known.load(Ordering::Relaxed) || self.inner.needs_restore()
     }
 
     fn never_blocks(&self) -> bool {

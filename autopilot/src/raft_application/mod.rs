@@ -1,5 +1,6 @@
 //! A ready-made application for `raft::Raft`.
 
+mod leader;
 mod ledger;
 mod record;
 
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use raft::{Raft, Role, WeakRaft};
 use raft_types::{Server, ServerId, Term, Time};
 
+pub use self::leader::Leader;
 pub use self::ledger::{LedgerStateMachine, ReplicatedLedger, SetTagsError};
 use crate::model::{CapacityConfig, Config, KnownServer, Ledger, MemberReport, NodeStatus};
 use crate::ports::{ApplicationError, ApplicationIntegration, StoredLedger};
@@ -102,7 +104,7 @@ type Tags = dyn Fn(&ServerId) -> BTreeMap<String, String> + Send + Sync;
 ///     supervise(raft.leadership(), Autopilot::builder(raft.clone(), application))
 /// }
 ///
-/// // One server in memory, as in a test. `raft/examples/three_servers.rs` has disks and sockets.
+/// // One server in memory, as in a test. `autopilot/examples/follow_leadership.rs` has disks and sockets.
 /// use raft::storage::{MemoryLog, MemorySnapshots};
 /// use raft::{Configuration, Server, transport::MemoryNetwork};
 ///
@@ -211,8 +213,9 @@ impl RaftApplication {
 
     /// Stores the ledger in the replicated state, so that it survives a failover.
     ///
-    /// That adds a kind of command. In a running cluster, first give every server a [`LedgerStateMachine`], and add
-    /// this call in the next rollout.
+    /// That adds a kind of command, so the first ledger is not stored while a member reports that it has no
+    /// [`LedgerStateMachine`]. Members that are down or run 0.1.3 or earlier cannot report that. If you have any, give
+    /// every server the state machine first, and add this call in the next rollout.
     #[must_use]
     pub fn ledger(self, ledger: ReplicatedLedger) -> Self {
         Self { ledger: Some(ledger), ..self }
