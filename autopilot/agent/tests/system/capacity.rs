@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::fixtures::{
-    Cluster, HEALTH, STATE, STATUS_LEFT, call_ok, get, list, quick_elections, request, send, wait_for,
-    wait_for_healthy, wait_for_json, wait_for_status,
+    CONFIGURATION, Cluster, HEALTH, STATE, STATUS_LEFT, call, call_ok, get, list, quick_elections, request,
+    send, wait_for, wait_for_healthy, wait_for_json, wait_for_status,
 };
 
 const CAPACITY: &str = "/v1/operator/autopilot/capacity";
@@ -21,6 +21,21 @@ fn quick_removal(config: &mut AgentConfig) {
 async fn set_policy(cluster: &Cluster, policy: Value) -> StatusCode {
     let request = request(&cluster[0], "PUT", "/v1/operator/autopilot/configuration");
     send(request, json!({"Policy": policy}).to_string()).await.status
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_clears_the_policy_says_so_through_any_server() {
+    let cluster = Cluster::start(2).await;
+    for agent in &cluster.agents {
+        let cleared = async |body: Value| {
+            let response = call(agent, "PUT", CONFIGURATION, body.to_string()).await;
+            response.assert_status(StatusCode::OK).headers.get("x-autopilot-cleared").is_some()
+        };
+        let complete = json!({"Health": {}, "Removal": {}, "Changes": {}});
+        assert!(!cleared(complete.clone()).await);
+        assert!(!cleared(json!({"Policy": {"WantedServers": 5}})).await && !cleared(json!({})).await);
+        assert!(cleared(complete).await);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -53,6 +53,8 @@ pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Resu
         let body = requested(&context, &current, &request.body)?;
         let changes = describe_changes(&current, &body);
         let by = request.actor()?;
+        // Leaving out `Policy` can clear it, which the client may not expect.
+        let clears_policy = body.policy == Policy::default() && body.policy != current.policy;
         let (settings, policy) = validated(body)?;
         changed_promoter(&context, &current, &policy)?;
         let applied = context.host.store_configuration(settings, policy, cas.unwrap_or(index)).await;
@@ -65,7 +67,12 @@ pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Resu
         }
         let applied = applied?;
         if applied || cas.is_some() {
-            return Ok(Reply::json(&request, &applied));
+            let reply = Reply::json(&request, &applied);
+            return Ok(if applied && clears_policy {
+                reply.with_header("x-autopilot-cleared", "Policy")
+            } else {
+                reply
+            });
         }
     }
     Err(ApiError::Unavailable(

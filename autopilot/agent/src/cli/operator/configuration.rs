@@ -96,11 +96,20 @@ pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
     serde_json::from_str(&text).map_err(|error| redact::text(&format!("not a JSON object: {error}")))
 }
 
-/// Merges changes into a configuration: objects recursively, other values by replacement.
+/// Merges changes into a configuration: objects recursively, other values by replacement. As on the server, names are
+/// case-insensitive, except within the settings of the application's promoter.
 pub(super) fn merge_json(config: &mut Map<String, Value>, changes: Map<String, Value>) {
+    merge_names(config, changes, true);
+}
+
+fn merge_names(config: &mut Map<String, Value>, changes: Map<String, Value>, ignores_case: bool) {
     for (name, change) in changes {
+        let spelling = config.keys().find(|key| ignores_case && key.eq_ignore_ascii_case(&name));
+        let name = spelling.cloned().unwrap_or(name);
         match (config.get_mut(&name), change) {
-            (Some(Value::Object(group)), Value::Object(change)) => merge_json(group, change),
+            (Some(Value::Object(group)), Value::Object(change)) => {
+                merge_names(group, change, ignores_case && !name.eq_ignore_ascii_case("Promoter"));
+            }
             (_, change) => {
                 config.insert(name, change);
             }
@@ -301,5 +310,21 @@ fn warn_about_unknown_names(client: &Client) {
     for note in state.iter().flat_map(|state| &state.notes).filter(|note| note.code.ends_with("-unknown")) {
         let line = format!("Warning: {}\n", sanitize(note.sentence()));
         let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_in_another_case_keeps_the_rest_of_its_group() {
+        let object = |value: Value| value.as_object().unwrap().clone();
+        let mut config =
+            object(json!({"Policy": {"Target": 3, "Spread": [], "Promoter": {"weights": {"a": 1}}}}));
+        merge_json(&mut config, object(json!({"policy": {"target": 5, "promoter": {"weights": {"A": 2}}}})));
+        let expected =
+            json!({"Policy": {"Target": 5, "Spread": [], "Promoter": {"weights": {"a": 1, "A": 2}}}});
+        assert_eq!(config, object(expected));
     }
 }

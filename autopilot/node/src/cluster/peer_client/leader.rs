@@ -53,8 +53,9 @@ const LONG_PATHS: [&str; 2] = ["/v1/snapshot", "/v1/operator/raft/verify"];
 const BUFFERED_BYTES: usize = 64 << 10;
 
 /// The response headers that are forwarded, spelled as in the handlers.
-const FORWARDED_HEADERS: [&str; 9] = [
+const FORWARDED_HEADERS: [&str; 10] = [
     "retry-after",
+    "x-autopilot-cleared",
     "x-consul-index",
     "x-consul-knownleader",
     "x-consul-lastcontact",
