@@ -18,6 +18,9 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
             server.name
         );
     }
+    if finding.code == "not-readmitted" {
+        finding.text += " as a new learner with an empty data directory, because etcd refuses the data of a removed member";
+    }
     let Some(server) = server.filter(|_| finding.code == LOW_TOLERANCE) else { return Some(finding) };
     if server.is_voter() && server.node_status == NodeStatus::Alive {
         finding.text = format!(
@@ -88,6 +91,7 @@ mod tests {
                 .text
         };
         assert!(text(LOW_TOLERANCE).contains("kill its process"));
+        assert!(text("not-readmitted").contains("with an empty data directory"));
         assert_eq!(text("slow-disk"), "drain it");
     }
 

@@ -83,7 +83,7 @@ group: null
 resources:
   requests:
     cpu: 100m
-    # 96 MB plus twice the keys and values: enough for 19 MB of them.
+    # 96 MB plus up to twice the size of the keys and values in memory: enough for 19 MB of them.
     memory: 128Mi
 
 podLabels: {}

@@ -72,7 +72,7 @@ pub(crate) enum RequestError {
     /// The cluster has no leader. Nothing changed; retry.
     #[error(
         "{base_url} has no cluster leader; {}",
-        .detail.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
+        .detail.as_deref().unwrap_or("retry shortly, or use --stale for a command that can read its local state")
     )]
     NoLeader {
         base_url: String,

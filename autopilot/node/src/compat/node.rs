@@ -11,6 +11,7 @@ use crate::node::Node;
 
 impl<S: Replicated> Node<S> {
     /// Like [`Node::try_read_stale`], but also returns a state that is known to be wrong.
+    #[doc(hidden)]
     #[deprecated = "use `try_read_stale`, which fails on a quarantined server"]
     pub fn read_stale<T>(&self, query: impl FnOnce(&S) -> T) -> T {
         query(&self.state.read())

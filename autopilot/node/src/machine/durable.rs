@@ -20,7 +20,8 @@ pub type DatabaseResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// `docs/guides/durable-state.md` is the guide.
 ///
 /// The node has one transaction open at a time, and any number of views beside it. Commands, responses and rows are
-/// encoded and checked like the values of a [`Replicated`](crate::Replicated) state.
+/// encoded and checked like the values of a [`Replicated`](crate::Replicated) state. A type that wraps another
+/// `Durable` must forward the provided methods too, above all `sync` and `migrate`.
 #[expect(clippy::missing_errors_doc, reason = "`DatabaseResult` describes them")]
 pub trait Durable: Send + Sync + 'static {
     /// A change of the state.

@@ -165,7 +165,8 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
     /// Creates a builder for a byte-level state machine, which may be durable. See [`Node::builder`] for the name.
     ///
     /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle
-    /// that [`Node::reader`] returns.
+    /// that [`Node::reader`] returns. The node keeps its own data across a restore, and does not call
+    /// [`StateMachine::snapshot_header`].
     pub fn raw_builder<M: StateMachine>(
         name: &str,
         open: impl FnOnce(&Path) -> io::Result<(M, R)> + Send + 'static,

@@ -54,7 +54,7 @@ fn warnings(
             source.last.index
         ),
         format!("Unacknowledged writes in the log of {} take effect.", name(&source.id)),
-        "A lost server that returns is fenced, and keeps its data until `operator raft rejoin` sets it aside.".to_owned(),
+        "A lost server that returns is normally fenced, and keeps its data until `operator raft rejoin` sets it aside.".to_owned(),
     ];
     if !source.records_ancestor {
         warnings.push(format!(

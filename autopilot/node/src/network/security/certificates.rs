@@ -307,7 +307,7 @@ pub(crate) fn time_until(expires: u64) -> Duration {
 pub(crate) fn expiry_warning(name: &str, id: &str, expires: u64) -> String {
     format!(
         "the certificate of {name} expires on {}, or a CA in its chain does: replace the files, for example with \
-         those from \"autopilot tls init {id}\"",
+         those from \"autopilot tls init {id}=ADDRESS\", run in the CA's directory",
         chain::date(expires)
     )
 }

@@ -116,10 +116,10 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
             "this server has not left: {error}; the remaining servers will remove it"
         ))),
         Err(error @ LeaveError::Unknown { .. }) => Err(ApiError::OutcomeUnknown(format!(
-            "this server has not left: {error}; retry, or use ?force to skip the safety checks"
+            "this server has not left: {error}; retry, or use ?force, which may cost the quorum"
         ))),
         Err(error) => Err(ApiError::Failed(format!(
-            "this server has not left: {error}; it is still a member: retry, or use ?force to skip the safety checks"
+            "this server has not left: {error}; it is still a member: retry, or use ?force, which may cost the quorum"
         ))),
     }
 }
@@ -152,7 +152,10 @@ pub(super) async fn force_leave(
 }
 
 pub(super) fn is_alive(node: &str) -> ApiError {
-    ApiError::Failed(format!("{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave"))
+    ApiError::Failed(format!(
+        "{node} is alive; stop it first, or make it leave with PUT /v1/agent/leave. To remove an earlier server of that \
+         name, give its id"
+    ))
 }
 
 /// Gossip forgets a failed server when the others restart, but the leader does not.
