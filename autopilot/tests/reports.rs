@@ -139,7 +139,7 @@ fn zoned(zones: &str, voters: usize) -> Situation {
 fn server_that_cannot_serve_is_unhealthy_and_not_promoted() {
     let mut leader = Leader::of(three_voters().nonvoter("n4")).hung("n4");
     leader.report("n3").low_disk_space = Some(String::from("3 MiB left"));
-    let outcome = leader.after(6, &StablePromoter);
+    let outcome = leader.after(4, &StablePromoter);
     assert_eq!(outcome.failed_checks("n3"), ["low-disk-space"]);
     assert_eq!(outcome.failed_checks("n4"), ["not-ready"]);
     assert_eq!((outcome.round.state.optimistic_failure_tolerance, outcome.step()), (0, None));

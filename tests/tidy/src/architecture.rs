@@ -15,12 +15,16 @@ fn linked_functions(page: &str) -> Vec<(&str, &str)> {
 
 #[test]
 fn traced_functions_exist() {
-    let page = read("docs/design/architecture.md");
-    let functions = linked_functions(&page);
-    assert!(!functions.is_empty());
-    for (name, path) in functions {
-        let code = Source { path: path.to_owned(), text: read(path) }.code();
-        assert!(words(&code, name).any(|at| code[..at].ends_with("fn ")), "{path} has no function {name}");
+    for page in ["docs/design/architecture.md", "docs/design/autopilot.md"].map(read) {
+        let functions = linked_functions(&page);
+        assert!(!functions.is_empty());
+        for (name, path) in functions {
+            let code = Source { path: path.to_owned(), text: read(path) }.code();
+            assert!(
+                words(&code, name).any(|at| code[..at].ends_with("fn ")),
+                "{path} has no function {name}"
+            );
+        }
     }
 }
 
