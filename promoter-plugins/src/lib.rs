@@ -7,7 +7,7 @@
 //! * [`Spread`]: no region, zone, rack or host holds a majority of the voters.
 //! * [`LeaderPreference`]: which servers should or should not lead.
 //!
-//! [`Policies`] combines any of them into one promoter.
+//! [`Policies`] combines any of them into one promoter. Pass it to autopilot's `Builder::promoter`.
 //!
 //! ```
 //! use autopilot::testing::Situation;
