@@ -39,13 +39,16 @@ async fn serve(id: &str, address: &str, directory: &str) -> Result<()> {
     let application = RaftApplication::new(&raft, Duration::from_secs(5)).ledger(ledger);
     let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
     let (service, mut connections) = (Service { raft, supervisor, counter }, tokio::task::JoinSet::new());
+    let mut status = service.raft.status_changes();
     println!("{id} serves at {address}");
     loop {
         tokio::select! {
-            Ok((stream, _)) = listener.accept(), if connections.len() < 256 => {
-                connections.spawn(service.clone().respond(stream));
-            }
-            Some(may_exit) = connections.join_next() => if may_exit? { break },
+            accepted = listener.accept(), if connections.len() < 256 => match accepted {
+                Ok((stream, _)) => _ = connections.spawn(service.clone().respond(stream)),
+                Err(error) => eprintln!("cannot accept a client: {error}"),
+            },
+            Some(may_exit) = connections.join_next() => if may_exit.unwrap_or(false) { break },
+            _ = status.wait_for(|it| it.storage_failed) => return Err("the storage has failed".into()),
         }
     }
     service.supervisor.stop().await;

@@ -69,10 +69,10 @@ pub(crate) const APPLICATION_ERROR: &str = "application-error";
 #[cfg(feature = "tokio")]
 pub(crate) const INVALID_CONFIG: &str = "invalid-config";
 /// Overrides, removed servers and the promoter's memory are forgotten when the leader changes.
-/// Remedy: implement `store_ledger` and `load_ledger`, or use `RaftApplication::ledger` on every server.
+/// Remedy: implement `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`.
 #[cfg(feature = "tokio")]
 pub(crate) const LEDGER_NOT_STORED: &str = "ledger-not-stored";
-/// A wrapper around `LedgerStateMachine` does not forward `snapshot_header`, so restoring a backup would also replace the ledger.
-/// Remedy: use `InterceptStateMachine`, or make `LedgerStateMachine` the outermost wrapper.
+/// A member has no `LedgerStateMachine`, or a wrapper around it does not forward `snapshot_header`.
+/// Remedy: give every server one, as the outermost wrapper or within `InterceptStateMachine`.
 #[cfg(feature = "tokio")]
-pub(crate) const LEDGER_HIDDEN: &str = "ledger-hidden";
+pub(crate) const LEDGER_WRAPPER: &str = "ledger-wrapper";

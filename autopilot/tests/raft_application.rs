@@ -213,7 +213,7 @@ async fn restore_keeps_overrides_and_tags_although_all_servers_restart() {
 #[tokio::test(start_paused = true)]
 async fn wrapper_that_hides_the_header_is_a_finding_but_keeps_its_ledger() {
     let hiding: Wrap = |it| Box::new(Hiding(it));
-    for (wrap, expected) in [(hiding, &["ledger-hidden"][..]), (INTERCEPT, &[])] {
+    for (wrap, expected) in [(hiding, &["ledger-wrapper"][..]), (INTERCEPT, &[])] {
         let mut service = Service { wrap: Some(wrap), ..Service::default() }.with_voters(3).await;
         service.leader().await.1.cordon("n9", "").await.unwrap();
         service.restart(&["n1", "n2", "n3"]).await;
@@ -240,14 +240,22 @@ async fn first_record_waits_until_every_member_has_the_ledger_state_machine() {
     autopilot.cordon("n9", "").await.unwrap();
     sleep_secs(15).await;
     assert_eq!(*service.running["n3"].note.0.lock(), b"", "it should get no record as a command");
-    assert_eq!(finding_codes(&autopilot), ["ledger-not-stored"]);
+    assert_eq!(finding_codes(&autopilot), ["ledger-wrapper"]);
+    assert!(autopilot.findings()[0].text.starts_with("server n3 has no `LedgerStateMachine`; until"));
 
     service.outdated = None;
     service.restart(&["n3"]).await;
     sleep_secs(15).await;
     assert_eq!(finding_codes(&autopilot), [""; 0]);
     service.restart(&["n1", "n2", "n3"]).await;
-    assert!(service.leader().await.1.overrides().await.unwrap().cordoned.contains_key(&id("n9")));
+    let (_, autopilot) = service.leader().await;
+    assert!(autopilot.overrides().await.unwrap().cordoned.contains_key(&id("n9")));
+
+    service.outdated = Some("n4");
+    service.start("n4").await;
+    autopilot.add_server("n4", address("n4")).await.unwrap();
+    sleep_secs(15).await;
+    assert!(autopilot.findings().iter().any(|it| it.text.contains("takes the ledger for commands")));
 }
 
 #[tokio::test(start_paused = true)]

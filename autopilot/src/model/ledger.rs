@@ -1,8 +1,8 @@
 //! The contents of the ledger, and the reasons to reject one.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
@@ -61,8 +61,8 @@ pub(crate) struct ExportInfo {
     pub(crate) exported_at: Time,
     /// Set by the default `ApplicationIntegration::store_ledger`, which stores nothing.
     pub(crate) discarded: Arc<AtomicBool>,
-    /// Set by an application in which the restore of a backup would also replace the ledger.
-    pub(crate) is_header_hidden: Arc<AtomicBool>,
+    /// Set by `RaftApplication` if a server's `LedgerStateMachine` is missing or hidden.
+    pub(crate) wrapper_fault: Arc<OnceLock<String>>,
 }
 
 impl Eq for ExportInfo {}

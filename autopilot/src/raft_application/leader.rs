@@ -24,8 +24,8 @@ impl Supervisor {
     /// accepts membership changes and autopilot runs.
     /// *Requires feature `raft`.*
     ///
-    /// Without a quorum this never returns, so give it a timeout. A follower names a leader that has failed until its
-    /// election timeout has passed. Forwarding to the result cannot loop, because each further server names a leader of
+    /// Give it a timeout: there may be no quorum, or the leader's run may have been stopped through its handle. A
+    /// follower names a leader that has failed until its election timeout has passed. Forwarding to the result cannot loop, because each further server names a leader of
     /// a later term.
     ///
     /// # Errors

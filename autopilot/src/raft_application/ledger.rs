@@ -23,6 +23,8 @@ use crate::ports::{ApplicationError, StoredLedger};
 const TAG_BYTES_MAX: usize = 4096;
 /// How long the first record waits for members that have neither responded nor failed: the longest supported round trip.
 const RESPONSE_WAIT: Duration = Config::ROUND_TRIP_MAX;
+const HEADER_HIDDEN: &str = "restoring a backup would also replace the overrides and tags, because a wrapper around \
+                             `LedgerStateMachine` does not forward `snapshot_header`; use `InterceptStateMachine`";
 const NOT_INSTALLED: &str = "the `LedgerStateMachine` of this ledger was not given to `Raft::builder`";
 
 /// Why a server's tags were not set.
@@ -139,7 +141,7 @@ impl ReplicatedLedger {
         if !self.replica.is_installed.load(Ordering::Relaxed) {
             return Err(SetTagsError::NotInstalled);
         }
-        if let Some(server) = self.member_without_ledger(raft).await {
+        if let Some(server) = self.first_record_blocker(raft).await {
             return Err(SetTagsError::Unsupported { server });
         }
         let mut change = Record::default();
@@ -172,11 +174,21 @@ impl ReplicatedLedger {
         if !self.replica.is_installed.load(Ordering::Relaxed) {
             return Err(NOT_INSTALLED.into());
         }
-        let is_header_hidden = !self.replica.is_header_known.load(Ordering::Relaxed);
-        ledger.local.is_header_hidden.store(is_header_hidden, Ordering::Relaxed);
-        if self.member_without_ledger(raft).await.is_some() {
+        let report = |fault: String| drop(ledger.local.wrapper_fault.set(fault));
+        if !self.replica.is_header_known.load(Ordering::Relaxed) {
+            report(HEADER_HIDDEN.to_owned());
+        } else if let Some(server) = self.first_record_blocker(raft).await {
+            report(format!(
+                "server {server} has no `LedgerStateMachine`; until it has, overrides and removed servers are \
+                 forgotten when the leader changes"
+            ));
             ledger.local.discarded.store(true, Ordering::Relaxed);
             return Ok(());
+        } else if let Some(server) = member_without_header(raft) {
+            report(format!(
+                "server {server} has no `LedgerStateMachine`, and takes the ledger for commands; remove it, and add it \
+                 again with one and without its data"
+            ));
         }
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let record = [&unix_ms.to_le_bytes()[..], &ledger.encode()].concat();
@@ -186,7 +198,7 @@ impl ReplicatedLedger {
 
     /// Finds a member that would take the cluster's first record for a command of its own. Its missing header shows that,
     /// unless this program hides the header anyway.
-    async fn member_without_ledger(&self, raft: &Raft) -> Option<ServerId> {
+    async fn first_record_blocker(&self, raft: &Raft) -> Option<ServerId> {
         let is_first = self.replica.contents.lock().record.is_empty();
         if !is_first || !self.replica.is_header_known.load(Ordering::Relaxed) {
             return None;
@@ -196,12 +208,12 @@ impl ReplicatedLedger {
         let is_known = |peer: &PeerMetrics| peer.last_contact.is_some() || peer.last_failure.is_some();
         let all_known = metrics.wait_for(|metrics| metrics.peers.values().all(is_known));
         drop(tokio::time::timeout(RESPONSE_WAIT, all_known).await);
-        raft.current_metrics()
-            .peers
-            .iter()
-            .find(|(_, peer)| peer.lacks_snapshot_header)
-            .map(|(id, _)| id.clone())
+        member_without_header(raft)
     }
+}
+
+fn member_without_header(raft: &Raft) -> Option<ServerId> {
+    raft.current_metrics().peers.iter().find(|(_, peer)| peer.lacks_snapshot_header).map(|(id, _)| id.clone())
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
@@ -211,7 +223,7 @@ impl ReplicatedLedger {
 /// until the first ledger is stored. `Raft::restore` replaces only the inner state.
 ///
 /// `InterceptStateMachine` and `SessionStateMachine` may wrap it. A wrapper that hides its
-/// [`StateMachine::snapshot_header`] raises the finding `ledger-hidden`.
+/// [`StateMachine::snapshot_header`] raises the finding `ledger-wrapper`.
 #[derive(Debug)]
 pub struct LedgerStateMachine<S> {
     inner: S,

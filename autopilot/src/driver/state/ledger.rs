@@ -2,7 +2,6 @@
 //! stored.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::context::Context;
@@ -126,15 +125,13 @@ impl LedgerStore {
         cx.record_busy_time(started_at, timeout);
         let is_stored = stored?;
         cx.run.stored(started_at);
-        if !is_stored && cx.run.needs_ledger(&cx.overrides) {
+        if let Some(fault) = ledger.local.wrapper_fault.get() {
+            cx.external.faults.set("ledger", notes::LEDGER_WRAPPER, fault.clone());
+        } else if !is_stored && cx.run.needs_ledger(&cx.overrides) {
             let text = "overrides, removed servers and the promoter's memory are forgotten when the leader changes; implement \
-                        `store_ledger` and `load_ledger`, or use `RaftApplication::ledger` on every server";
+                        `store_ledger` and `load_ledger`, or call `RaftApplication::ledger`";
             cx.external.faults.set("ledger", notes::LEDGER_NOT_STORED, text.to_owned());
             cx.publish_findings();
-        } else if ledger.local.is_header_hidden.load(Ordering::Relaxed) {
-            let text = "restoring a backup would also replace the overrides and tags, because a wrapper around \
-                        `LedgerStateMachine` does not forward `snapshot_header`; use `InterceptStateMachine`";
-            cx.external.faults.set("ledger", notes::LEDGER_HIDDEN, text.to_owned());
         } else if is_stored {
             cx.external.faults.clear("ledger");
         }
