@@ -8,8 +8,8 @@ use autopilot::Config;
 /// Descriptions of the top-level settings. The others are in groups.
 const TOP_LEVEL: [(&str, &str); 5] = [
     ("cleanup_dead_servers", "whether dead servers are removed without a request"),
-    ("last_contact_threshold", "a server without leader contact for longer than this is unhealthy"),
-    ("max_trailing_logs", "a server that trails the leader by more entries than this is unhealthy"),
+    ("last_contact_threshold", "a server without leader contact for longer than this can be unhealthy"),
+    ("max_trailing_logs", "a server that trails the leader by more entries than this can be unhealthy"),
     (
         "min_quorum",
         "no step leaves fewer voters, except for a departure or a replaced voter; with 0, automatic removals keep [the floor](#limits)",
