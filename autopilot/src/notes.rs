@@ -22,7 +22,7 @@ pub(crate) const NOT_READMITTED: &str = "not-readmitted";
 /// Remedy: let it rejoin; or, once its data is saved or lost, run `force-leave`, which is `remove_server` in the library.
 pub(crate) const UNIQUE_WRITES: &str = "unique-writes";
 /// An approved stop lasts, after the cluster has grown. That may be a refresh or a slow reboot, so no machine is asked for or listed.
-/// Remedy: `set-config --wanted-servers N`, which is `CapacityConfig::wanted_servers` in the library.
+/// Remedy: `set-config --wanted-servers N`, which is `CapacityConfig::wanted_servers` in the library; replace a read replica instead.
 pub(crate) const SIZE_NOT_STATED: &str = "size-not-stated";
 /// The stated size is below the voter target or `min_quorum`, so those decide.
 /// Remedy: raise the size, or lower them.

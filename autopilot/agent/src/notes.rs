@@ -13,7 +13,7 @@ pub(crate) const RELOAD_FAILED: &str = "reload-failed";
 pub(crate) const WATCHING: &str = "watching";
 /// The watcher holds the lock, and applies changes.
 pub(crate) const ACTING: &str = "acting";
-/// The watcher does not hold the lock.
+/// The watcher does not hold the lock, or etcd has no leader.
 pub(crate) const WAITING: &str = "waiting";
 /// The watcher cannot poll etcd.
 /// Remedy: check etcd, `--endpoints` and the credentials.

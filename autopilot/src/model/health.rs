@@ -70,7 +70,7 @@ pub enum HealthReason {
     },
     /// The leader has never had contact with the server.
     NoContact,
-    /// The leader has had no contact with the server for `last_contact_threshold`.
+    /// The leader has had no contact with the server for longer than its limit.
     LastContact {
         /// The time since the last contact.
         #[serde(with = "duration_text")]
@@ -86,7 +86,7 @@ pub enum HealthReason {
         /// The leader's last log term.
         leader: Term,
     },
-    /// The server's log is more than `max_trailing_logs` entries behind the leader's.
+    /// The server's log is further behind the leader's than its limit.
     TrailingLogs {
         /// By how many entries.
         behind: u64,

@@ -27,7 +27,8 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         peak = f"{number(results[0]['peak_mb'])} MB"
         rows.append([name, spread(rates[state]), f"{ratio:.2f}", longest, *(scans or [MISSING] * len(SCANS)), peak])
     caption = (
-        f"64 clients append to random 3 kB values on three nodes that hold {MEGABYTES:,} MB: {method(rounds, seconds)}. "
+        f"64 clients append 8 bytes to random 3 kB values on three nodes that hold {MEGABYTES:,} MB: "
+        f"{method(rounds, seconds)}. "
         "They then continue through one digest on all servers and one backup from the leader. The ratio is that of "
         "the medians, to the first row."
     )

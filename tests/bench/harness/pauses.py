@@ -23,8 +23,8 @@ def row(programs: Programs, state: str, rounds: int, seconds: float) -> list[str
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     seconds = seconds or DEFAULT_SECONDS
     caption = (
-        f"64 clients append to random 3 kB values on three nodes: medians of {rounds} rounds. Each round has {seconds:g} s of "
-        "writes alone, and then continues through a snapshot on the leader and a digest on all servers."
+        f"64 clients append 8 bytes to random 3 kB values on three nodes: medians of {rounds} rounds. Each round has "
+        f"{seconds:g} s of writes alone, and then continues through a snapshot on the leader and a digest on all servers."
     )
     header = ["state", "writes per second", "longest write", "with snapshot and digest", "peak memory"]
     return section("Pauses with a large state", caption, header, [row(programs, it, rounds, seconds) for it in STATES])

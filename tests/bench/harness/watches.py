@@ -86,7 +86,8 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
     caption = (
         f"{WRITERS} clients write to three new servers, alone and beside {IDLE_WATCHES:,} idle watches on each: "
         f"{method(rounds, seconds)}. Fan-out is the time from the start of a write until the last of {WATCHERS:,} "
-        "watchers of its key, spread over the servers, has it. Each watch has its own connection. Errors are alone / beside."
+        "watchers of its key, spread over the servers, has it. Each watch has its own connection. The ratio is "
+        "between the two write rates. Errors are alone / beside."
     )
     header = ["system", "writes/s", "beside the watches", "ratio", "memory per watch", "fan-out, ms", "errors"]
     return section("Watches", caption, header, [row(kind, each) for kind, each in results.items()])

@@ -41,7 +41,7 @@ pub(crate) const DISTANT_VOTER: &str = "distant-voter";
 /// More than seven servers vote, which slows down writes.
 /// Remedy: start the extra ones with `--read-replica`, and run `set-config --read-replicas`.
 pub(crate) const MANY_VOTERS: &str = "many-voters";
-/// Dead voters were removed, and have not been replaced.
+/// Dead voters were removed or demoted, and have not been replaced.
 /// Remedy: restart them, or add servers.
 pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
 /// Some servers do not support the application's new format, or cannot run its migration, so the old one stays in force.
@@ -91,7 +91,7 @@ pub(crate) const AGREE: &str = "agree";
 /// A digest is missing, and the others are equal.
 /// Remedy: verify again when all members respond.
 pub(crate) const INCOMPLETE: &str = "incomplete";
-/// A majority agrees; the servers that differ are quarantined and rebuilt.
+/// The named servers are damaged or differ from the sound state, and are quarantined and rebuilt.
 pub(crate) const DIVERGED: &str = "diverged";
 /// The states differ, and a missing digest prevents a decision.
 /// Remedy: bring that member back, and verify again.

@@ -31,7 +31,7 @@ meanings! { Reason {
     Self::Failed { .. } => "failed", "the application reports the server as failed or left",
         remedy: "restart or replace the server";
     Self::Requested => "requested", "an operator or the application requested the change";
-    Self::Healthy => "healthy", "all health checks pass";
+    Self::Healthy => "healthy", "the server counts as healthy, which allows for an occasional failed check";
     Self::Probation { .. } => "probation", "the server is healthy, but has not yet been continuously healthy for `server_stabilization_time`";
     Self::Grace { .. } => "grace", "the server has been dead for less than its grace period, and its removal was not requested",
         remedy: "wait, or run `autopilot force-leave`";
@@ -51,11 +51,11 @@ meanings! { Reason {
     Self::LeaderNotMember { .. } => "leader-not-member", "the leader is not in the Raft configuration, as while it removes itself, so no server is removed";
     Self::LeaderNotReady => "leader-not-ready", "the leader has not committed an entry in its own term yet";
     Self::ChangeInProgress { .. } => "change-in-progress", "an earlier membership change is not committed yet";
-    Self::ReconciliationDisabled => "reconciliation-disabled", "reconciliation is disabled, so autopilot makes no changes",
+    Self::ReconciliationDisabled => "reconciliation-disabled", "reconciliation is disabled, so it takes no step",
         remedy: "call `Autopilot::enable_reconciliation`, or pass `--act` to the watcher";
     Self::CleanupDisabled => "cleanup-disabled", "`cleanup_dead_servers` is disabled",
         remedy: "run `set-config --cleanup-dead-servers`, or `operator raft remove-peer`";
-    Self::NoConfig => "no-config", "the application provided no autopilot configuration, so autopilot makes no changes",
+    Self::NoConfig => "no-config", "the application provided no autopilot configuration, so reconciliation takes no step",
         remedy: "return one from `ApplicationIntegration::config`";
     Self::Unsupported { .. } => "unsupported", "the Raft engine does not support the operation";
     Self::IsLeader => "is-leader", "the server is the leader, which no automatic step demotes or removes",
@@ -63,7 +63,7 @@ meanings! { Reason {
     Self::IsStaging => "is-staging", "the server is staging: the Raft engine catches it up and promotes it";
     Self::NotVoter => "not-voter", "the server is a non-voter, so it cannot lead or be demoted";
     Self::AlreadyVoter => "already-voter", "the server is already a voter";
-    Self::NoQuorum { .. } => "no-quorum", "the healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that are suspect or approved to stop do not count",
+    Self::NoQuorum { .. } => "no-quorum", "the healthy voters are not a quorum; for a demotion or removal, voters that are suspect or approved to stop do not count",
         remedy: "bring voters back; if they are lost, run `operator raft recover`";
     Self::QuorumAfter { .. } => "quorum-after", "the healthy voters would not be a quorum after the change; for a demotion or removal, voters that are suspect or approved to stop do not count",
         remedy: "bring the unhealthy voters back, or add a server";
@@ -90,7 +90,7 @@ meanings! { Reason {
         remedy: "run `uncordon` to undo it";
     Self::Drained { .. } => "drained", "an operator drained the server, so it gives up its vote and leadership",
         remedy: "run `uncordon` to undo it";
-    Self::Maintenance { .. } => "maintenance", "the server or the cluster is in a maintenance window, so autopilot leaves it unchanged",
+    Self::Maintenance { .. } => "maintenance", "the server or the cluster is in a maintenance window, so the step waits",
         remedy: "wait, or run `maintenance --end [SERVER]`";
     Self::Paused { .. } => "paused", "an operator paused autopilot; it resumes when the pause expires",
         remedy: "wait, or run `resume`";
@@ -107,7 +107,7 @@ meanings! { Reason {
         remedy: "add a server, run `operator raft remove-peer`, or set `min_quorum`";
     Self::NotReplaced { .. } => "not-replaced", "`removal.only_when_replaced` is enabled and no replacement has been promoted yet",
         remedy: "add a server";
-    Self::Replaces { .. } => "replaces", "the server replaces a dead, unhealthy or drained voter in one atomic change";
+    Self::Replaces { .. } => "replaces", "the server takes over the vote of another";
     Self::Returned { .. } => "returned", "the server rejoined after autopilot removed it as unresponsive, and skips probation because its vote raises failure tolerance";
     Self::Suspended { .. } => "suspended", "removals and demotions are suspended because the leader recently froze, saw its clock jump or lost contact with most servers",
         remedy: "if it recurs, check the leader's machine and network";
@@ -118,7 +118,7 @@ meanings! { Reason {
         remedy: "check its disk and network";
     Self::LedgerTaken { .. } => "ledger-taken", "the leader restored the health history of a previous leader";
     Self::LedgerRefused { .. } => "ledger-refused", "the leader discarded a previous leader's health history as foreign, corrupt or too old";
-    Self::OrdersUnread { .. } => "orders-unread", "the ledger is not loaded yet and may hold an operator override that forbids the step, so autopilot makes no changes",
+    Self::OrdersUnread { .. } => "orders-unread", "the ledger is not loaded yet and may hold an operator override that forbids the step",
         remedy: "if it persists, check the application's `load_ledger`";
     Self::NoSuccessor => "no-successor", "no other voter is eligible to lead, so leadership is not transferred",
         remedy: "repair, uncordon or add a voter";
@@ -141,12 +141,12 @@ meanings! { Reason {
         remedy: "check its disk and network";
     Self::AwaitsPromotion { .. } => "awaits-promotion", "the promoter proposed the demotion together with a promotion that cannot be made yet",
         remedy: "run `explain` for the server to be promoted";
-    Self::Hung { .. } => "hung", "the voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote",
+    Self::Hung { .. } => "hung", "the voter is running but has stalled, does not respond or cannot serve, and the failure tolerance is higher without its vote",
         remedy: "check its disk, or restart it";
-    Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach; a leader then transfers leadership",
+    Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach",
         remedy: "check its disk and network";
     Self::Forced => "forced", "an operator or the application requested the change, and skipped the safety checks";
-    Self::BrokenLink { .. } => "broken-link", "the step would lower the failure tolerance, because two servers cannot reach each other",
+    Self::BrokenLink { .. } => "broken-link", "the step would weaken the cluster, because one server cannot reach another",
         remedy: "check firewalls, routes and the MTU";
     Self::NoGain => "no-gain", "the leader is an outlier, but no other voter would commit writes noticeably faster";
     Self::Ineligible { .. } => "ineligible", "the promoter does not let the server vote, or lead, at present",
@@ -163,7 +163,7 @@ meanings! { Reason {
         remedy: "resolve the named cause, and repeat the request";
     Self::NotStored { .. } => "not-stored", "the leader is not removed, because its tombstone could not be stored first",
         remedy: "repeat the request, or transfer leadership first";
-    Self::KeptOut => "kept-out", "the server left or was removed on request, and may not join by itself",
+    Self::KeptOut => "kept-out", "the server left or was removed on request, and may not join by itself before it restarts",
         remedy: "add it explicitly";
     Self::InvalidRequest => "invalid-request", "the request exceeds a limit, or would make the configuration invalid",
         remedy: "correct the request";
@@ -182,10 +182,10 @@ meanings! { HealthReason {
         remedy: "check that it runs and is reachable";
     Self::NoContact => "no-contact", "the leader has never had contact with the server",
         remedy: "check that it runs and is reachable";
-    Self::LastContact { .. } => "last-contact", "the leader has had no contact with the server for `last_contact_threshold`",
+    Self::LastContact { .. } => "last-contact", "the leader has had no contact with the server for longer than its limit, which derives from `last_contact_threshold`",
         remedy: "check the server and its network, or raise the threshold";
     Self::LastTerm { .. } => "last-term", "the server's last log term differs from the leader's";
-    Self::TrailingLogs { .. } => "trailing-logs", "the server's log is more than `max_trailing_logs` entries behind the leader's",
+    Self::TrailingLogs { .. } => "trailing-logs", "the server's log is further behind the leader's than its limit, which derives from `max_trailing_logs`",
         remedy: "if it does not catch up, check its disk or raise the limit";
     Self::RecentMisses { .. } => "recent-misses", "the latest health check passed, but `health.bad_samples` of the last `health.samples` failed";
     Self::Stalled { .. } => "stalled", "the server is behind and has persisted nothing for the stall timeout, as with a hung disk",

@@ -102,8 +102,8 @@ pub enum Reason {
     NotVoter,
     /// The server is already a voter.
     AlreadyVoter,
-    /// The healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that are
-    /// suspect or approved to stop do not count.
+    /// The healthy voters are not a quorum; for a demotion or removal, voters that are suspect or approved to stop do
+    /// not count.
     NoQuorum { healthy: usize, quorum: usize },
     /// The healthy voters would not be a quorum after the change; for a demotion or removal, voters that are
     /// suspect or approved to stop do not count.
@@ -211,7 +211,7 @@ pub enum Reason {
         /// The cluster's stable size.
         size: usize,
     },
-    /// The server replaces a dead, unhealthy or drained voter in one atomic change.
+    /// The server takes over the vote of another.
     Replaces {
         /// The voter that is replaced.
         server: ServerId,
