@@ -91,7 +91,7 @@ pub(crate) const AGREE: &str = "agree";
 /// A digest is missing, and the others are equal.
 /// Remedy: verify again when all members respond.
 pub(crate) const INCOMPLETE: &str = "incomplete";
-/// The named servers are damaged or differ from the sound state, and are quarantined and rebuilt.
+/// The named servers are quarantined and rebuilt.
 pub(crate) const DIVERGED: &str = "diverged";
 /// The states differ, and a missing digest prevents a decision.
 /// Remedy: bring that member back, and verify again.

@@ -31,7 +31,7 @@ meanings! { Reason {
     Self::Failed { .. } => "failed", "the application reports the server as failed or left",
         remedy: "restart or replace the server";
     Self::Requested => "requested", "an operator or the application requested the change";
-    Self::Healthy => "healthy", "the server counts as healthy, which allows for an occasional failed check";
+    Self::Healthy => "healthy", "the server counts as healthy";
     Self::Probation { .. } => "probation", "the server is healthy, but has not yet been continuously healthy for `server_stabilization_time`";
     Self::Grace { .. } => "grace", "the server has been dead for less than its grace period, and its removal was not requested",
         remedy: "wait, or run `autopilot force-leave`";
@@ -141,7 +141,7 @@ meanings! { Reason {
         remedy: "check its disk and network";
     Self::AwaitsPromotion { .. } => "awaits-promotion", "the promoter proposed the demotion together with a promotion that cannot be made yet",
         remedy: "run `explain` for the server to be promoted";
-    Self::Hung { .. } => "hung", "the voter is running but has stalled, does not respond or cannot serve, and the failure tolerance is higher without its vote",
+    Self::Hung { .. } => "hung", "the voter is running but stays unhealthy, and the failure tolerance is higher without its vote",
         remedy: "check its disk, or restart it";
     Self::Outlier { .. } => "outlier", "the server is much slower than is typical, or cannot reach a member that others reach",
         remedy: "check its disk and network";
