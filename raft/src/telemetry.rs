@@ -77,7 +77,7 @@ define_metrics! {
     LAST_CONTACT "raft_leader_lastContact" Histogram
         "ms since the leader's last contact with a voter, maximum over all voters";
     PEERS "raft_peers" Gauge "members in the current configuration";
-    STATE_FOLLOWER "raft_state_follower" Counter "transitions to follower";
+    STATE_FOLLOWER "raft_state_follower" Counter "transitions to follower, also of a follower to a higher term";
     STATE_CANDIDATE "raft_state_candidate" Counter "transitions to candidate";
     STATE_LEADER "raft_state_leader" Counter "transitions to leader";
 }

@@ -149,6 +149,9 @@ impl AutopilotConfiguration {
             serde_json::to_value(Self::default()).expect("the configuration serializes to JSON");
         template["Policy"] = serde_json::to_value(Policy::default()).expect("the policy serializes to JSON");
         template["Policy"]["Promoter"] = json!({});
+        for omitted in ["WantedServers", "MissingAfter"] {
+            template["Policy"][omitted] = Value::Null;
+        }
         for omitted in ["TargetVersion", "HaltedVersion"] {
             template["Policy"]["Upgrade"][omitted] = Value::Null;
         }
@@ -367,6 +370,14 @@ mod tests {
         let cleared = AutopilotConfiguration { policy: Policy::default(), ..configured.clone() };
         assert_eq!(configured.updated(br#"{"policy":null}"#), Ok(cleared));
         assert_eq!(configured.updated(&serde_json::to_vec(&default).expect("JSON")), Ok(default));
+    }
+
+    #[test]
+    fn keys_that_a_default_policy_omits_are_case_insensitive_too() {
+        let policy = |body: &str| AutopilotConfiguration::default().updated(body.as_bytes()).unwrap().policy;
+        let body = r#"{"Policy": {"WantedServers": 5, "MissingAfter": "1m", "Promoter": {"a": 1},
+            "Upgrade": {"TargetVersion": "2", "HaltedVersion": "1"}}}"#;
+        assert_eq!(policy(&body.to_lowercase()), policy(body));
     }
 
     #[test]

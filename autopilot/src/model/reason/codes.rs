@@ -83,7 +83,7 @@ meanings! { Reason {
         remedy: "if you ran `apply`, run `plan` again";
     Self::Outdated { .. } => "outdated", "the state behind the step is older than one update interval, because the engine, the application or the promoter was slow",
         remedy: "if it recurs, raise the update interval";
-    Self::NotDead => "not-dead", "the application does not report the server as failed or left, so it is not removed";
+    Self::NotDead => "not-dead", "no removal is planned, usually because the application does not report the server as failed or left";
     Self::EngineRefused { .. } => "engine-refused", "the Raft engine returned an error for the change",
         remedy: "fix the reported error if it persists";
     Self::Cordoned { .. } => "cordoned", "an operator cordoned the server, so autopilot does not promote it or make it leader",
