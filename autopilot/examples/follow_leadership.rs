@@ -29,6 +29,7 @@ async fn main() -> ExitCode {
 async fn serve(id: &str, address: &str, directory: &str) -> Result<()> {
     let listener = TcpListener::bind(client_address(address)?).await?;
     let (counter, mut directory) = (Counter::default(), DataDirectory::open(directory)?);
+    directory.bind_id(&id.into())?;
     let (machine, ledger) = LedgerStateMachine::new(counter.clone());
     let raft = Raft::builder(id, machine)
         .log_store(directory.log(LogOptions::default())?)
@@ -97,7 +98,7 @@ impl Service {
             }
             ["join", id, address] => {
                 client_address(address)?;
-                autopilot.add_server(id, address).await?;
+                autopilot.admit(id, address, None).await?;
                 Ok(format!("{id} is a member"))
             }
             ["stop", id] => match autopilot.safe_to_stop(id).await? {

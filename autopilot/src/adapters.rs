@@ -73,6 +73,9 @@ impl Cluster for Raft {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
+        if id == *self.id() {
+            check_own_address(self, &address).await?;
+        }
         Self::add_voter(self, id, address, expected).await.map_err(|error| with_last_failure(self, error))
     }
 
@@ -173,6 +176,18 @@ impl Cluster for WeakRaft {
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
         Cluster::transfer_leadership(&upgrade(self)?, to).await
     }
+}
+
+/// A leader needs no address, so a wrong one would only show after the next election, as a lost voter.
+async fn check_own_address(raft: &Raft, address: &ServerAddress) -> Result<(), ClusterError> {
+    let is_recorded =
+        raft.configuration().configuration.server(raft.id()).is_some_and(|it| it.address == *address);
+    let is_known = is_recorded || address == raft.address();
+    if is_known || raft.identify(raft.id().clone(), address.clone()).await.unwrap_or(false) {
+        return Ok(());
+    }
+    let reason = format!("server {} is at {}, and does not respond at {address}", raft.id(), raft.address());
+    Err(ClusterError::Refused { reason })
 }
 
 /// Converts the error. If a promotion target has not caught up, adds its last replication failure.

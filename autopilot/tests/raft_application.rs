@@ -188,6 +188,20 @@ async fn server_removed_on_request_responds_but_stays_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_takes_only_an_address_that_is_its_own() {
+    let service = Service::default().with_voters(3).await;
+    let (Member { raft, .. }, autopilot) = service.leader().await;
+    let recorded = || raft.configuration().configuration.server(raft.id()).unwrap().address.clone();
+    let refused = autopilot.add_server("n1", "mistyped:1").await.unwrap_err();
+    assert_eq!((refused.code(), &recorded()), (Some("engine-refused"), raft.address()), "{refused}");
+
+    // As after a restart at a new address.
+    raft.add_voter(id("n1"), "old:1".into(), None).await.unwrap();
+    autopilot.add_server("n1", raft.address().clone()).await.unwrap();
+    assert_eq!(&recorded(), raft.address());
+}
+
+#[tokio::test(start_paused = true)]
 async fn restore_keeps_overrides_and_tags_although_all_servers_restart() {
     for wrap in [None, Some(SESSIONS), Some(INTERCEPT)] {
         let mut service = Service { wrap, ..Service::default() }.with_voters(3).await;

@@ -131,6 +131,9 @@ fn processes_start_join_reboot_and_replace_a_dead_machine() {
 
     let dead = cluster.leader();
     cluster.kill(dead);
+    let directory = cluster.directory.path().join(format!("n{dead}"));
+    let refused = example().args(["serve", "n4", &cluster.address(4)]).arg(directory).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("belongs to server"), "{refused:?}");
     cluster.join(4, dead % 3 + 1);
     let count = cluster.add(4);
     cluster.settle(count);

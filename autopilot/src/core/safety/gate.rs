@@ -86,7 +86,7 @@ impl Purpose {
     pub(crate) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
             Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
-            // The leader knows its own address.
+            // The leader always responds, so the engine must check its address.
             Self::Move(id) => Some(id).filter(|id| state.leader.as_ref() != Some(id)),
             _ => None,
         }
