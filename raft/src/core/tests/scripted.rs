@@ -133,7 +133,7 @@ impl Scripted {
                     }
                 }
                 Effect::Send { to, sequence, request, .. } => {
-                    self.unanswered.push((to.id, sequence, request))
+                    self.unanswered.push((to.id, sequence, request));
                 }
                 Effect::Respond { response, .. } => self.response = Some(response),
                 Effect::Resolve { outcome, .. } => self.outcomes.push(outcome),
