@@ -117,8 +117,7 @@ impl RaftCore {
         }
         // hashicorp/raft obeys a delayed TimeoutNow, and the vote requests that follow override any promise.
         let is_foreign = |it: &Progress| it.acked_sequence > Sequence(0) && it.features == Features(0);
-        let configuration = self.configuration();
-        if leader.followers.iter().any(|(id, it)| is_foreign(it) && configuration.is_voter(id)) {
+        if leader.followers.iter().any(|(id, it)| is_foreign(it) && self.configuration().is_voter(id)) {
             return None;
         }
         let promised_until = |server: &Server| {
@@ -127,7 +126,7 @@ impl RaftCore {
             }
             leader.progress_for_quorum(server).map_or(Time::ZERO, |progress| progress.promised_until)
         };
-        let until = quorum::reached_by_quorum(configuration, promised_until)?;
+        let until = quorum::reached_by_quorum(self.configuration(), promised_until)?;
         (until > Time::ZERO).then_some(until)
     }
 }
