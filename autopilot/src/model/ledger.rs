@@ -62,6 +62,7 @@ pub(crate) struct ExportInfo {
     /// Set by the default `ApplicationIntegration::store_ledger`, which stores nothing.
     pub(crate) discarded: Arc<AtomicBool>,
     /// Set by `RaftApplication` if a server's `LedgerStateMachine` is missing or hidden.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver reads it"))]
     pub(crate) wrapper_fault: Arc<OnceLock<String>>,
 }
 
