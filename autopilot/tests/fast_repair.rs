@@ -1,5 +1,4 @@
-//! Fast repair: a standby replaces a failed voter in one atomic swap within seconds, without waiting for the reconcile
-//! interval. No other change is accelerated. Time is paused.
+//! Fast repair: a step runs as soon as it is allowed, without waiting for the reconcile interval. Time is paused.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{Builder, Changes, Config, NodeStatus, Promoter, PromoterInput, StablePromoter, Term};
 use tokio::time::{Instant, sleep};
 
-use crate::support::fakes::{TERM, fakes};
+use crate::support::fakes::{TERM, address, alive, fakes};
 use crate::support::promoters::proposing;
 
 const TICK: Duration = Duration::from_millis(50);
@@ -125,13 +124,17 @@ async fn approved_ten_second_restart_changes_no_voter() {
 /// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
 async fn ineligible_cases_wait_for_regular_reconciliation() {
-    for case in ["approved stop", "explicit interval", "disabled", "reference", "no atomic swap"] {
+    for case in ["approved stop", "explicit interval", "disabled", "reference", "no swaps"] {
         let (cluster, application, mut builder) = cluster();
         match case {
             "explicit interval" => builder = builder.reconcile_interval(seconds(10.0)),
             "disabled" => builder = builder.fast_repair(false),
             "reference" => application.set_config(Some(Config::reference())),
-            "no atomic swap" => cluster.atomic(false),
+            "no swaps" => {
+                let mut config = Config::default();
+                config.removal.swap = false;
+                application.set_config(Some(config));
+            }
             _ => {}
         }
         let autopilot = builder.start(TERM).await;
@@ -166,6 +169,49 @@ async fn flapping_voter_is_replaced_only_once() {
         sleep(seconds(13.0)).await;
     }
     assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_servers_vote_when_they_are_stable_at_any_phase() {
+    for phase in 0..20 {
+        let (cluster, application, builder) = fakes(3, 0);
+        let autopilot = builder.start(TERM).await;
+        sleep(seconds(20.0 + f64::from(phase) * 0.53)).await;
+        for id in ["n4", "n5"] {
+            autopilot.add_server(id, address(id)).await.unwrap();
+        }
+        sleep(seconds(0.3)).await;
+        for id in ["n4", "n5"] {
+            application.know(alive(id));
+            cluster.in_contact(id);
+        }
+        sleep(seconds(9.9)).await;
+        assert_eq!(cluster.voters().len(), 3, "phase {phase}");
+        sleep(seconds(0.3)).await;
+        assert_eq!(cluster.voters().len(), 5, "phase {phase}");
+        autopilot.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn death_is_acted_on_soon_after_the_application_reports_it() {
+    for phase in 0..20 {
+        let (cluster, application, builder) = fakes(4, 0);
+        let autopilot = builder.start(TERM).await;
+        sleep(seconds(20.0 + f64::from(phase) * 0.53)).await;
+        let start = Instant::now();
+        while cluster.voters().len() == 4 && start.elapsed() < seconds(5.8) {
+            cluster.silent("n4", start.elapsed());
+            if start.elapsed() >= seconds(5.0) {
+                application.status("n4", NodeStatus::Failed);
+            }
+            sleep(TICK).await;
+        }
+        assert!(cluster.voters().len() == 3 && application.forgotten().is_empty(), "phase {phase}");
+        let demoted = application.states().into_iter().find(|it| it.voters.len() == 3).unwrap();
+        assert_eq!(demoted.servers[&"n4".into()].node_status, NodeStatus::Failed, "phase {phase}");
+        autopilot.stop().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

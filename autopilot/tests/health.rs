@@ -141,10 +141,9 @@ fn assert_removals_suspended(situation: &Situation) -> Round {
             "{deferred}"
         );
     }
-    assert!(
-        matches!(round.plan.step.as_ref().unwrap().step, Step::Promote { .. }),
-        "promotions should continue"
-    );
+    assert_eq!(decision(&round, "n7", Action::Promote).reason.code(), "raises-quorum");
+    let step = situation.clone().nonvoter("n8").round(&StablePromoter).plan.step.unwrap().step;
+    assert!(matches!(step, Step::Promote { .. }), "promotions that raise the tolerance should continue");
     assert!(round.events.iter().any(|event| event.what == EventKind::Suspended));
     round
 }

@@ -134,6 +134,7 @@ fn new_leader_rounds_floor_down_to_odd_size() {
 fn removals_respect_cool_down_and_budget() {
     let config = |config: &mut Config| {
         config.removal.floor_from_size = false;
+        config.removal.swap = false;
         config.removal.cool_down = Duration::from_secs(20);
         config.removal.budget = 2;
         config.removal.window = Duration::from_secs(600);
@@ -298,10 +299,10 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     let short = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
         inputs.memory.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
     });
-    assert!(matches!(step(&short), Some(Step::Promote { .. })), "the outage may be a reboot");
+    assert!(matches!(step(&short), Some(Step::Swap { class: None, .. })), "the outage may be a reboot");
     let kept =
         healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
-    assert!(matches!(step(&kept), Some(Step::Promote { .. })), "cleanup is disabled");
+    assert!(matches!(step(&kept), Some(Step::Swap { class: None, .. })), "cleanup is disabled");
     let off = healthy(5, 0).nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
     assert!(matches!(step(&off), Some(Step::Promote { .. })));
     // If the Raft implementation refuses the swap, autopilot falls back to two separate changes.
@@ -321,7 +322,8 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
 #[test]
 fn voters_can_be_replaced_repeatedly_without_deadlock() {
     for atomic in [true, false] {
-        let mut situation = Situation::new("n1").voter("n2").voter("n3");
+        // Bare rounds have no record of who has voted, which exempts the removals from the budget.
+        let mut situation = Situation::new("n1").voter("n2").voter("n3").config(|it| it.removal.budget = 0);
         situation.inputs.capabilities.atomic = atomic;
         run_for(&mut situation, Duration::from_secs(20), &StablePromoter);
         for (dead, new) in [("n2", "n4"), ("n3", "n5"), ("n4", "n6"), ("n5", "n7")] {
@@ -391,7 +393,11 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     let first = situation.round(&promoter);
     situation.inputs.memory = first.memory;
     perform(&mut situation.inputs, &first.plan.step.unwrap());
-    let second = decision(&situation.round(&promoter), "n7", Action::Demote);
+    let together = decision(&situation.round(&promoter), "n7", Action::Demote);
+    assert_eq!(together.verdict, Verdict::Chosen, "voters that failed together count as one removal");
+    situation.wait(Duration::from_secs(1));
+    let second =
+        decision(&situation.healthy_for("n7", Duration::ZERO).round(&promoter), "n7", Action::Demote);
     assert_eq!((second.verdict, second.reason.code()), (Verdict::Deferred, "removal-cool-down"));
     let mut exhausted = seven.clone();
     exhausted.inputs.memory.removals = vec![exhausted.inputs.now; 2];
@@ -405,7 +411,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     let refused = decision(&with_witnesses.round(&promoter), "n7", Action::Demote);
     assert_eq!(refused.reason.code(), "not-corroborated");
     let atomic = |situation: Situation| situation.nonvoter("n8").with(|i| i.capabilities.atomic = true);
-    assert!(matches!(atomic(with_witnesses).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
+    assert_eq!(atomic(with_witnesses).round(&promoter).plan.step, None);
     assert!(matches!(atomic(exhausted).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
     // A server that only lags needs no witnesses, because none could confirm that it is dead.
     let behind = healthy(5, 0).config(|config| config.health.witnesses = 2).with(|inputs| {
@@ -474,7 +480,7 @@ fn shrinking() -> Situation {
 fn kill_and_remove(situation: &mut Situation, server: &str) {
     kill(situation, server);
     let steps = run_for(situation, Duration::from_secs(40), &StablePromoter);
-    assert_eq!(steps, [Step::Remove { id: id(server), class: DeadClass::FailedVoter }]);
+    assert!(matches!(steps.last(), Some(Step::Remove { id, .. }) if id.as_str() == server), "{steps:?}");
 }
 
 /// Adds the server back as a responsive non-voter, as the driver would.

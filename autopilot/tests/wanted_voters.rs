@@ -1,5 +1,7 @@
 //! The way to the voters that a promoter wants, when servers fail or are not eligible.
 
+use std::time::Duration;
+
 use autopilot::testing::Conformance;
 use autopilot::{Promoter, PromoterExt, ServerState, StablePromoter};
 
@@ -27,7 +29,8 @@ fn dead_voters_stay_while_their_votes_are_wanted() {
 
 #[test]
 fn healthy_voter_is_not_demoted_before_a_dead_one() {
-    let cluster = stable(5, 0).failed("n5").with(|inputs| inputs.memory.voter_removed_at = Some(inputs.now));
+    let cluster = stable(5, 0).failed("n5").healthy_for("n5", Duration::ZERO);
+    let cluster = cluster.with(|it| it.memory.voter_removed_at = Some(it.now - Duration::from_secs(1)));
     assert_eq!(cluster.round(&take(3)).plan.step, None, "n5 waits for the cool-down, and n4 for n5");
 }
 

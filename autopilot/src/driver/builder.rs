@@ -123,13 +123,11 @@ impl Builder {
         self
     }
 
-    /// Sets whether a stable non-voter replaces a failed voter without waiting for the reconcile interval. Default:
-    /// true, unless that interval was set.
+    /// Sets whether each step runs as soon as it is allowed, without waiting for the reconcile interval. Default: true,
+    /// unless that interval was set. `removal.swap` must be on.
     ///
-    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer. If
-    /// [`Autopilot::safe_to_stop`] approved its stop, the voter gets one and a half reconcile intervals to restart. The
-    /// engine must be able to swap two members in one atomic change, and `removal.swap` must be on. Other steps follow
-    /// the reconcile interval.
+    /// No step runs early while a voter has been silent for less than 2 s, or one update interval if that is longer. If
+    /// [`Autopilot::safe_to_stop`] approved its stop, the voter gets one and a half reconcile intervals to restart.
     #[must_use]
     pub fn fast_repair(mut self, enabled: bool) -> Self {
         self.fast_repair = Some(enabled);

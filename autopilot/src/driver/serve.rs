@@ -2,7 +2,7 @@
 //! stopped.
 //!
 //! The update timer drives the update loop. The reconcile loop has no timer of its own: it runs within the first update
-//! after its interval has passed. Both are in `core::control::loops`.
+//! after its interval has passed, or within an early one. Both are in `core::control::loops`.
 
 use std::time::Duration;
 
@@ -49,11 +49,14 @@ async fn run_until_stopped(mut task: Task, ready: oneshot::Sender<()>) {
 
 async fn serve(task: &mut Task) {
     let interval = task.cx.external.intervals.update;
-    let mut updates = tokio::time::interval_at(Instant::now() + interval, interval);
+    let mut next_tick = Instant::now() + interval;
+    let mut updates = tokio::time::interval_at(next_tick, interval);
     updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let cx = &task.cx;
         let early = cx.run.early_update(&cx.state(), &cx.plan(), &cx.overrides, cx.now());
+        // If both fall due together, one update is enough.
+        let early = early.filter(|(delay, _)| Instant::now() + *delay < next_tick);
         let (delay, trigger) = early.unwrap_or((interval, Trigger::Interval));
         tokio::select! {
             Some(command) = task.requests.recv() => {
@@ -61,6 +64,7 @@ async fn serve(task: &mut Task) {
                 task.dispatch(command).await;
             }
             _ = updates.tick() => {
+                next_tick = Instant::now() + interval;
                 task.follow_term().await;
                 task.run_update(Trigger::Interval).await;
                 task.readmission.call_removed_servers(&mut task.cx);

@@ -153,7 +153,9 @@ impl History {
                     self.record_removal(true, details.at);
                 }
                 // The server may return, so the stable size does not fall.
-                if makes_room || matches!(details.why, Reason::Failed { .. } | Reason::Stale) {
+                if makes_room
+                    || matches!(details.why, Reason::Down { .. } | Reason::Failed { .. } | Reason::Stale)
+                {
                     self.voters = self.voters.saturating_sub(1);
                 }
             }
@@ -187,12 +189,16 @@ impl History {
         let reduction = usize::from(tombstone.is_for_unresponsive());
         let tombstone = Tombstone { by: by.clone(), why: Reason::Requested, ..tombstone.clone() };
         self.tombstones.insert(id.clone(), tombstone);
-        let voters = self.voters;
-        self.stable_size = self.stable_size.map(|size| size.saturating_sub(reduction).max(voters));
+        self.lower_stable_size(reduction);
         true
     }
 
-    fn was_unresponsive(&self, id: &ServerId) -> bool {
+    /// Records that this many former voters will not return.
+    pub(crate) fn lower_stable_size(&mut self, reduction: usize) {
+        self.stable_size = self.stable_size.map(|size| size.saturating_sub(reduction).max(self.voters));
+    }
+
+    pub(crate) fn was_unresponsive(&self, id: &ServerId) -> bool {
         self.tombstones.get(id).is_some_and(Tombstone::is_for_unresponsive)
     }
 

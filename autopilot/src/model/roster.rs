@@ -71,6 +71,9 @@ pub(crate) struct RosterEntry {
     /// Whether autopilot may have removed it without learning the outcome, which leaves no tombstone.
     #[serde(skip)]
     pub(crate) may_be_removed: bool,
+    /// Whether it lost its vote while it was down, and has not been stable since. The next leader derives it from `voted`.
+    #[serde(skip)]
+    pub(crate) is_demoted: bool,
 }
 
 /// How the leader knows that a server may hold writes which the cluster lacks.

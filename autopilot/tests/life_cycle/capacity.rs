@@ -222,7 +222,7 @@ async fn promoter_sets_the_size_and_the_tags() {
     fleet.kill("n3", 4).await;
     assert_eq!(fleet.capacity(), "5 +n3 + +");
     assert_eq!(fleet.autopilot.capacity().unwrap().missing[0].tags["zone"], "c");
-    for (server, zone, expected) in [("n4", "a", "5 + +"), ("n5", "c", "5 +")] {
+    for (server, zone, expected) in [("n4", "a", "5 + +"), ("n5", "c", "5 + -n3:replaced")] {
         fleet.add(server, 0).await;
         fleet.set_zone(server, zone);
         sleep_secs(6).await;

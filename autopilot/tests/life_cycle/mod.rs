@@ -2,6 +2,7 @@
 
 mod capacity;
 mod departures;
+mod failed_voters;
 mod silence;
 mod unique_writes;
 

@@ -64,15 +64,16 @@ async fn returning_server_evicts_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn hold_protects_membership_but_not_the_vote() {
-    let fleet = Fleet::start(5, 0, StablePromoter).await;
-    fleet.set_min_quorum(3);
-    assert!(fleet.autopilot.safe_to_stop("n5").await.unwrap().safe);
-    fleet.kill("n5", 58).await;
-    assert!(fleet.has("n5") && !fleet.votes("n5"));
-    assert_eq!(fleet.autopilot.state().stable_size, Some(5));
+    let fleet = Fleet::start(4, 0, StablePromoter).await;
+    assert!(fleet.autopilot.safe_to_stop("n4").await.unwrap().safe);
+    fleet.kill("n4", 27).await;
+    assert!(fleet.votes("n4"), "it is expected back within its grace period");
+    sleep_secs(31).await;
+    assert!(fleet.has("n4") && !fleet.votes("n4"));
+    assert_eq!(fleet.autopilot.state().stable_size, Some(4));
     assert_eq!(fleet.autopilot.capacity().unwrap().missing, []);
     sleep_secs(15).await;
-    assert!(!fleet.has("n5"));
+    assert!(!fleet.has("n4"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,14 +99,15 @@ fn demotion_waits_for_a_blocked_promotion_unless_it_lowers_the_quorum() {
 
 #[test]
 fn cool_down_is_cut_short_only_while_a_voter_is_unhealthy() {
-    decides(&cooling_down(1).hung("n3"), "+n4", "promote n4 policy");
+    let hung = cooling_down(1).hung("n3").with(|it| it.capabilities.atomic = false);
+    decides(&hung, "+n4", "promote n4 replaces");
     decides(&cooling_down(1).with(|it| it.memory.stable_size = Some(5)), "+n4", "promote n4 cool-down");
 }
 
 #[test]
 fn proposals_yield_to_overrides_even_before_those_are_read() {
     let maintained = healthy(3, 1).hung("n3").in_maintenance("n3");
-    decides(&maintained, "+n4 -n3", "promote n4 policy, demote n3 maintenance");
+    decides(&maintained, "+n4 -n3", "promote n4 raises-quorum, demote n3 maintenance");
     let unread = healthy(3, 1).with(|it| it.orders_unread = Some("timeout".into()));
     decides(&unread, "+n4", "promote n4 orders-unread");
 }

@@ -14,7 +14,7 @@ use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
 use crate::core::update::progress;
 use crate::model::{
-    Actor, ClusterView, HealthReason, Performed, PlannedStep, ServerStats, State, Step, duration_text,
+    Actor, ClusterView, HealthReason, Performed, PlannedStep, Reason, ServerStats, State, Step, duration_text,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -124,14 +124,21 @@ impl DryRunPlan {
         simulated.overrides_mut().paused = None;
         let mut promoter_fault = None;
         let mut next_evidence = evidence.clone();
-        let mut run = |inputs: &Inputs| {
+        let mut run = |inputs: &Inputs, after: Option<&PlannedStep>| {
+            if let Some(PlannedStep { step: Step::Promote { .. }, reason: Reason::Replaces { server, .. } }) =
+                after
+            {
+                next_evidence.superseded = Some(server.clone());
+            }
+            // A voter keeps its grace period when it loses its vote.
+            next_evidence.voted.extend(after.and_then(|it| it.step.demoted_or_removed()).cloned());
             let round = Round::decide(inputs, &next_evidence, promoter, &mut RoundBuffers::default());
             next_evidence.promoter_memory = round.state.promoter_memory().entries;
             promoter_fault =
                 promoter_fault.take().or(round.plan.promoter_fault(&round.state).map(String::from));
             round
         };
-        let mut round = run(&simulated);
+        let mut round = run(&simulated, None);
         let mut proposal = Self {
             at: inputs.now,
             term: inputs.term,
@@ -178,7 +185,7 @@ impl DryRunPlan {
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
                 record_step(&mut simulated, &last.planned);
             }
-            round = run(&simulated);
+            round = run(&simulated, proposal.steps.last().filter(|_| stepped).map(|it| &it.planned));
             if let (true, Some(last)) = (stepped, proposal.steps.last_mut()) {
                 last.tolerance_after = round.state.failure_tolerance;
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);

@@ -1,8 +1,9 @@
 //! The update loop and the reconcile loop.
 //!
 //! The update loop publishes the state at every update interval. The reconcile loop takes at most one step at every
-//! reconcile interval. They share one task and one timer: a reconciliation that is due runs inside an update, right
-//! after its round, so a step never rests on an older state. No update runs while a step is under way.
+//! reconcile interval, and whenever `wake` finds that one is due. They share one task and one timer: a reconciliation
+//! runs inside an update, right after its round, so a step never rests on an older state. No update runs while a step is
+//! under way.
 //!
 //! Each loop is a list of stages that return operations. The tokio driver and the simulator only carry those out, so
 //! both run the same logic.
@@ -139,7 +140,7 @@ impl Sequence {
         let mode = if trigger == Trigger::Return {
             Mode::Reconcile
         } else {
-            // These bring the reconciliation forward if a failed voter or an unhealthy leader must be replaced.
+            // These bring the reconciliation forward if a step waits for it, or the leader is faulty.
             run.check_repair(state, plan, overrides, now);
             run.check_leader(state);
             run.mode(now)
@@ -252,6 +253,12 @@ impl Sequence {
             }
             Reconcile::Idle => (Reconcile::Idle, None),
         };
+        // After a change of the configuration, the same step has a new chance.
+        if let Some(Operation::Defer { planned, reason, .. }) = &operation
+            && !matches!(reason, Reason::Overtaken { .. })
+        {
+            run.record_deferral(Some(&planned.step));
+        }
         self.reconcile = next;
         operation
     }
@@ -281,7 +288,7 @@ impl Sequence {
             }
             // Another non-voter may be able to take over.
             if state.healthy_voters_count() < state.voters.len() {
-                run.reconcile_soon(now);
+                run.reconcile_at_next_update(now);
             }
             return self.defer(planned, reason, true);
         }

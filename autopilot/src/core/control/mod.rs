@@ -1,12 +1,11 @@
 //! Stage 6: runs rounds, and keeps what lasts between them.
 //!
-//! `round` takes one through the earlier stages, and `loops` orders the operations around it. `run` is what a leader
-//! carries from round to round, and `ledger` what it passes to the next leader. `dry_run` and `replay` run rounds whose
-//! steps are not taken.
+//! `round` takes one through the earlier stages, and `loops` orders the operations around it. `wake` runs one
+//! early. `run` is what a leader carries from round to round, and `ledger` what it passes to the next leader. `dry_run`
+//! and `replay` run rounds whose steps are not taken.
 
 pub(crate) mod clock;
 pub(crate) mod dry_run;
-mod fast_repair;
 pub(crate) mod ledger;
 pub(crate) mod loops;
 mod measurements;
@@ -15,6 +14,7 @@ mod roster;
 pub(crate) mod round;
 pub(crate) mod run;
 mod stop_holds;
+mod wake;
 
 #[cfg(test)]
 pub(super) mod tests;

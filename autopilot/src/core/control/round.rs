@@ -10,8 +10,10 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
-use crate::core::reconcile::impaired::ImpairedRules;
-use crate::core::reconcile::{drain, faulty_leader, plan, proposed_changes, removal, swap};
+use crate::core::reconcile::failed_voters::FailedVoters;
+use crate::core::reconcile::outliers::OutlierRules;
+use crate::core::reconcile::removal::RemovalRules;
+use crate::core::reconcile::{drain, faulty_leader, plan, proposed_changes};
 use crate::core::safety::checks::Safety;
 use crate::core::update::{flap_exemption, state, suspension};
 use crate::model::{History, Plan, State};
@@ -111,18 +113,25 @@ fn reconcile(
 ) -> Plan {
     let safety = &Safety::new(inputs, evidence, config, state);
     let input = &inputs.promoter_input(config, state);
-    let proposed = proposed_changes::candidates(inputs, input, safety, promoter);
-    let removals = removal::removals(inputs, input, safety, promoter);
-    let swap = swap::swap(inputs, config, state, safety, &proposed, &removals);
+    let suspension = suspension::reason(history.suspended, inputs.now);
+    let mut proposed = proposed_changes::candidates(inputs, input, safety, promoter);
+    let removal = &RemovalRules::new(inputs, input, safety, promoter);
+    let removals = removal.removals(promoter);
+    let failed = FailedVoters { inputs, input, safety, removal, suspension: suspension.as_ref() };
+    let drain_swap = drain::swap(input, safety, &proposed);
+    let replacement = failed.replace(&mut proposed, promoter);
+    let demotions = failed.demote(&[&proposed, &removals, replacement.as_slice()], promoter);
+    let optional = OutlierRules { inputs, input, safety, promoter }.candidates(&proposed);
 
     let mut candidates = faulty_leader::transfer(input, safety, promoter);
-    candidates.extend(swap);
-    candidates.extend(drain::drains(input, safety, promoter));
-    let impaired = ImpairedRules { inputs, input, safety, promoter }.candidates(&proposed);
-    candidates.extend(proposed);
-    candidates.extend(impaired);
-    candidates.extend(removals.into_iter().map(|removal| removal.candidate));
-
-    let suspended = suspension::reason(history.suspended, inputs.now);
-    plan::plan(inputs, config, state, candidates, suspended.as_ref(), promoter)
+    let replacement = drain_swap.or(replacement);
+    candidates.extend(replacement.clone());
+    let others = [drain::drains(input, safety, promoter), proposed, demotions, optional, removals];
+    for candidate in others.into_iter().flatten() {
+        // The last step of a replacement may be among these too.
+        if replacement.as_ref().is_none_or(|first| !first.is_same_step(&candidate)) {
+            candidates.push(candidate);
+        }
+    }
+    plan::plan(inputs, evidence, config, state, candidates, suspension.as_ref(), promoter)
 }

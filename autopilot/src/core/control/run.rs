@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Term, Time};
 
-use super::fast_repair::{FastRepair, Latest};
 use super::measurements::Measurements;
 use super::roster::unique_writes::recovered_as;
 use super::round::Round;
 use super::stop_holds::StopHolds;
+use super::wake::{Latest, Wake};
 use crate::core::input::contact::may_be_running;
 use crate::core::input::evidence::{Evidence, witnesses};
 use crate::core::input::inputs::{CoolDown, Inputs, KnownServers, Mode};
@@ -54,7 +54,7 @@ const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
 pub enum Trigger {
     /// The update interval has passed.
     Interval,
-    /// A voter may be down, and a standby could replace it; or the leader is faulty.
+    /// A step may have become possible, or the leader is faulty.
     Repair,
     /// A server that rejoined after its removal is awaiting promotion.
     Return,
@@ -84,10 +84,12 @@ pub struct Run {
     stop_holds: StopHolds,
     /// When the demotion of each unhealthy server was counted against the removal budget.
     budget_charges: BTreeMap<ServerId, Time>,
-    /// `None` if fast repair is disabled.
-    fast_repair: Option<FastRepair>,
-    /// Whether the Raft engine and the configuration of the last round allow swaps.
-    swaps_allowed: bool,
+    /// `None` if the mode `fast_repair` is off.
+    wake: Option<Wake>,
+    /// Whether the engine and the configuration of the last round let a failed voter's vote move before its removal.
+    moves_votes: bool,
+    /// See [`Evidence::superseded`].
+    superseded: Option<ServerId>,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
     ledger_stored_at: Time,
@@ -158,8 +160,9 @@ impl Run {
             last_probe: now,
             stop_holds: StopHolds::default(),
             budget_charges: BTreeMap::new(),
-            fast_repair: None,
-            swaps_allowed: false,
+            wake: None,
+            moves_votes: false,
+            superseded: None,
             may_write: false,
             ledger_stored_at: Time::ZERO,
             has_unstored_promise: false,
@@ -182,7 +185,7 @@ impl Run {
     /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
     #[must_use]
     pub fn with_fast_repair(mut self, enabled: bool) -> Self {
-        self.fast_repair = enabled.then(|| FastRepair::new(self.known_at, self.update_interval));
+        self.wake = enabled.then(|| Wake::new(self.known_at, self.update_interval, self.reconcile_interval));
         self
     }
 
@@ -265,10 +268,25 @@ impl Run {
     /// Records a reconciliation and schedules the next one an interval later.
     pub fn reconciled(&mut self, now: Time) {
         self.next_reconcile = now + self.reconcile_interval;
+        self.record_deferral(None);
     }
 
-    /// Makes the next update a reconcile: after a step the next one need not wait for the whole interval.
+    pub(super) fn record_deferral(&mut self, step: Option<&Step>) {
+        if let Some(wake) = &mut self.wake {
+            wake.record_deferral(step);
+        }
+    }
+
+    /// Makes the next update a reconcile, because the members or the overrides have changed. With fast repair, that
+    /// update also runs early.
     pub fn reconcile_soon(&mut self, now: Time) {
+        self.reconcile_at_next_update(now);
+        if let Some(wake) = &mut self.wake {
+            wake.record_change(now);
+        }
+    }
+
+    pub(super) const fn reconcile_at_next_update(&mut self, now: Time) {
         self.next_reconcile = now;
     }
 
@@ -284,31 +302,35 @@ impl Run {
     /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
     pub fn check_leader(&mut self, state: &State) {
         if faulty_leader::cause(state).is_some() {
-            self.reconcile_soon(state.at);
+            self.reconcile_at_next_update(state.at);
         }
     }
 
-    /// Returns when to run an update ahead of schedule, to confirm that a voter is down or to replace it. `state`
-    /// and `plan` are those of the latest round. The time may have passed.
+    /// Returns when to run an update ahead of schedule, because a step may then be possible. `state` and `plan` are those
+    /// of the latest round. The time may have passed.
     #[must_use]
     pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
-        let fast_repair = self.fast_repair.as_ref().filter(|_| self.swaps_allowed)?;
-        fast_repair.next_update(Latest { state, plan, overrides, history: &self.memory })
+        let wake = self.wake.as_ref().filter(|_| self.may_wake())?;
+        wake.next_update(Latest { state, plan, overrides, history: &self.memory })
     }
 
-    /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
-    /// standby can replace a voter that is down. It postpones a reconcile while a voter that was approved to stop
-    /// restarts, until that voter has been unhealthy for one and a half reconcile intervals.
+    /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a step
+    /// waits for nothing else. It postpones a reconcile while a voter that was approved to stop restarts, until that voter
+    /// has been unhealthy for one and a half reconcile intervals.
     pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
-        let Some(fast_repair) = &mut self.fast_repair else { return };
+        let may_wake = self.may_wake();
+        let Some(wake) = &mut self.wake else { return };
         let latest = Latest { state, plan, overrides, history: &self.memory };
-        if fast_repair.begin_update(latest, now) {
-            self.reconcile_soon(now);
-        } else if self.swaps_allowed
-            && FastRepair::awaits_restart(latest, self.reconcile_interval + self.reconcile_interval / 2)
-        {
+        if wake.begin_update(latest, now) && may_wake {
+            self.next_reconcile = now;
+        } else if self.moves_votes && wake.awaits_restart(latest) {
             self.next_reconcile = self.next_reconcile.max(now + self.update_interval / 2);
         }
+    }
+
+    /// Without `removal.swap`, autopilot keeps the pace of hashicorp/raft-autopilot.
+    fn may_wake(&self) -> bool {
+        self.may_write && self.config().is_some_and(|config| config.removal.swap)
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
@@ -397,6 +419,8 @@ impl Run {
     pub fn decided(&mut self, round: &mut Round) {
         self.memory = round.take_history();
         self.promoter_memory = round.state.promoter_memory().entries;
+        self.superseded
+            .take_if(|id| round.state.server(id).is_none_or(|it| it.health.healthy || !it.is_voter()));
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -426,7 +450,7 @@ impl Run {
     #[must_use]
     pub fn modes(&self) -> Modes {
         let Settings { health_rules, voter_floor, transfer_limit, .. } = self.settings();
-        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.fast_repair.is_some() }
+        Modes { health_rules, voter_floor, transfer_limit, fast_repair: self.wake.is_some() }
     }
 
     /// Returns the latest server list from the application.
@@ -450,8 +474,8 @@ impl Run {
             hand: overrides,
             reconciliation_enabled,
         } = gathered;
-        self.swaps_allowed =
-            capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
+        self.moves_votes =
+            capabilities.demotion && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let known = self.known.clone();
@@ -461,9 +485,10 @@ impl Run {
             modes: self.chosen_modes,
             transfers: self.transfers.clone(),
             promoter_memory: self.promoter_memory.clone(),
+            superseded: self.superseded.clone(),
             ..evidence
         };
-        self.roster.inform(&mut evidence);
+        self.roster.inform(&view.configuration, &mut evidence);
         self.recovered_as = recovered_as(&view.configuration);
         let is_alive =
             |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
@@ -552,12 +577,25 @@ impl Run {
             _ => details.why,
         };
         self.memory.performed(step, &Performed { why: cause, ..*details });
+        match (step, details.why) {
+            (Step::Promote { .. }, Reason::Replaces { server, .. }) => self.superseded = Some(server.clone()),
+            (Step::Remove { id, .. }, _) => self.give_up_vote_of(id),
+            _ => {}
+        }
     }
 
     /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
         self.refund_budget(id);
         self.history_mut().removed(id, was_voter, details);
+        self.give_up_vote_of(id);
+    }
+
+    /// A voter's demotion for silence leaves the stable size, because it may return. Its removal on request lowers it.
+    fn give_up_vote_of(&mut self, id: &ServerId) {
+        if self.roster.0.get(id).is_some_and(|it| it.is_demoted) && !self.history().was_unresponsive(id) {
+            self.history_mut().lower_stable_size(1);
+        }
     }
 
     /// Removes the server's earlier demotion from the removal budget, so that the server is not counted twice.

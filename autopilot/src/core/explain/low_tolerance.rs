@@ -101,6 +101,8 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::NotWanted { .. } | Reason::KeptByPolicy { .. } | Reason::PromoterFault { .. } => {
             "check the policy, and any cordon or drain of this server"
         }
+        Reason::RaisesQuorum { .. } => "bring that voter back, remove it, or add another server",
+        Reason::ReportedAlive => "wait until it is reported as failed, or remove it",
         Reason::BrokenLink { .. } => "repair that link",
         Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } => "bring the unhealthy voters back",
         reason if reason.left().is_some() => "wait, or add a server",

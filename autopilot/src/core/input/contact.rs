@@ -15,6 +15,8 @@ use crate::model::{HealthReason, ServerState, ServerStats};
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The silence after which a voter that is down is replaced ahead of the reconcile interval.
 pub(crate) const REPLACED_AFTER: Duration = PAUSE_MAX.saturating_mul(2);
+/// How long a running voter must be unhealthy to count as hung. By then a crashed one is reported as failed.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 /// How a server responds to the leader, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,7 +36,7 @@ pub struct Evidence {
     pub(crate) transfers: Vec<Time>,
     #[serde(skip_serializing_if = "MemoryEntries::is_empty")]
     pub(crate) promoter_memory: MemoryEntries,
-    /// The absent members that voted until they stopped or were drained.
+    /// The non-voters and absent members that voted until they stopped or were drained.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) voted: BTreeSet<ServerId>,
     /// The absent members in whose place another server has joined.
@@ -48,6 +48,12 @@ pub struct Evidence {
     /// The dead voters whose grace period had passed when a successor's promotion was decided.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) succeeded: BTreeSet<ServerId>,
+    /// The failed voter in whose place a server has just been promoted, because there could be no swap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) superseded: Option<ServerId>,
+    /// The non-voters that lost their vote while they were down, and have not been stable since.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) demoted: BTreeSet<ServerId>,
     #[serde(skip_serializing_if = "ChosenModes::is_empty")]
     pub(crate) modes: ChosenModes,
 }

@@ -3,6 +3,7 @@
 use raft_types::ServerId;
 
 use super::plan::Candidate;
+use super::proposed_changes::first_promotion;
 use super::successor::Succession;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::Safety;
@@ -12,6 +13,24 @@ use crate::promoter::PromoterInput;
 /// Returns whether the drain is complete: the server is neither a voter nor the leader.
 pub(crate) fn is_drained(state: &State, server: &ServerId) -> bool {
     state.server(server).is_none_or(|server| !server.is_voter() && !server.is_leader())
+}
+
+/// Returns the swap that gives a drained voter's vote to the next server that would be promoted.
+pub(crate) fn swap(
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    proposed: &[Candidate],
+) -> Option<Candidate> {
+    let standby = first_promotion(input.state, proposed).filter(|_| input.config.removal.swap)?;
+    for id in input.overrides().drained.keys() {
+        if let Some(voter) = input.state.server(id)
+            && safety.check_swap(standby, voter).is_ok()
+        {
+            let why = input.overrides().blocked_by(id, input.now)?.to_string();
+            return Some(Candidate::swap(standby, voter, None, why));
+        }
+    }
+    None
 }
 
 /// Returns the next step for each drained server: first a leadership transfer, then a demotion.

@@ -2,11 +2,14 @@
 
 use raft_types::ServerId;
 
+use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{CoolDown, Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::{guarantee, limits};
-use crate::model::{Action, Config, Decision, Plan, PlannedStep, Reason, State, Step, Verdict};
+use crate::model::{
+    Action, Config, DeadClass, Decision, Plan, PlannedStep, Reason, ServerState, State, Step, Verdict,
+};
 
 /// One considered step.
 #[derive(Clone, Debug)]
@@ -21,6 +24,44 @@ impl Candidate {
     pub(crate) fn refused(server: &ServerId, action: Action, reason: Reason) -> Self {
         Self { server: server.clone(), action, result: Err(reason) }
     }
+
+    pub(crate) fn allowed(step: Step, reason: Reason) -> Self {
+        Self { server: step.id().clone(), action: step.action(), result: Ok((step, reason)) }
+    }
+
+    /// Gives the voter's vote to the standby. With a `class`, the voter is removed as well.
+    pub(crate) fn swap(
+        standby: &ServerState,
+        voter: &ServerState,
+        class: Option<DeadClass>,
+        why: String,
+    ) -> Self {
+        let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
+        Self::allowed(
+            Step::Swap { id, address, out, class },
+            Reason::Replaces { server: voter.id.clone(), why },
+        )
+    }
+
+    pub(crate) fn is_allowed(&self, action: Action) -> bool {
+        self.action == action && self.result.is_ok()
+    }
+
+    pub(crate) fn is_same_step(&self, other: &Self) -> bool {
+        self.server == other.server && self.action == other.action
+    }
+
+    /// Returns whether a demotion would add nothing to this candidate, which already takes the vote or says why not.
+    pub(crate) fn covers(&self, demotion: &Self) -> bool {
+        if self.server != demotion.server || !matches!(self.action, Action::Demote | Action::Remove) {
+            return false;
+        }
+        match (&self.result, &demotion.result) {
+            (Ok(_), _) => true,
+            (Err(_), Ok(_)) => false,
+            (Err(own), Err(other)) => own.code() == other.code(),
+        }
+    }
 }
 
 /// Chooses the first permitted candidate.
@@ -28,14 +69,16 @@ impl Candidate {
 /// `suspended` is set while the leader may itself be faulty, and defers removals and demotions.
 pub(crate) fn plan(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     state: &State,
     candidates: Vec<Candidate>,
     suspended: Option<&Reason>,
     promoter: &GuardedPromoter<'_>,
 ) -> Plan {
-    let blockers = Blockers::new(inputs, config, suspended);
-    let assess = |Candidate { server, action, result }| (server, action, blockers.assess(state, result));
+    let blockers = Blockers::new(inputs, evidence, config, suspended);
+    let assess =
+        |Candidate { server, action, result }| (server, action, blockers.assess(state, action, result));
     let assessed: Vec<_> = candidates.into_iter().map(assess).collect();
     let statuses = || assessed.iter().map(|(_, _, status)| status).enumerate();
 
@@ -73,7 +116,7 @@ pub(crate) fn plan(
 
     let step = chosen.map(|(_, planned)| planned);
     if let Some(planned) = &step {
-        guarantee::assert_kept(origin(inputs, state, planned), &planned.step, inputs, state);
+        guarantee::assert_kept(origin(inputs, evidence, state, planned), &planned.step, inputs, state);
     }
     Plan {
         at: inputs.now,
@@ -105,10 +148,16 @@ impl Status {
 }
 
 /// Returns the row of the checklist that applies to the step.
-fn origin(inputs: &Inputs, state: &State, PlannedStep { step, reason }: &PlannedStep) -> Origin {
+fn origin(
+    inputs: &Inputs,
+    evidence: &Evidence,
+    state: &State,
+    PlannedStep { step, reason }: &PlannedStep,
+) -> Origin {
     match (step, reason) {
         (Step::Remove { .. }, _) if inputs.mode == Mode::Prune => Origin::Cleanup,
         (_, Reason::LeaderUnhealthy { .. }) => Origin::FaultyLeader,
+        (Step::Demote { id }, _) if evidence.superseded.as_ref() == Some(id) => Origin::Replacement,
         _ if limits::is_replacement(state, step) => Origin::Replacement,
         _ => Origin::Automatic,
     }
@@ -117,6 +166,7 @@ fn origin(inputs: &Inputs, state: &State, PlannedStep { step, reason }: &Planned
 /// What holds back steps that their own rules allow.
 struct Blockers<'a> {
     inputs: &'a Inputs,
+    evidence: &'a Evidence,
     /// A pause, or a maintenance window of the whole cluster.
     pause: Option<Reason>,
     rate_limit: Option<Reason>,
@@ -124,23 +174,34 @@ struct Blockers<'a> {
 }
 
 impl<'a> Blockers<'a> {
-    fn new(inputs: &'a Inputs, config: &Config, suspension: Option<&'a Reason>) -> Self {
+    fn new(
+        inputs: &'a Inputs,
+        evidence: &'a Evidence,
+        config: &Config,
+        suspension: Option<&'a Reason>,
+    ) -> Self {
         let overrides = inputs.overrides();
         let pause =
             overrides.pause_reason(inputs.now).or_else(|| overrides.maintenance_reason(None, inputs.now));
-        Self { inputs, pause, rate_limit: limits::rate_limit_reason(inputs, config), suspension }
+        Self { inputs, evidence, pause, rate_limit: limits::rate_limit_reason(inputs, config), suspension }
     }
 
-    fn assess(&self, state: &State, result: Result<(Step, Reason), Reason>) -> Status {
+    fn assess(&self, state: &State, action: Action, result: Result<(Step, Reason), Reason>) -> Status {
         let Inputs { now, cool_downs, .. } = self.inputs;
         let planned = match result {
             Ok((step, reason)) => PlannedStep { step, reason },
             // These obstacles go away by themselves.
             Err(reason) if reason.left().is_some() => return Status::Blocked(reason),
-            Err(reason @ Reason::OneStepAtATime { .. }) => return Status::Blocked(reason),
+            Err(reason @ (Reason::OneStepAtATime { .. } | Reason::RaisesQuorum { .. })) => {
+                return Status::Blocked(reason);
+            }
+            Err(reason @ Reason::ReportedAlive) if action == Action::Demote => {
+                return Status::Blocked(reason);
+            }
             Err(reason) => return Status::Refused(reason),
         };
-        if let Err(reason) = self.check(origin(self.inputs, state, &planned), &planned.step) {
+        let origin = origin(self.inputs, self.evidence, state, &planned);
+        if let Err(reason) = self.check(origin, &planned.step) {
             return Status::Blocked(reason);
         }
         match cool_downs.iter().find(|it| it.step == planned.step && it.until > *now) {
@@ -148,6 +209,10 @@ impl<'a> Blockers<'a> {
                 planned,
                 Reason::CoolDown { left: until.since(*now), error: error.clone() },
             ),
+            // This comes last, so that it means that nothing else is in the way.
+            None if origin != Origin::Cleanup && self.inputs.mode != Mode::Reconcile => {
+                Status::Blocked(Reason::NextRound)
+            }
             None => Status::Ready(planned),
         }
     }
@@ -176,9 +241,6 @@ impl<'a> Blockers<'a> {
         }
         origin.check(Check::Pause, || self.pause.clone().map_or(Ok(()), Err))?;
         origin.check(Check::RateLimits, || self.rate_limit.clone().map_or(Ok(()), Err))?;
-        if !is_requested && inputs.mode != Mode::Reconcile {
-            return Err(Reason::NextRound);
-        }
         // A leader that may itself be faulty cannot tell who has failed, even on request.
         self.suspension.filter(|_| step.demoted_or_removed().is_some()).cloned().map_or(Ok(()), Err)
     }

@@ -38,8 +38,10 @@ pub(crate) fn candidates(
         safety.check_promotion(server)?;
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     });
-    let promotions: Vec<_> =
-        promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
+    let promotions: Vec<_> = promotions
+        .into_iter()
+        .map(|candidate| with_return_reason(inputs, input, safety, candidate))
+        .collect();
     let mut demotions =
         check_changes(input.state, promoter, Action::Demote, demotions, |promoter, server| {
             wanted.check_consistent(safety, promoter, server)?;
@@ -169,7 +171,7 @@ fn defer_paired_demotions(
     // promotions anyway.
     let lowers_quorum = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
     let shrinks = |it: &&mut Candidate| {
-        it.result.is_ok()
+        it.is_allowed(Action::Demote)
             && state.server(&it.server).is_some_and(|voter| voter.health.healthy || !lowers_quorum)
     };
     for (demotion, promotion) in demotions.iter_mut().rev().filter(shrinks).zip(blocked) {
@@ -177,11 +179,45 @@ fn defer_paired_demotions(
     }
 }
 
-/// Replaces the reason for the promotion of a server that rejoined after its removal, to explain why it is early.
-fn with_return_reason(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidate) -> Candidate {
+/// Returns the server that would be promoted next.
+pub(super) fn first_promotion<'a>(state: &'a State, proposed: &[Candidate]) -> Option<&'a ServerState> {
+    state.server(&proposed.iter().find(|it| it.is_allowed(Action::Promote))?.server)
+}
+
+/// Gives the allowed promotions the reason that they replace this voter.
+pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerId, why: &str) {
+    for candidate in proposed {
+        if let Ok((Step::Promote { .. }, reason)) = &mut candidate.result {
+            *reason = Reason::Replaces { server: voter.clone(), why: why.to_owned() };
+        }
+    }
+}
+
+/// Defers the allowed promotions, and the demotions that count on them.
+pub(super) fn defer_promotions(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    proposed: &mut [Candidate],
+    reason: &Reason,
+) {
+    let mut deferred = Vec::new();
+    for promotion in proposed.iter_mut().filter(|it| it.is_allowed(Action::Promote)) {
+        promotion.result = Err(reason.clone());
+        deferred.push(promotion.clone());
+    }
+    defer_paired_demotions(inputs, input, &deferred, proposed);
+}
+
+/// Replaces the reason for the promotion of a returning server, to explain why it is early.
+fn with_return_reason(
+    inputs: &Inputs,
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    mut candidate: Candidate,
+) -> Candidate {
     let server = input.state.server(&candidate.server);
     if let (Ok((_, why)), Some(server)) = (&mut candidate.result, server)
-        && let Some(reason) = returning::reason(inputs, input.config, input.state, server)
+        && let Some(reason) = returning::reason(inputs, safety.evidence, input.config, input.state, server)
     {
         *why = reason;
     }

@@ -20,15 +20,6 @@ use crate::model::{
 };
 use crate::promoter::{DeadServers, PromoterInput};
 
-/// One removal that was considered.
-#[derive(Clone, Debug)]
-pub(crate) struct Removal {
-    pub(crate) candidate: Candidate,
-    /// Set if another server may replace it in one atomic change: the kind of dead server, unless it is to stay a
-    /// member, and the reason.
-    pub(crate) replaceable: Option<(Option<DeadClass>, Reason)>,
-}
-
 /// Returns the stale and the failed members. Members with unknown status are in neither class.
 ///
 /// Those that still make progress are included. A requested cleanup then waits for one that has only just stopped, and
@@ -46,93 +37,141 @@ pub(crate) fn dead(state: &State, evidence: &Evidence) -> DeadServers {
     dead
 }
 
-/// Returns the removal candidates in [`DeadClass`] order, and refusals for members of unknown status.
-pub(crate) fn removals(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    promoter: &mut GuardedPromoter<'_>,
-) -> Vec<Removal> {
-    let state = input.state;
-    let dead = dead(state, safety.evidence);
-    let rules = Rules {
-        inputs,
-        input,
-        safety,
-        list_error: server_list_error(inputs, state),
-        vetoes: promoter.keep_failed(input, &dead),
-    };
-    let mut removals = Vec::new();
-    for (class, ids) in &dead {
-        for server in ids.iter().filter_map(|id| state.server(id)) {
-            removals.push(rules.evaluate(server, *class, promoter));
-        }
-    }
-    for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-        let failure = rules.list_error.clone().filter(|_| inputs.known.error.is_some());
-        removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
-    }
-    let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
-    let unreported = state.servers.values().filter(|it| {
-        inputs.mode == Mode::Prune
-            && it.node_status == NodeStatus::Alive
-            && it.contact() >= Contact::Late
-            && !is_dead(&it.id)
-    });
-    removals.extend(unreported.map(|server| refused(&server.id, Reason::ReportedAlive)));
-    for id in rules.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
-        removals.push(refused(
-            id,
-            promoter.fault_reason("keep_failed returned a server that is not a dead member"),
-        ));
-    }
-    removals
-}
-
-fn refused(server: &ServerId, reason: Reason) -> Removal {
-    Removal { candidate: Candidate::refused(server, Action::Remove, reason), replaceable: None }
-}
-
 /// The rules for the dead servers of one round.
-struct Rules<'a> {
+pub(crate) struct RemovalRules<'a> {
     inputs: &'a Inputs,
     input: &'a PromoterInput<'a>,
     safety: &'a Safety<'a>,
+    dead: DeadServers,
     /// Why the application's server list cannot be trusted, if it cannot.
     list_error: Option<Reason>,
     /// The servers whose removal the promoter vetoes; `None` if it failed.
     vetoes: Option<BTreeMap<ServerId, String>>,
 }
 
-impl Rules<'_> {
-    fn evaluate(
+impl<'a> RemovalRules<'a> {
+    pub(crate) fn new(
+        inputs: &'a Inputs,
+        input: &'a PromoterInput<'a>,
+        safety: &'a Safety<'a>,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Self {
+        let dead = dead(input.state, safety.evidence);
+        let vetoes = promoter.keep_failed(input, &dead);
+        Self { inputs, input, safety, dead, list_error: server_list_error(inputs, input.state), vetoes }
+    }
+
+    /// Returns the removal candidates in [`DeadClass`] order, and refusals for members of unknown status.
+    pub(crate) fn removals(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
+        let (inputs, state) = (self.inputs, self.input.state);
+        let refused = |server, reason| Candidate::refused(server, Action::Remove, reason);
+        let mut removals = Vec::new();
+        for (&class, ids) in &self.dead {
+            for server in ids.iter().filter_map(|id| state.server(id)) {
+                let step = Step::Remove { id: server.id.clone(), class };
+                removals.push(match self.check_removal(server, promoter) {
+                    Ok(()) => Candidate::allowed(step, self.cause(server)),
+                    Err(reason) => refused(&server.id, reason),
+                });
+            }
+        }
+        for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
+            let failure = self.list_error.clone().filter(|_| inputs.known.error.is_some());
+            removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
+        }
+        let unreported = state.servers.values().filter(|it| {
+            inputs.mode == Mode::Prune
+                && it.node_status == NodeStatus::Alive
+                && it.contact() >= Contact::Late
+                && !self.is_dead(&it.id)
+        });
+        removals.extend(unreported.map(|server| refused(&server.id, Reason::ReportedAlive)));
+        for id in self.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !self.is_dead(id)) {
+            let fault = promoter.fault_reason("keep_failed returned a server that is not a dead member");
+            removals.push(refused(id, fault));
+        }
+        removals
+    }
+
+    /// Returns the reason for the server's removal.
+    pub(crate) fn cause(&self, server: &ServerState) -> Reason {
+        let known = self.inputs.known.servers.get(&server.id);
+        known.map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status })
+    }
+
+    /// Returns the class of a dead voter that may be removed now if another server takes its vote. The number of voters
+    /// then stays, so neither the floor nor a rate limit applies.
+    pub(crate) fn due(&self, voter: &ServerState, promoter: &mut GuardedPromoter<'_>) -> Option<DeadClass> {
+        let is_due = self.is_past_grace_period(voter, promoter) && self.check_hold(voter).is_ok();
+        is_due.then(|| DeadClass::of(voter.known, voter.suffrage))
+    }
+
+    /// Returns whether the server is dead, and at most a hold or the size of the cluster keeps it a member.
+    pub(crate) fn is_past_grace_period(
         &self,
         server: &ServerState,
-        class: DeadClass,
         promoter: &mut GuardedPromoter<'_>,
-    ) -> Removal {
-        let id = server.id.clone();
-        // The checklist says from which checks the first two are exempt, and why.
-        let origin = match self.inputs.mode {
+    ) -> bool {
+        let origin = self.origin(server);
+        self.is_dead(&server.id)
+            && self.check_permitted(server, origin, promoter).is_ok()
+            && check_not_replicating(self.inputs, server).is_ok()
+            && self.check_dead(server, origin, promoter).is_ok()
+    }
+
+    /// Checks that the settings would allow the voter's automatic removal after its grace period, if that left
+    /// `remaining` voters.
+    pub(crate) fn check_allowed_later(
+        &self,
+        voter: &ServerState,
+        remaining: usize,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        self.check_permitted(voter, Origin::Automatic, promoter)?;
+        limits::min_quorum(self.input.config, remaining)?;
+        self.check_floor(remaining, promoter)?;
+        check_witnesses(self.inputs, self.input.config, voter)
+    }
+
+    fn is_dead(&self, id: &ServerId) -> bool {
+        self.dead.values().any(|ids| ids.contains(id))
+    }
+
+    /// The checklist says from which checks the first two are exempt, and why.
+    fn origin(&self, server: &ServerState) -> Origin {
+        match self.inputs.mode {
             Mode::Prune => Origin::Cleanup,
             _ if server.has_left() => Origin::ReportedLeft,
             _ => Origin::Automatic,
-        };
-        let allowed_by_hold = self.check_hold(server, origin);
-        let action = allowed_by_hold.clone().unwrap_or(Action::Remove);
-        let permitted = self.check_permitted(server, origin, promoter).and(allowed_by_hold);
-        if let Err(reason) = permitted.and_then(|_| check_not_replicating(self.inputs, server)) {
-            return Removal { candidate: Candidate::refused(&id, action, reason), replaceable: None };
         }
-        let known = self.inputs.known.servers.get(&id);
-        let cause = known.map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status });
-        // A swap keeps the number of voters, so neither the floor nor a rate limit applies to it.
-        let is_replaceable = server.is_voter() && self.check_dead(server, origin, promoter).is_ok();
-        let replaceable =
-            is_replaceable.then(|| ((action == Action::Remove).then_some(class), cause.clone()));
-        let step = if action == Action::Remove { Step::Remove { id, class } } else { Step::Demote { id } };
-        let result = self.check_due(server, origin, promoter).map(|()| (step, cause));
-        Removal { candidate: Candidate { server: server.id.clone(), action, result }, replaceable }
+    }
+
+    /// Checks that the dead server may go now, without a replacement.
+    fn check_removal(&self, server: &ServerState, promoter: &mut GuardedPromoter<'_>) -> Result<(), Reason> {
+        let (config, state, origin) = (self.safety.config, self.input.state, self.origin(server));
+        self.check_permitted(server, origin, promoter)?;
+        self.check_hold(server)?;
+        check_not_replicating(self.inputs, server)?;
+        self.safety.check_removal(server)?;
+        if server.is_voter() {
+            origin.check(Check::Floor, || self.check_floor(state.voters.len() - 1, promoter))?;
+        }
+        self.check_dead(server, origin, promoter)?;
+        // The limits keep a wrong failure detector from shrinking the cluster, and this removal does not shrink it.
+        if !server.is_voter() && self.safety.evidence.is_replaced(&server.id) {
+            return Ok(());
+        }
+        origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
+    }
+
+    fn check_floor(&self, remaining: usize, promoter: &mut GuardedPromoter<'_>) -> Result<(), Reason> {
+        let (config, state) = (self.safety.config, self.input.state);
+        VoterCount::new(config, state, promoter.required_voters()).check_floor(
+            self.inputs,
+            config,
+            state,
+            remaining,
+        )
     }
 
     /// Checks that nothing forbids the removal, however dead the server is.
@@ -161,41 +200,12 @@ impl Rules<'_> {
         self.inputs.overrides().maintenance_reason(Some(&server.id), self.inputs.now).map_or(Ok(()), Err)
     }
 
-    /// Returns what may be done to the server. A hold protects its membership, but not its vote.
-    fn check_hold(&self, server: &ServerState, origin: Origin) -> Result<Action, Reason> {
+    /// A hold protects the server's membership, unless it has said that it will not return.
+    fn check_hold(&self, server: &ServerState) -> Result<(), Reason> {
         match self.inputs.overrides().stop_hold_remaining(&server.id, self.inputs.now) {
-            None => Ok(Action::Remove),
-            // It has said that it will not return.
-            Some(_) if server.has_left() => Ok(Action::Remove),
-            // The caller of a cleanup asked only for removals.
-            Some(_)
-                if server.is_voter() && self.inputs.capabilities.demotion && origin != Origin::Cleanup =>
-            {
-                Ok(Action::Demote)
-            }
-            Some(left) => Err(Reason::Leaving { left }),
+            Some(left) if !server.has_left() => Err(Reason::Leaving { left }),
+            _ => Ok(()),
         }
-    }
-
-    /// Checks that the server may go now, without a replacement.
-    fn check_due(
-        &self,
-        server: &ServerState,
-        origin: Origin,
-        promoter: &mut GuardedPromoter<'_>,
-    ) -> Result<(), Reason> {
-        let (config, state) = (self.safety.config, self.input.state);
-        self.safety.check_removal(server)?;
-        if server.is_voter() {
-            let count = VoterCount::new(config, state, promoter.required_voters());
-            origin.check(Check::Floor, || count.check_floor(self.inputs, config, state))?;
-        }
-        self.check_dead(server, origin, promoter)?;
-        // The limits keep a wrong failure detector from shrinking the cluster, and this removal does not shrink it.
-        if !server.is_voter() && self.safety.evidence.is_replaced(&server.id) {
-            return Ok(());
-        }
-        origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
     }
 
     /// Checks the application's report of a failure. In any case, the gate later refuses a server that still replicates.
@@ -224,7 +234,7 @@ pub(crate) fn check_vote_loss(
         return Ok(());
     }
     check_witnesses(inputs, input.config, server)?;
-    limits::check_removal_rate(inputs, input.config, input.state, server)
+    limits::check_demotion_rate(inputs, input.config, input.state, server)
 }
 
 /// Checks that enough witnesses confirm the failure. They are only asked about a server that the application does not

@@ -146,7 +146,12 @@ impl<'a> Handler<'a, '_> {
             origin.check(Check::MinQuorum, || limits::min_quorum(self.config, state.voters.len() - 1))?;
             // Only planned steps have a floor, and their round has checked the promoter's number.
             origin.check(Check::Floor, || {
-                VoterCount::Observed.check_floor(self.leader.inputs, self.config, state)
+                VoterCount::Observed.check_floor(
+                    self.leader.inputs,
+                    self.config,
+                    state,
+                    state.voters.len() - 1,
+                )
             })?;
         }
         origin.check(Check::RateLimits, || limits::check_removal_rate(inputs, self.config, state, server))

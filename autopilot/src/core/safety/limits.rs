@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raft_types::Time;
 
+use crate::core::input::contact::HUNG_AFTER;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::settings::Settings;
@@ -103,6 +104,24 @@ pub(crate) fn check_removal_rate(
         return Err(Reason::RemovalCoolDown { left, required: policy.cool_down });
     }
     Ok(())
+}
+
+/// Checks the budget and cool-down for demoting an unhealthy voter. Voters that had failed together count as one removal
+/// for the cool-down, because the first demotion may gain nothing without the second.
+pub(crate) fn check_demotion_rate(
+    inputs: &Inputs,
+    config: &Config,
+    state: &State,
+    voter: &ServerState,
+) -> Result<(), Reason> {
+    let history = inputs.history();
+    let previous = history.servers.get(&voter.id).filter(|it| !it.healthy);
+    let failed_at = previous.map(|it| it.dead_since().min(it.since + HUNG_AFTER));
+    let failed_together = config.removal.swap && failed_at.is_some() && failed_at <= history.voter_removed_at;
+    match check_removal_rate(inputs, config, state, voter) {
+        Err(Reason::RemovalCoolDown { .. }) if failed_together => Ok(()),
+        result => result,
+    }
 }
 
 #[cfg(test)]

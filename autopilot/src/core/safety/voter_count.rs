@@ -44,11 +44,16 @@ impl VoterCount {
         }
     }
 
-    /// Checks that the automatic removal of a dead voter leaves enough voters.
-    pub(crate) fn check_floor(self, inputs: &Inputs, config: &Settings, state: &State) -> Result<(), Reason> {
-        let remaining = state.voters.len().saturating_sub(1);
+    /// Checks that `remaining` voters are enough after the automatic removal of dead ones.
+    pub(crate) fn check_floor(
+        self,
+        inputs: &Inputs,
+        config: &Settings,
+        state: &State,
+        remaining: usize,
+    ) -> Result<(), Reason> {
         // Without a history, an even number of voters means that a replacement is in progress.
-        let stable = state.stable_size.unwrap_or(remaining | 1);
+        let stable = state.stable_size.unwrap_or(state.voters.len().saturating_sub(1) | 1);
         let size = match config.voter_floor {
             _ if config.removal.only_when_replaced => stable,
             VoterFloor::MinQuorum => 0,

@@ -55,11 +55,15 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
         .filter(|server| !server.is_voter() && server.health.healthy && server.blocked_by.is_none())
 }
 
-/// Returns whether a voter is unhealthy or missing, or their number is even: one more voter then raises the failure
-/// tolerance, and if it fails again the cluster is no worse off than before.
+/// Returns whether promotions would raise the failure tolerance, or restore a second copy of the data. A fourth voter
+/// does neither, and would lose its vote again at each failure.
 fn needs_another_voter(state: &State) -> bool {
     let voters = state.voters.len();
-    state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
+    if state.healthy_voters_count() < voters || voters.is_multiple_of(2) {
+        return true;
+    }
+    let missing = state.stable_size.unwrap_or(0).saturating_sub(voters);
+    missing.min(standbys(state).count()) >= if voters == 1 { 1 } else { 2 }
 }
 
 /// Returns the promotable servers that the promoter proposes.

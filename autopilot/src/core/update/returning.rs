@@ -1,4 +1,4 @@
-//! Fast promotion of returning servers: non-voters that rejoined after autopilot removed them as unresponsive.
+//! Fast promotion of returning servers: non-voters that are back after autopilot demoted or removed them as unresponsive.
 //!
 //! A new server must wait out the stabilization time. A returning server already has its data, so it is promoted
 //! immediately if that raises the failure tolerance. With an even number of voters this is free of risk: if it
@@ -7,11 +7,12 @@
 //! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
 //! promotion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_types::{ServerId, Time};
 
+use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::model::{
@@ -21,29 +22,31 @@ use crate::model::{
 /// How long after a returning server rejoins, or becomes healthy, reconciliation runs early for it.
 const EARLY_RECONCILE_WINDOW: Duration = Duration::from_secs(5);
 
-/// Returns the returning servers, healthy or not.
-fn rejoined<'a>(
-    history: &'a History,
+/// Returns the returning servers, healthy or not. `demoted` are those that have stayed members.
+fn returned<'a>(
+    history: &History,
+    demoted: &BTreeSet<ServerId>,
     config: &Config,
     state: &'a State,
-) -> impl Iterator<Item = &'a ServerState> {
-    let damping_enabled = config.health.flap_limit > 0;
-    let removed = history
-        .tombstones
-        .values()
-        .filter(move |tombstone| damping_enabled && tombstone.is_for_unresponsive());
-    let is_waiting =
-        |server: &&ServerState| server.raft_state == RaftState::Nonvoter && server.flapping_until.is_none();
-    removed.filter_map(|tombstone| state.server(&tombstone.id)).filter(is_waiting)
+) -> Vec<&'a ServerState> {
+    if config.health.flap_limit == 0 {
+        return Vec::new();
+    }
+    let removed =
+        history.tombstones.values().filter(|it| it.is_for_unresponsive() && !demoted.contains(&it.id));
+    let members = removed.map(|it| &it.id).chain(demoted).filter_map(|id| state.server(id));
+    members.filter(|it| it.raft_state == RaftState::Nonvoter && it.flapping_until.is_none()).collect()
 }
 
 /// Returns the returning servers that could be promoted now.
 fn promotable<'a>(
     inputs: &'a Inputs,
+    evidence: &Evidence,
     config: &Config,
     state: &'a State,
-) -> impl Iterator<Item = &'a ServerState> {
-    rejoined(inputs.history(), config, state)
+) -> impl Iterator<Item = &'a ServerState> + use<'a> {
+    returned(inputs.history(), &evidence.demoted, config, state)
+        .into_iter()
         .filter(|server| server.health.healthy && !inputs.overrides().is_blocked(&server.id, inputs.now))
 }
 
@@ -56,11 +59,12 @@ const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
 /// tolerance.
 pub(crate) fn mark_stable(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     promoter: &mut GuardedPromoter<'_>,
     state: &mut State,
 ) {
-    let promotable = promotable(inputs, config, state).filter(|server| promoter.may_vote(server));
+    let promotable = promotable(inputs, evidence, config, state).filter(|server| promoter.may_vote(server));
     let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();
     if !raises_tolerance(state.voters.len(), promotable.len()) {
         return;
@@ -75,11 +79,13 @@ pub(crate) fn mark_stable(
 /// Returns why this server skips the stabilization time, if it does.
 pub(crate) fn reason(
     inputs: &Inputs,
+    evidence: &Evidence,
     config: &Config,
     state: &State,
     server: &ServerState,
 ) -> Option<Reason> {
-    let promotable: Vec<&ServerId> = promotable(inputs, config, state).map(|server| &server.id).collect();
+    let promotable: Vec<&ServerId> =
+        promotable(inputs, evidence, config, state).map(|server| &server.id).collect();
     let is_stable = server.health.is_stable(config.server_stabilization_time, inputs.now);
     if is_stable || !promotable.contains(&&server.id) {
         return None;
@@ -91,10 +97,10 @@ pub(crate) fn reason(
     Some(Reason::Returned { before: state.failure_tolerance, after })
 }
 
-/// Returns whether a server whose vote is needed has just returned, so that the next reconciliation should run early.
+/// Returns whether a server whose vote is needed has just been readmitted, so that the next reconciliation should run early.
 pub(crate) fn needs_early_reconcile(history: &History, config: &Config, state: &State, now: Time) -> bool {
     let is_recent = |server: &&ServerState| now.since(server.health.stable_since) < EARLY_RECONCILE_WINDOW;
-    let rejoined: Vec<&ServerState> = rejoined(history, config, state).collect();
+    let rejoined = returned(history, &BTreeSet::new(), config, state);
     raises_tolerance(state.voters.len(), rejoined.len()) && rejoined.iter().any(is_recent)
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn build_state(
     state.stable_size = inputs.history().stable_size;
     state.set_promoter_memory(&evidence.promoter_memory);
     let eligible = mark_blocked(inputs, config, &mut state, promoter);
-    returning::mark_stable(inputs, config, promoter, &mut state);
+    returning::mark_stable(inputs, evidence, config, promoter, &mut state);
     describe(inputs, evidence, &mut state, promoter, &mut descriptions);
     state.stable_size =
         VoterCount::new(config, &state, promoter.required_voters()).stable_size(&state, reached, eligible);

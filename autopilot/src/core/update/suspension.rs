@@ -53,7 +53,8 @@ fn in_contact(inputs: &Inputs, config: &Settings, server: &ServerState) -> bool 
 fn lost_contact_recently(inputs: &Inputs, config: &Settings, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
-    recently && server.is_down() && server.id != inputs.view.id
+    // A server that is still joining has had no contact to lose.
+    recently && server.is_down() && server.id != inputs.view.id && server.joining_until.is_none()
 }
 
 pub(crate) fn reason(suspended: Option<Suspension>, now: Time) -> Option<Reason> {

@@ -116,8 +116,9 @@ pub struct RemovalPolicy {
     /// Whether a dead voter is removed only if the remaining voters still reach the stable size, even if `min_quorum`
     /// allows fewer. Default: false.
     pub only_when_replaced: bool,
-    /// Whether a stable non-voter replaces a dead voter in a single step, if the engine supports atomic changes of
-    /// several members. Default: true.
+    /// Whether a voter that is down loses its vote before it is due for removal: to the next server that would be
+    /// promoted, in a single step if the engine allows that, or by a demotion that raises the failure tolerance.
+    /// Default: true.
     pub swap: bool,
     /// How long a voter must be dead before it is removed. Default: 30 s; if unset, `server_stabilization_time`. At
     /// most 365 days.

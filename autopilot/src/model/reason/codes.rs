@@ -108,7 +108,7 @@ meanings! { Reason {
     Self::NotReplaced { .. } => "not-replaced", "`removal.only_when_replaced` is enabled and no replacement has been promoted yet",
         remedy: "add a server";
     Self::Replaces { .. } => "replaces", "the server takes over the vote of another";
-    Self::Returned { .. } => "returned", "the server rejoined after autopilot removed it as unresponsive, and skips probation because its vote raises failure tolerance";
+    Self::Returned { .. } => "returned", "the server is back after autopilot demoted or removed it as unresponsive, and skips probation because its vote raises failure tolerance";
     Self::Suspended { .. } => "suspended", "removals and demotions are suspended because the leader recently froze, saw its clock jump or lost contact with most servers",
         remedy: "if it recurs, check the leader's machine and network";
     Self::Joining { .. } => "joining", "the server has never been healthy but is catching up, so it is not removed";
@@ -157,7 +157,11 @@ meanings! { Reason {
         remedy: "bring that server back, replace it, or remove it on request";
     Self::MakesRoom { .. } => "makes-room", "the voter has stopped, and is demoted so that another can stop or leave without ending the quorum";
     Self::ReportedAlive => "reported-alive", "the server does not respond, but the application does not report it as failed yet",
-        remedy: "repeat the cleanup later, or remove the server by its id";
+        remedy: "wait for the report, or remove the server by its id";
+    Self::Down { .. } => "down", "the voter does not respond, and has been replaced or lowers the failure tolerance; it stays a non-voter until it returns or is removed",
+        remedy: "start the server again, or replace it";
+    Self::RaisesQuorum { .. } => "raises-quorum", "the promotion would raise the quorum but not the failure tolerance, because a failed voter would keep its vote",
+        remedy: "bring that voter back, or resolve the named cause";
     Self::RespondsAgain => "responds-again", "the server was removed for silence, and now responds with its own id and this cluster's";
     Self::PartlyDone { .. } => "partly-done", "the request was refused after it had made the listed changes, which stay",
         remedy: "resolve the named cause, and repeat the request";

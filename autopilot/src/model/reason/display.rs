@@ -197,6 +197,13 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::ReportedAlive => {
             f.write_str("it does not respond, but the application still reports it as alive")
         }
+        Reason::Down { before, after } if after > before => {
+            write!(f, "down, and failure tolerance rises from {before} to {after} without its vote")
+        }
+        Reason::Down { .. } => f.write_str("down, and another server has taken its place"),
+        Reason::RaisesQuorum { server, why } => {
+            write!(f, "would only raise the quorum while {server} keeps its vote{}", nested(why))
+        }
         Reason::RespondsAgain => f.write_str("it was removed for silence, and responds again"),
         Reason::PartlyDone { changes, why } => write!(f, "{why}; already done: {changes}"),
         Reason::NotStored { error } => write!(f, "its tombstone could not be stored: {error}"),

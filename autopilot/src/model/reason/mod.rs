@@ -342,6 +342,20 @@ pub enum Reason {
     },
     /// The server does not respond, but the application does not report it as failed yet.
     ReportedAlive,
+    /// The voter does not respond. It has been replaced, or the failure tolerance is higher without it.
+    Down {
+        /// The failure tolerance with its vote.
+        before: usize,
+        /// The failure tolerance without the votes of all voters that are demoted with it.
+        after: usize,
+    },
+    /// The promotion would raise the quorum but not the failure tolerance, because a failed voter would keep its vote.
+    RaisesQuorum {
+        /// The voter that has failed.
+        server: ServerId,
+        /// Why it keeps its vote.
+        why: String,
+    },
     /// The server was removed for silence, and now responds with its own id and this cluster's.
     RespondsAgain,
     /// The request was refused after it had made these changes, which stay.

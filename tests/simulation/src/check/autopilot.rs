@@ -39,6 +39,8 @@ pub struct TaskChecks {
     pub last_failure: Option<(Step, Time)>,
     /// The highest configuration index on which the task has decided a step.
     pub decided_index: LogIndex,
+    /// The voter in whose place a promotion was last decided, and whose demotion completes that replacement.
+    pub replaced: Option<ServerId>,
     /// The voters removed since the set of dead voters last changed.
     pub removal_pass: RemovalPass,
     /// When the task imported an earlier leader's state, and how long each member had been healthy by then.

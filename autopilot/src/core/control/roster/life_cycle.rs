@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_types::{ServerId, Time};
+use raft_types::{Configuration, ServerId, Time};
 
 use super::tracked::Tracked;
 use crate::compat;
@@ -125,7 +125,14 @@ impl Roster {
     }
 
     /// Adds what the next round must know.
-    pub(crate) fn inform(&self, evidence: &mut Evidence) {
+    pub(crate) fn inform(&self, configuration: &Configuration, evidence: &mut Evidence) {
+        // A voter may have been swapped out before it was reported as dead.
+        for (id, entry) in self.0.iter().filter(|(_, it)| it.voted || it.is_demoted) {
+            if configuration.server(id).is_some() && !configuration.is_voter(id) {
+                evidence.voted.insert(id.clone());
+                evidence.demoted.extend(entry.is_demoted.then(|| id.clone()));
+            }
+        }
         let silent =
             self.0.iter().filter(|(_, it)| matches!(it.phase, Phase::Silent | Phase::Held | Phase::Leaving));
         for (id, entry) in silent {
@@ -167,6 +174,7 @@ impl RosterEntry {
             unique_writes: None,
             is_succeeded: false,
             may_be_removed: false,
+            is_demoted: false,
         }
     }
 
@@ -194,6 +202,13 @@ impl RosterEntry {
         }
         let is_away = !server.health.healthy || inputs.overrides().is_blocked(&server.id, inputs.now);
         self.voted = server.is_voter() || (self.voted && is_away);
+        let stabilization = inputs.config.as_ref().map(|it| it.server_stabilization_time).unwrap_or_default();
+        let is_drained = inputs.overrides().drained.contains_key(&server.id);
+        if server.is_voter() || is_drained || server.health.is_stable(stabilization, inputs.now) {
+            self.is_demoted = false;
+        } else if self.voted && server.is_down() {
+            self.is_demoted = true;
+        }
         if server.health.healthy {
             self.absent_since = None;
             self.is_stop_approved = false;

@@ -17,7 +17,7 @@ impl Run {
     #[must_use]
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
-        self.fast_repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
+        self.wake.is_some() && self.moves_votes && state.servers.values().any(is_new)
     }
 
     /// Records that the application stored a ledger that was exported at this time.
@@ -95,7 +95,7 @@ impl Run {
         if ledger.predates_recovery(inputs) {
             self.roster.note_recovery(inputs);
         }
-        self.roster.inform(evidence);
+        self.roster.inform(&inputs.view.configuration, evidence);
         Ok(takeover.refused)
     }
 }

@@ -47,13 +47,16 @@ fn dry_run_skips_waits_and_ends_at_a_transfer_or_an_invalid_step() {
         (cluster(3, 0).drained("n1"), (Action::Transfer, 0), false),
         (cluster(1, 1).with(|it| it.view.configuration = same_address), (Action::Promote, 0), false),
         (silent(cluster(2, 1).recovered("n3"), "n3", 200), (Action::Promote, 10), true),
-        (just_failed, (Action::Remove, 25), true),
+        (just_failed.clone().config(|it| it.removal.swap = false), (Action::Remove, 25), true),
     ] {
         let plan = DryRunPlan::compute(&situation.inputs, &StablePromoter);
         let steps: Vec<_> =
             plan.steps.iter().map(|it| (it.planned.step.action(), it.wait.as_secs())).collect();
         assert_eq!((steps, plan.complete), (vec![step], complete));
     }
+    let plan = DryRunPlan::compute(&just_failed.inputs, &StablePromoter);
+    let steps: Vec<_> = plan.steps.iter().map(|it| (it.planned.step.action(), it.wait.as_secs())).collect();
+    assert_eq!(steps, [(Action::Demote, 0), (Action::Remove, 25)], "the demotion leaves the grace period");
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Fleet {
 
     fn evidence(&self) -> Evidence {
         let mut evidence = Evidence::default();
-        self.roster.inform(&mut evidence);
+        self.roster.inform(&self.situation.inputs.view.configuration, &mut evidence);
         evidence
     }
 
@@ -425,7 +425,7 @@ fn ledger_is_outdated_by_what_the_next_leader_must_know_at_once() {
         assert_eq!([is_outdated(fleet.clone(), ago), is_outdated(fleet, ago + 1)], [false, true], "{ago}");
     }
     assert!(!is_outdated(three().boot("n4"), 7_000));
-    assert!(!is_outdated(standby().inputs(|it| it.capabilities.atomic = false), 6));
+    assert!(!is_outdated(standby().inputs(|it| it.capabilities.demotion = false), 6));
     let situation = cluster(3, 0).report("n3", unique_writes(&["n3"]));
     assert!(is_outdated(Fleet { situation, ..three() }, 0));
 }

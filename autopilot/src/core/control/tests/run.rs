@@ -40,7 +40,11 @@ fn faulty_leader_and_returned_server_bring_an_update_forward() {
     for (situation, plan, expected) in [
         (faulty(), deferring(Action::Transfer, Reason::NextRound), Some((MS * 5, Trigger::Repair))),
         (faulty(), deferring(Action::Transfer, Reason::NoSuccessor), None),
-        (cluster(3, 0), deferring(Action::Transfer, Reason::NextRound), None),
+        (
+            cluster(3, 0).config(|it| it.removal.swap = false),
+            deferring(Action::Transfer, Reason::NextRound),
+            None,
+        ),
         (returned, Plan::default(), Some((MS * 100, Trigger::Return))),
     ] {
         let state = situation.state(&StablePromoter);
@@ -49,22 +53,31 @@ fn faulty_leader_and_returned_server_bring_an_update_forward() {
 }
 
 #[test]
-fn extra_update_confirms_that_a_voter_with_a_standby_is_down() {
-    let failed = |it: Situation, millis| silent(it.failed("n3"), "n3", millis);
+fn extra_update_comes_when_a_doubt_or_a_wait_ends() {
+    let failed = |it: Situation, millis| silent(it.failed("n3").healthy_for("n3", MS), "n3", millis);
+    let joining = |seconds| {
+        let situation = cluster(3, 1).failed("n4").healthy_for("n4", SECOND * seconds);
+        situation.with(|it| it.memory.servers.get_mut(&id("n4")).unwrap().proven = false)
+    };
     let cases = [
+        (cluster(3, 1), None),
         (failed(cluster(3, 1), 500), Some(MS * 1_500)),
         (failed(cluster(3, 1), 2_000), None),
-        (failed(cluster(3, 0), 500), None),
-        (failed(cluster(2, 2), 500), None),
-        (failed(cluster(3, 1).recovered("n4"), 500), None),
-        (failed(cluster(3, 1), 10), None),
+        (held(failed(cluster(3, 1), 2_000), "n3"), Some(SECOND * 15 - MS)),
+        // It responds, and would be hung by then.
+        (failed(cluster(3, 1), 10), Some(SECOND * 10 - MS)),
         // A suspect needs a second sample.
         (silent(cluster(3, 1), "n3", 2_999), Some(SECOND)),
         (silent(cluster(3, 1), "n3", 3_000), None),
+        (silent(cluster(3, 0), "n3", 2_999), None),
+        (cluster(3, 1).healthy_for("n4", SECOND * 7), Some(SECOND * 3)),
+        (joining(0), Some(MS * 100)),
+        (joining(8), Some(SECOND)),
+        (cluster(3, 1).failed("n4"), None),
     ];
     for (row, (situation, delay)) in cases.into_iter().enumerate() {
         let (mut run, mut round) = (run_in(&situation), situation.round(&StablePromoter));
-        let (plan, overrides) = (&Plan::default(), &Overrides::default());
+        let (plan, overrides) = (&Plan::default(), situation.inputs.overrides());
         run.decided(&mut round);
         assert_eq!(run.extra_update(&round.state, plan, overrides), delay.map(|it| NOW + it), "row {row}");
         run.check_repair(&round.state, plan, overrides, NOW + delay.unwrap_or_default());
@@ -73,14 +86,19 @@ fn extra_update_confirms_that_a_voter_with_a_standby_is_down() {
 }
 
 #[test]
-fn each_failure_gets_one_early_reconciliation() {
+fn step_is_due_unless_it_was_deferred_or_the_last_update_failed() {
     let situation = cluster(3, 1).failed("n3");
-    let (state, plan) = (situation.state(&StablePromoter), deferring(Action::Swap, Reason::NextRound));
-    for (seconds_ago, expected) in [(61, Some(NOW)), (60, None), (59, None)] {
-        let mut run = run_in(&situation);
-        run.check_repair(&state, &plan, &Overrides::default(), NOW - SECOND * seconds_ago);
-        assert_eq!(run.extra_update(&state, &plan, &Overrides::default()), expected);
+    let (state, plan) = (situation.state(&StablePromoter), deferring(Action::Demote, Reason::NextRound));
+    let next = |run: &Run| run.extra_update(&state, &plan, &Overrides::default());
+    let mut run = run_in(&situation);
+    for (deferred, expected) in [("n2", None), ("n3", Some(NOW))] {
+        run.record_deferral(Some(&Step::Demote { id: id(deferred) }));
+        assert_eq!(next(&run), expected);
     }
+    run.check_repair(&state, &plan, &Overrides::default(), NOW + MS);
+    assert_eq!(next(&run), None);
+    run.reconcile_soon(NOW + MS);
+    assert_eq!(next(&run), Some(NOW + MS * 101));
 }
 
 #[test]

@@ -47,6 +47,9 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     named("a9_configuration_order", decision.check_configuration_index())?;
     named("a11_removal_limit", decision.check_removal_budget())?;
     checks.decided_index = inputs.view.configuration_index;
+    if let (Step::Promote { .. }, Reason::Replaces { server, .. }) = (&planned.step, &planned.reason) {
+        checks.replaced = Some(server.clone());
+    }
     Ok(())
 }
 
@@ -163,7 +166,8 @@ impl Decision<'_> {
         let shrinks = after.voters_count() < self.before().voters_count();
         let is_replaced = self.config.removal.swap
             && !healthy(self.id())
-            && state.stable_size.is_some_and(|size| after.voters_count() >= size);
+            && (self.checks.replaced.as_ref() == Some(self.id())
+                || state.stable_size.is_some_and(|size| after.voters_count() >= size));
         if shrinks && !is_replaced && after.voters_count() < self.config.min_quorum {
             return Err(format!("{} leaves fewer than {} voters", self.step(), self.config.min_quorum));
         }
@@ -184,13 +188,12 @@ impl Decision<'_> {
             || (is_drain && matches!(self.planned.reason, Reason::Drained { .. }));
         let demotes_leader = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
         let is_voter = self.before().is_voter(subject);
-        let is_held_and_dead = !healthy
-            && self.inputs.overrides().leaving.contains_key(subject)
-            && matches!(self.planned.reason, Reason::Failed { .. } | Reason::Stale);
+        let is_down =
+            !healthy && matches!(self.planned.reason, Reason::Down { .. }) && self.is_silent(subject);
         let violated = demotes_leader
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
-                Step::Demote { id } => !(by_policy || is_held_and_dead || self.is_hung(id)) || !is_voter,
+                Step::Demote { id } => !(by_policy || is_down || self.is_hung(id)) || !is_voter,
                 Step::Transfer { .. } => !healthy || !is_voter || !(by_policy || self.leader_is_degraded()),
                 _ => false,
             };
@@ -212,6 +215,12 @@ impl Decision<'_> {
         matches!(self.planned.reason, Reason::Hung { .. })
             && is_alive
             && (behind || !self.checks.observations.is_healthy(id) || self.cannot_serve(id))
+    }
+
+    fn is_silent(&self, id: &ServerId) -> bool {
+        let contact = self.checks.observations.members.get(id).and_then(|it| it.sample?.0.last_contact);
+        let limit = self.config.last_contact_threshold * self.config.health.recovery_percent / 100;
+        contact.is_none_or(|time| time > limit)
     }
 
     fn responds(&self, id: &ServerId) -> bool {

@@ -1,0 +1,215 @@
+//! The grace period protects a server's membership, not its vote.
+
+use autopilot::{ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
+
+use super::Fleet;
+use crate::support::fakes::kill;
+use crate::support::sleep_secs;
+
+impl Fleet {
+    fn voters(&self) -> String {
+        let mut voters: Vec<_> = self.cluster.voters().iter().map(ToString::to_string).collect();
+        voters.sort();
+        voters.join(" ")
+    }
+
+    fn configure(&self, edit: impl FnOnce(&mut Config)) {
+        let mut config = Config::default();
+        edit(&mut config);
+        self.application.set_config(Some(config));
+    }
+
+    fn blocked_by(&self, server: &str) -> &'static str {
+        self.autopilot.state().servers[&server.into()].blocked_by.as_ref().unwrap().code()
+    }
+}
+
+/// Vetoes every demotion.
+struct Keeping;
+
+impl Promoter for Keeping {
+    fn name(&self) -> &str {
+        "keeping"
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> autopilot::Changes {
+        StablePromoter.changes(input)
+    }
+
+    fn keep_voter(&self, _: &PromoterInput<'_>, _: &ServerState) -> Option<String> {
+        Some(String::from("pinned"))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_takes_the_vote_whether_or_not_the_engine_swaps() {
+    for engine in ["swaps", "refuses the swap", "has no swaps"] {
+        let fleet = Fleet::start(3, 0, StablePromoter).await;
+        fleet.kill("n3", 1).await;
+        fleet.add("n4", 9).await;
+        match engine {
+            "refuses the swap" => fleet.cluster.fail_next(ClusterError::Unsupported { what: "swap" }),
+            _ => fleet.cluster.atomic(engine == "swaps"),
+        }
+        sleep_secs(2).await;
+        assert_eq!((&*fleet.voters(), fleet.has("n3")), ("n1 n2 n4", true), "{engine}");
+        sleep_secs(16).await;
+        assert!(fleet.has("n3"), "{engine}");
+        sleep_secs(5).await;
+        assert_eq!((fleet.has("n3"), fleet.autopilot.state().stable_size), (false, Some(3)), "{engine}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_step_needs_neither_cleanup_nor_a_known_size() {
+    let mut fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.configure(|it| (it.cleanup_dead_servers, it.min_quorum) = (false, 5));
+    fleet.cluster.atomic(false);
+    fleet.kill("n3", 4).await;
+    fleet.autopilot.stop().await;
+    fleet.application.set_ledger(None);
+    fleet.fail_over().await;
+    fleet.add("n4", 11).await;
+    assert_eq!((&*fleet.voters(), fleet.autopilot.state().failure_tolerance), ("n1 n2 n4", 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn swapped_voter_keeps_its_grace_period_if_nonvoters_have_none() {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.configure(|it| it.removal.nonvoter_after = Some(std::time::Duration::ZERO));
+    fleet.add("n4", 4).await;
+    fleet.cluster.silent("n3", std::time::Duration::from_secs(60));
+    sleep_secs(7).await;
+    assert_eq!(fleet.voters(), "n1 n2 n4");
+    fleet.kill("n3", 25).await;
+    assert!(fleet.has("n3"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_waits_while_the_failed_voter_must_keep_its_vote() {
+    for obstacle in ["veto", "witnesses"] {
+        let fleet = match obstacle {
+            "veto" => Fleet::start(3, 0, Keeping).await,
+            _ => Fleet::start(3, 0, StablePromoter).await,
+        };
+        fleet.configure(|it| it.health.witnesses = if obstacle == "witnesses" { 2 } else { 0 });
+        fleet.kill("n3", 1).await;
+        fleet.add("n4", 12).await;
+        assert_eq!((&*fleet.voters(), fleet.blocked_by("n4")), ("n1 n2 n3", "raises-quorum"), "{obstacle}");
+        fleet.add("n5", 11).await;
+        assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5", "{obstacle}: two promotions raise the tolerance");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_voters_are_demoted_if_that_helps_and_their_removal_would_be_allowed() {
+    let cases: [(usize, usize, fn(&mut Config), usize); 10] = [
+        (4, 1, |_| {}, 3),
+        (4, 1, |it| it.min_quorum = 4, 4),
+        (4, 1, |it| it.removal.only_when_replaced = true, 4),
+        (4, 1, |it| it.cleanup_dead_servers = false, 4),
+        (4, 1, |it| it.removal.swap = false, 4),
+        (4, 1, |it| it.health = Config::reference().health, 4),
+        (5, 1, |it| it.min_quorum = 3, 5),
+        (5, 2, |_| {}, 5),
+        (5, 2, |it| it.min_quorum = 4, 5),
+        (5, 2, |it| it.min_quorum = 3, 3),
+    ];
+    for (row, (voters, dead, edit, expected)) in cases.into_iter().enumerate() {
+        let fleet = Fleet::start(voters, 0, StablePromoter).await;
+        fleet.configure(edit);
+        for number in voters - dead + 1..=voters {
+            kill(&fleet.cluster, &fleet.application, &format!("n{number}"));
+        }
+        sleep_secs(2).await;
+        assert_eq!(
+            (fleet.cluster.voters().len(), fleet.cluster.ids().len()),
+            (expected, voters),
+            "row {row}"
+        );
+        assert_eq!(fleet.autopilot.state().stable_size, Some(voters), "row {row}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn veto_keeps_a_dead_voter_until_its_removal() {
+    let fleet = Fleet::start(4, 0, Keeping).await;
+    fleet.kill("n4", 25).await;
+    assert!(fleet.votes("n4"));
+    sleep_secs(10).await;
+    assert!(!fleet.has("n4"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_death_waits_for_the_cool_down() {
+    let fleet = Fleet::start(6, 0, StablePromoter).await;
+    fleet.set_min_quorum(3);
+    fleet.kill("n6", 4).await;
+    kill(&fleet.cluster, &fleet.application, "n5");
+    fleet.configure(|it| (it.min_quorum, it.health.suspension) = (3, std::time::Duration::ZERO));
+    fleet.kill("n4", 5).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5");
+    sleep_secs(3).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn demoted_voters_return_without_stabilization_if_that_raises_the_tolerance() {
+    let fleet = Fleet::start(5, 0, StablePromoter).await;
+    fleet.set_min_quorum(3);
+    kill(&fleet.cluster, &fleet.application, "n5");
+    fleet.kill("n4", 10).await;
+    fleet.revive("n4", 5).await;
+    assert_eq!(fleet.blocked_by("n4"), "probation", "a fourth voter gains nothing");
+    fleet.revive("n5", 4).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requested_removal_of_a_demoted_voter_lowers_the_stable_size() {
+    for is_cleanup in [false, true] {
+        let fleet = Fleet::start(4, 0, StablePromoter).await;
+        fleet.kill("n4", 6).await;
+        assert!(!fleet.votes("n4"));
+        if is_cleanup {
+            fleet.autopilot.remove_dead_servers().await.unwrap();
+        } else {
+            fleet.autopilot.remove_server("n4").await.unwrap();
+        }
+        sleep_secs(4).await;
+        assert_eq!((fleet.has("n4"), fleet.autopilot.state().stable_size), (false, Some(3)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_restarts_every_twenty_seconds_for_an_hour_causes_few_changes() {
+    for (voters, is_one_gone, changes_max) in [(3, false, 0), (4, false, 5), (5, false, 0), (5, true, 6)] {
+        let fleet = Fleet::start(voters, 0, StablePromoter).await;
+        fleet.set_min_quorum(3);
+        if is_one_gone {
+            fleet.kill("n5", 60).await;
+        }
+        for _ in 0..180 {
+            fleet.kill("n3", 6).await;
+            fleet.revive("n3", 14).await;
+        }
+        let changes = fleet.cluster.performed();
+        assert!(changes.len() <= changes_max, "{voters} voters: {changes:?}");
+        assert!(fleet.has("n3"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolling_restart_with_approved_stops_moves_no_vote() {
+    for voters in [3, 4, 5] {
+        let fleet = Fleet::start(voters, 0, StablePromoter).await;
+        fleet.set_min_quorum(3);
+        for number in 2..=voters {
+            let server = format!("n{number}");
+            assert!(fleet.autopilot.safe_to_stop(&*server).await.unwrap().safe);
+            fleet.kill(&server, 20).await;
+            fleet.revive(&server, 6).await;
+        }
+        assert_eq!(fleet.cluster.performed(), [], "{voters} voters");
+    }
+}
