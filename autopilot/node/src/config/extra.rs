@@ -53,7 +53,7 @@ pub(super) struct TopLevelKeys {
     /// Replace a damaged log or snapshot with the cluster's data, instead of failing to start [default: true]
     #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     pub(super) repair_at_start: Option<bool>,
-    /// Replace a failed voter with a standby without waiting for the reconcile interval [default: true]
+    /// Take each step as soon as it is allowed, without waiting for the reconcile interval [default: true]
     #[cfg_attr(feature = "cli", arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL"))]
     pub(super) fast_repair: Option<bool>,
     /// Pause between checks of the files on disk; replicas are compared every ten such intervals [default: 30s]

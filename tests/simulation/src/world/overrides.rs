@@ -472,7 +472,8 @@ impl World {
         let is_replaced =
             |id| !task.state.voters.contains(id) && task.checks.observations.evidence.is_replaced(id);
         let repair = decision::is_repair(&task.state, step)
-            || matches!(step, Step::Remove { id, .. } if is_replaced(id));
+            || matches!(step, Step::Remove { id, .. } if is_replaced(id))
+            || matches!(step, Step::Demote { id } if task.checks.replaced.as_ref() == Some(id));
         if let Err((checker, message)) =
             guarantees::check_step(&binding, &task.checks.observations, inputs, step, repair)
         {

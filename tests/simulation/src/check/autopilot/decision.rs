@@ -249,12 +249,14 @@ impl Decision<'_> {
         }
     }
 
-    /// Whether autopilot removed this server earlier, and promoting it, alone or with other such servers, raises the
+    /// Whether autopilot demoted or removed this server earlier, and promoting it, alone or with other such servers, raises the
     /// failure tolerance.
     fn has_rejoined_and_is_needed(&self, id: &ServerId) -> bool {
         let tombstones = &self.inputs.memory.tombstones;
-        let removed =
-            |id: &ServerId| tombstones.get(id).is_some_and(|tombstone| tombstone.by == Actor::AUTOPILOT);
+        let removed = |id: &ServerId| {
+            tombstones.get(id).is_some_and(|tombstone| tombstone.by == Actor::AUTOPILOT)
+                || self.checks.observations.evidence.is_replaced(id)
+        };
         let is_nonvoter = |member: &&Server| member.suffrage == Suffrage::Nonvoter;
         let nonvoters = self.before().servers().iter().filter(is_nonvoter);
         let returned =
@@ -264,7 +266,7 @@ impl Decision<'_> {
     }
 
     /// A promoted server was healthy in every round of the stabilization time, including the time recorded by earlier
-    /// leaders, unless it has returned after a removal and is needed (A3).
+    /// leaders, unless it has returned after a demotion or removal and is needed (A3).
     fn check_stabilization_time(&self) -> Verdict {
         let Some(id) = self.promoted_id() else { return Ok(()) };
         let member = self.before().server(id);
