@@ -120,7 +120,8 @@ fn reconcile(
     let failed = FailedVoters { inputs, input, safety, removal, suspension: suspension.as_ref() };
     let drain_swap = drain::swap(input, safety, &proposed);
     let replacement = failed.replace(&mut proposed, promoter);
-    let demotions = failed.demote(&[&proposed, &removals, replacement.as_slice()], promoter);
+    let mut demotions = failed.demote(promoter);
+    demotions.retain(|demotion| !proposed.iter().chain(&removals).any(|other| other.covers(demotion)));
     let optional = OutlierRules { inputs, input, safety, promoter }.candidates(&proposed);
 
     let mut candidates = faulty_leader::transfer(input, safety, promoter);

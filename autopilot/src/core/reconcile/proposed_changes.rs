@@ -184,6 +184,11 @@ pub(super) fn first_promotion<'a>(state: &'a State, proposed: &[Candidate]) -> O
     state.server(&proposed.iter().find(|it| it.is_allowed(Action::Promote))?.server)
 }
 
+/// Returns the promoter's proposal to demote the voter, if there is one.
+pub(super) fn demotion_of<'c>(proposed: &'c [Candidate], voter: &ServerState) -> Option<&'c Candidate> {
+    proposed.iter().find(|it| it.action == Action::Demote && it.server == voter.id)
+}
+
 /// Gives the allowed promotions the reason that they replace this voter.
 pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerId, why: &str) {
     for candidate in proposed {

@@ -1,0 +1,147 @@
+//! What the rule for failed voters works with, and the terms that it uses.
+
+use crate::core::input::contact::{Contact, HUNG_AFTER};
+use crate::core::input::inputs::Inputs;
+use crate::core::input::promoter::GuardedPromoter;
+use crate::core::reconcile::plan::Candidate;
+use crate::core::reconcile::proposed_changes::demotion_of;
+use crate::core::reconcile::removal::{self, RemovalRules};
+use crate::core::reconcile::what_if;
+use crate::core::safety::checks::Safety;
+use crate::model::{NodeStatus, Reason, ServerState};
+use crate::promoter::PromoterInput;
+
+/// The rule, applied to one round.
+pub(crate) struct FailedVoters<'a> {
+    pub(crate) inputs: &'a Inputs,
+    pub(crate) input: &'a PromoterInput<'a>,
+    pub(crate) safety: &'a Safety<'a>,
+    pub(crate) removal: &'a RemovalRules<'a>,
+    /// Why no voter may lose its vote now, if the leader may itself be faulty.
+    pub(crate) suspension: Option<&'a Reason>,
+}
+
+impl<'a> FailedVoters<'a> {
+    /// Returns the unhealthy followers, by id. One that was approved to stop is expected back, so it comes last.
+    pub(super) fn unhealthy_voters(&self) -> Vec<&'a ServerState> {
+        let servers = self.input.state.servers.values();
+        let mut voters: Vec<_> =
+            servers.filter(|it| it.is_voter() && !it.health.healthy && !it.is_leader()).collect();
+        voters.sort_by_key(|it| self.is_held(it));
+        voters
+    }
+
+    /// Returns whether the voter is down or hung. Under the rules of hashicorp/raft-autopilot none is, so only the promoter
+    /// or a removal takes a vote.
+    pub(super) fn has_failed(&self, voter: &ServerState) -> bool {
+        (voter.is_down() && !self.safety.config.uses_hashicorp_health_rules()) || self.is_hung(voter)
+    }
+
+    /// Returns whether the voter runs, as far as the application knows, but has not worked for a long time.
+    pub(super) fn is_hung(&self, voter: &ServerState) -> bool {
+        let cannot_serve = voter.health.reasons.iter().any(|reason| reason.is_unready());
+        (cannot_serve || matches!(voter.contact(), Contact::Stalled | Contact::Down))
+            && voter.node_status == NodeStatus::Alive
+            && self.input.now.since(voter.health.stable_since) >= HUNG_AFTER
+            && !self.safety.config.uses_hashicorp_health_rules()
+    }
+
+    pub(super) fn is_held(&self, voter: &ServerState) -> bool {
+        self.input.overrides().stop_hold_remaining(&voter.id, self.input.now).is_some()
+    }
+
+    pub(super) fn is_drained(&self, voter: &ServerState) -> bool {
+        self.input.overrides().drained.contains_key(&voter.id)
+    }
+
+    /// Returns whether a failed voter is neither reported as dead nor hung yet.
+    pub(super) fn is_only_silent(&self, voter: &ServerState) -> bool {
+        voter.node_status == NodeStatus::Alive && !self.is_hung(voter)
+    }
+
+    /// Checks that another server may take the voter's vote, and returns why.
+    pub(super) fn check_replaceable(
+        &self,
+        voter: &ServerState,
+        proposed: &[Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<String, Reason> {
+        let failure = voter.health.reasons.first().map(ToString::to_string).unwrap_or_default();
+        match demotion_of(proposed, voter).map(|it| &it.result) {
+            Some(Ok((_, why))) => return Ok(why.to_string()),
+            Some(Err(reason)) if is_about_fewer_voters(reason) => {
+                removal::check_witnesses(self.inputs, self.input.config, voter)?;
+                return Ok(failure);
+            }
+            _ => {}
+        }
+        if self.removal.is_past_grace_period(voter, promoter) {
+            return Ok(self.removal.cause(voter).to_string());
+        }
+        if !self.has_failed(voter) {
+            return Err(Reason::NotWanted { promoter: promoter.name().clone() });
+        }
+        self.check_unprotected(voter, promoter)?;
+        Ok(failure)
+    }
+
+    /// Checks that no maintenance window, witness or veto speaks for the voter.
+    pub(super) fn check_unprotected(
+        &self,
+        voter: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        self.check_maintenance(voter)?;
+        removal::check_witnesses(self.inputs, self.input.config, voter)?;
+        promoter.keep_voter(self.input, voter)
+    }
+
+    pub(super) fn check_maintenance(&self, voter: &ServerState) -> Result<(), Reason> {
+        self.input.overrides().maintenance_reason(Some(&voter.id), self.input.now).map_or(Ok(()), Err)
+    }
+
+    /// Returns the standby that the promoter would take if the voter were gone, if the cluster is then as strong as now.
+    pub(super) fn standby_for(
+        &self,
+        voter: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Option<&'a ServerState> {
+        let (before, mut suitable) = (self.safety.current, Vec::new());
+        for standby in self.input.candidates() {
+            if before.after(Some(standby), Some(voter)).is_as_strong_as(&before, promoter) {
+                suitable.push(&standby.id);
+            }
+        }
+        what_if::replacement(self.input, promoter, voter, |it| suitable.contains(&&it.id))
+    }
+
+    /// Returns whether the failure tolerance rises if only unhealthy voters go, and this many remain.
+    pub(super) fn is_gain(&self, remaining: usize) -> bool {
+        let state = self.input.state;
+        remaining / 2 + 1 < state.quorum && self.tolerance(remaining) > state.failure_tolerance
+    }
+
+    fn tolerance(&self, remaining: usize) -> usize {
+        self.input.state.healthy_voters_count().saturating_sub(remaining / 2 + 1)
+    }
+
+    pub(super) fn reason(&self, voter: &ServerState, remaining: usize) -> Reason {
+        let (before, after) = (self.input.state.failure_tolerance, self.tolerance(remaining));
+        if self.is_hung(voter) { Reason::Hung { before, after } } else { Reason::Down { before, after } }
+    }
+}
+
+/// Returns whether a demotion was refused only because it would leave one voter fewer, which a replacement does not.
+const fn is_about_fewer_voters(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::MinQuorum { .. }
+            | Reason::AwaitsPromotion { .. }
+            | Reason::TooFewEligible { .. }
+            | Reason::QuorumAfter { .. }
+            | Reason::StopHold { .. }
+            | Reason::BrokenLink { .. }
+            | Reason::RemovalBudget { .. }
+            | Reason::RemovalCoolDown { .. }
+    )
+}

@@ -1,0 +1,118 @@
+//! The one rule for a voter that does not work: it loses its vote as soon as that helps.
+//!
+//! The grace period protects a server's membership, not its vote. A vote can be given back, so it need not wait. The
+//! server stays a non-voter until it returns, or until `removal` removes it.
+//!
+//! This file has the rule. `context` defines its terms, and `two_steps` replaces a voter where there can be no swap.
+
+mod context;
+mod two_steps;
+
+pub(crate) use self::context::FailedVoters;
+use super::plan::Candidate;
+use super::proposed_changes::{demotion_of, first_promotion};
+use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::limits;
+use crate::model::{Action, NodeStatus, Reason, ServerState, Step};
+
+impl FailedVoters<'_> {
+    /// Gives a failed voter's vote to the next server that would be promoted.
+    pub(crate) fn replace(
+        &self,
+        proposed: &mut [Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Option<Candidate> {
+        // An engine without demotions can undo nothing, so it promotes first, and removes the voter when that is due.
+        if !self.input.config.removal.swap || !self.inputs.capabilities.demotion {
+            return None;
+        }
+        if let Some(second_step) = self.second_step(proposed, promoter) {
+            return Some(second_step);
+        }
+        let mut voters = self.unhealthy_voters();
+        // The promoter knows best which voter its promotion replaces, as in a zone.
+        voters.sort_by_key(|voter| demotion_of(proposed, voter).is_none());
+        let swap = voters.iter().find_map(|voter| self.swap(voter, proposed, promoter));
+        self.prepare_first_step(&voters, proposed, promoter);
+        swap
+    }
+
+    fn swap(
+        &self,
+        voter: &ServerState,
+        proposed: &[Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Option<Candidate> {
+        let standby = match first_promotion(self.input.state, proposed) {
+            Some(standby) => standby,
+            // A promoter may rely on the application's reports, in which a hung voter is alive.
+            None if proposed.is_empty() && self.is_hung(voter) && !self.is_held(voter) => {
+                self.standby_for(voter, promoter)?
+            }
+            None => return None,
+        };
+        let why = self.check_replaceable(voter, proposed, promoter).ok()?;
+        self.safety.check_swap(standby, voter).ok()?;
+        // Raft refuses a swap while a remaining member has never responded, so one that is due anyway is removed with it.
+        let removed_as = self.removal.due(voter, promoter).filter(|_| demotion_of(proposed, voter).is_none());
+        Some(Candidate::swap(standby, voter, removed_as, why))
+    }
+
+    /// Demotes the failed voters that have no replacement, if together that raises the failure tolerance.
+    pub(crate) fn demote(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
+        let voters = self.input.state.voters.len();
+        let mut failed = self.unhealthy_voters();
+        // One that has left is removed without a grace period, and a drain has its own steps.
+        failed.retain(|it| !it.has_left() && !self.is_drained(it) && self.check_maintenance(it).is_ok());
+        failed.retain(|it| match self.is_held(it) {
+            // It is expected back, so only the end of its grace period costs it the vote.
+            true => self.removal.is_past_grace_period(it, promoter),
+            false => self.is_hung(it) || (self.has_failed(it) && self.input.config.removal.swap),
+        });
+        if !self.inputs.capabilities.demotion || !self.is_gain(voters - failed.len()) {
+            return Vec::new();
+        }
+        // The floor counts the voters that remain, and does not apply to hung ones.
+        failed.sort_by_key(|it| self.is_hung(it));
+        let (mut demoted, mut candidates) = (Vec::new(), Vec::new());
+        for voter in failed {
+            match self.check_demotion(voter, voters - demoted.len() - 1, promoter) {
+                Ok(()) => demoted.push(voter),
+                // Until it is reported as dead, the limits on removals are no news.
+                Err(reason) if self.is_only_silent(voter) && reason != Reason::ReportedAlive => {}
+                Err(reason) => candidates.push(Candidate::refused(&voter.id, Action::Demote, reason)),
+            }
+        }
+        let remaining = voters - demoted.len();
+        if self.is_gain(remaining) {
+            for voter in demoted {
+                let step = Step::Demote { id: voter.id.clone() };
+                candidates.push(Candidate::allowed(step, self.reason(voter, remaining)));
+            }
+        }
+        candidates
+    }
+
+    /// Checks that the voter may lose its vote without a replacement, which leaves `remaining` voters.
+    fn check_demotion(
+        &self,
+        voter: &ServerState,
+        remaining: usize,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        // The cluster shrinks as it would by the removal, so that must be allowed once the grace period is over.
+        if !self.is_hung(voter) {
+            self.removal.check_allowed_later(voter, remaining, promoter)?;
+            if voter.node_status == NodeStatus::Alive {
+                return Err(Reason::ReportedAlive);
+            }
+        }
+        // A held voter would have been removed by now, which this veto does not prevent.
+        if !self.is_held(voter) {
+            promoter.keep_voter(self.input, voter)?;
+        }
+        self.safety.check_demotion(voter)?;
+        limits::min_quorum(self.input.config, remaining)?;
+        limits::check_demotion_rate(self.inputs, self.input.config, self.input.state, voter)
+    }
+}

@@ -1,0 +1,99 @@
+//! Replaces a failed voter where the engine has no swaps or refuses one: by a promotion, and then at once a demotion.
+//!
+//! The failure tolerance in between is the same in either order, but this one never leaves fewer voters than before.
+
+use super::context::FailedVoters;
+use crate::core::input::contact::Contact;
+use crate::core::input::promoter::GuardedPromoter;
+use crate::core::reconcile::plan::Candidate;
+use crate::core::reconcile::proposed_changes::{self, demotion_of};
+use crate::core::safety::limits;
+use crate::model::{Action, Reason, ServerState, Step};
+
+impl FailedVoters<'_> {
+    /// Makes each promotion beside a failed voter the first step of that voter's replacement, for the case that there is no
+    /// swap. If the second could not follow, the promotion must not raise the quorum for nothing.
+    pub(super) fn prepare_first_step(
+        &self,
+        voters: &[&ServerState],
+        proposed: &mut [Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) {
+        if self.safety.config.uses_hashicorp_health_rules() {
+            return;
+        }
+        let mut obstacle = None;
+        for voter in voters.iter().filter(|it| self.has_failed(it)) {
+            match self.check_two_steps(voter, proposed, promoter) {
+                // The promoter has asked for both steps itself.
+                Ok(_) if demotion_of(proposed, voter).is_some() => return,
+                Ok(why) => return proposed_changes::mark_as_replacing(proposed, &voter.id, &why),
+                Err(reason) => obstacle = obstacle.or(Some((&voter.id, reason.to_string()))),
+            }
+        }
+        // A voter that has missed one check may have just died. The next check tells.
+        if let Some(suspect) = self.input.voters().find(|it| it.contact() == Contact::Late) {
+            obstacle = obstacle.or(Some((&suspect.id, String::from("it has missed only one check"))));
+        }
+        let Some((server, why)) = obstacle else { return };
+        // The promotion of a fifth voter, or of two servers, raises the failure tolerance all the same.
+        let promotions = proposed.iter().filter(|it| it.is_allowed(Action::Promote)).count();
+        if self.input.state.voters.len() % 2 == 1 && promotions == 1 {
+            let reason = Reason::RaisesQuorum { server: server.clone(), why };
+            proposed_changes::defer_promotions(self.inputs, self.input, proposed, &reason);
+        }
+    }
+
+    /// Checks that the voter could be demoted right after a promotion, and returns why it is replaced.
+    fn check_two_steps(
+        &self,
+        voter: &ServerState,
+        proposed: &[Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<String, Reason> {
+        let why = self.check_replaceable(voter, proposed, promoter)?;
+        if let Some(suspension) = self.suspension {
+            return Err(suspension.clone());
+        }
+        if self.input.state.voters.len() % 2 == 1 {
+            self.safety.check_quorum_without(voter)?;
+        }
+        Ok(why)
+    }
+
+    /// Returns the demotion of a voter whose replacement already votes. Like a swap, it leaves as many voters as there
+    /// were, so neither a minimum nor a rate limit applies.
+    pub(super) fn second_step(
+        &self,
+        proposed: &[Candidate],
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Option<Candidate> {
+        let state = self.input.state;
+        for voter in self.unhealthy_voters() {
+            // A new leader does not know of the promotion, but finds one voter more than the cluster used to have.
+            let is_one_too_many = limits::is_replaced(state, voter) && state.voters.len().is_multiple_of(2);
+            let is_superseded = self.safety.evidence.superseded.as_ref() == Some(&voter.id);
+            if !(is_superseded || (is_one_too_many && self.has_failed(voter))) {
+                continue;
+            }
+            if let Some(demotion) = demotion_of(proposed, voter).filter(|it| it.result.is_ok()) {
+                return Some(demotion.clone());
+            }
+            let is_due = self.removal.due(voter, promoter);
+            let is_allowed =
+                is_superseded || is_due.is_some() || self.check_unprotected(voter, promoter).is_ok();
+            if !is_allowed
+                || self.check_maintenance(voter).is_err()
+                || self.safety.check_quorum_without(voter).is_err()
+            {
+                continue;
+            }
+            let (id, remaining) = (voter.id.clone(), state.voters.len() - 1);
+            return Some(match is_due {
+                Some(class) => Candidate::allowed(Step::Remove { id, class }, self.removal.cause(voter)),
+                None => Candidate::allowed(Step::Demote { id }, self.reason(voter, remaining)),
+            });
+        }
+        None
+    }
+}
