@@ -110,8 +110,8 @@ pub struct Config {
     /// the entries that it already has. A custom snapshot store needs `mark_applied`, `clear_applied` and
     /// `is_applied`, or every start restores.
     pub restore_on_start: bool,
-    /// Stop the server once its removal from the cluster is committed. Default false: it keeps running as a
-    /// passive follower that can be added again.
+    /// Stop the server once its removal from the cluster is committed, and no leader has sent it anything for an
+    /// election timeout. Default false: it keeps running as a passive follower that can be added again.
     pub shutdown_on_remove: bool,
     /// A leader steps down if a write or read of its log takes longer than this, so that a server with a working disk can
     /// take over. It also steps down if it commits nothing for twice as long, while a quorum of the other voters responds

@@ -510,7 +510,8 @@ impl Actor {
     }
 
     /// Updates this server's membership status, and returns whether to stop for [`crate::Config::shutdown_on_remove`].
-    /// That is the case an election timeout after the removal, so that a leader can send its last messages.
+    /// That is the case once no leader has sent anything for an election timeout after the removal. A leader soon stops
+    /// sending to a removed server, but not to one that has yet to receive the entry that added it again.
     fn check_removal(&mut self) -> bool {
         let core = &self.core;
         let member = core.configuration().server(&core.me().id).is_some();
@@ -519,6 +520,9 @@ impl Actor {
         self.membership = match self.membership {
             _ if member => Membership::Member,
             Membership::Member if committed => Membership::Removed { since: now },
+            Membership::Removed { since } => {
+                Membership::Removed { since: since.max(core.leader_contact().unwrap_or(since)) }
+            }
             same => same,
         };
         let Membership::Removed { since } = self.membership else { return false };

@@ -92,6 +92,26 @@ async fn removed_server_stops_if_configured() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn readmitted_server_is_not_stopped_by_its_old_removal() {
+    let config =
+        Config { shutdown_on_remove: true, append_entries_max: 1, inflight_max: 1, ..Config::default() };
+    let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
+    let leader = cluster.leader().await.raft.clone();
+    leader.propose("before").await.unwrap();
+    cluster.wait_for("replication", |server| server.machine.count() == 1).await;
+    cluster.stop("c").await;
+    leader.remove_server("c".into(), None).await.unwrap();
+    for n in 0..100 {
+        leader.propose(format!("{n}")).await.unwrap();
+    }
+    leader.add_nonvoter("c".into(), address("c").into(), None).await.unwrap();
+    // With a round trip for each entry, it needs several election timeouts to reach its readmission.
+    cluster.network.inject_faults(1, 25..=25, 0);
+    cluster.restart("c").await;
+    cluster.wait_for("c to catch up", |server| server.machine.count() == 101).await;
+}
+
 #[tokio::test]
 async fn snapshots_continue_through_membership_changes() {
     let config = Config {

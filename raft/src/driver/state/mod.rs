@@ -91,7 +91,7 @@ pub(super) enum Membership {
     /// It has never been a member, as far as it knows, and waits to join.
     Unknown,
     Member,
-    /// Its removal is committed, and it has known that since this time.
+    /// Its removal is committed, and no leader has sent anything since this time.
     Removed {
         since: Time,
     },
