@@ -29,12 +29,16 @@ impl Supervisor {
     /// a later term.
     ///
     /// # Errors
-    /// [`RequestError::NotRunning`] if the supervisor or the server has stopped. Cancel safe.
+    /// [`RequestError::NotRunning`] if the supervisor or the server has stopped, or the server's storage or state
+    /// machine has failed. Cancel safe.
     pub async fn leader(&self, raft: &Raft) -> Result<Leader, RequestError> {
         let (mut status, mut runs) = (raft.status_changes(), self.changes());
         loop {
             runs.has_changed().map_err(|_| RequestError::NotRunning)?;
             let metrics = status.borrow_and_update().clone();
+            if metrics.storage_failed {
+                return Err(RequestError::NotRunning);
+            }
             let autopilot = runs.borrow_and_update().clone();
             let autopilot = autopilot.filter(|it| metrics.ready && it.term() == metrics.term);
             if let Some(leader) = &metrics.leader

@@ -528,6 +528,8 @@ impl RaftCore {
         self.storage_failed = true;
         self.become_follower(self.hard_state.term, None);
         self.abandon_follower_reads();
+        // It ignores all messages from now on, and would never learn of another leader.
+        self.set_leader(None);
         for effect in self.writes.take_held() {
             match effect {
                 Effect::Respond { reply, .. } => self.out.push(Effect::Ignore { reply }),
