@@ -15,7 +15,7 @@ pub(crate) const FEW_VOTERS: &str = "few-voters";
 /// Remedy: add eligible servers, relax the rule, or `drain` these voters.
 pub(crate) const TOO_FEW_ELIGIBLE: &str = "too-few-eligible";
 /// A server was removed for silence, and the engine cannot readmit it, or it responds and the application does not. Or it
-/// was reported as having left, and is alive again.
+/// started only after its removal, or was reported as having left and is alive again.
 /// Remedy: if it returns, add it again; otherwise replace it.
 pub(crate) const NOT_READMITTED: &str = "not-readmitted";
 /// A server may hold writes that the cluster lacks, because a recovery dropped it or a member reported so. It is never terminable.

@@ -65,6 +65,8 @@ pub(crate) struct CallSlots {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemovedServer {
     Silent,
+    /// The engine does not recognize it, as when it has no data.
+    Unrecognized,
     /// It responds, and the application allows its readmission.
     Welcome,
     /// It responds, and the application does not.
@@ -131,7 +133,8 @@ impl ExternalCalls {
                 Ok(true) if application.may_readmit(&server.id).await => RemovedServer::Welcome,
                 Ok(true) => RemovedServer::Unwelcome,
                 Err(ClusterError::Unsupported { .. }) => RemovedServer::CannotBeCalled,
-                Ok(false) | Err(_) => RemovedServer::Silent,
+                Ok(false) => RemovedServer::Unrecognized,
+                Err(_) => RemovedServer::Silent,
             }
         };
         async move { slots.removed[slot].call(TIMEOUT, call).await.unwrap_or(RemovedServer::Silent) }

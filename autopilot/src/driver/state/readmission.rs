@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::context::Context;
 use crate::core::Run;
 use crate::driver::calls::external::RemovedServer;
-use crate::model::{Finding, Machine};
+use crate::model::{Finding, Machine, Slot};
 use crate::notes;
 
 /// How long an application has to notice a server that has returned, or to admit it by itself.
@@ -24,8 +24,8 @@ pub(crate) struct Readmission {
     calls: JoinSet<CallResult>,
     /// Whether the engine has turned out not to support such calls.
     is_unsupported: bool,
-    /// Since when each server has responded without being allowed back.
-    unwelcome: BTreeMap<ServerId, Time>,
+    /// The servers that are unwelcome or unrecognized, and since when.
+    left_out: BTreeMap<ServerId, (RemovedServer, Time)>,
 }
 
 impl Readmission {
@@ -48,9 +48,9 @@ impl Readmission {
     /// Records the result of a call, and returns the server if it is to be readmitted.
     pub(crate) fn record(&mut self, (server, result): CallResult, now: Time) -> Option<Machine> {
         self.is_unsupported |= result == RemovedServer::CannotBeCalled;
-        let since = self.unwelcome.remove(&server.id).unwrap_or(now);
-        if result == RemovedServer::Unwelcome {
-            self.unwelcome.insert(server.id.clone(), since);
+        let earlier = self.left_out.remove(&server.id).filter(|(earlier, _)| *earlier == result);
+        if matches!(result, RemovedServer::Unwelcome | RemovedServer::Unrecognized) {
+            self.left_out.insert(server.id.clone(), earlier.unwrap_or((result, now)));
         }
         (result == RemovedServer::Welcome).then_some(server)
     }
@@ -63,17 +63,27 @@ impl Readmission {
         if self.is_unsupported {
             return run.not_readmitted();
         }
-        let removed = || run.roster.removed().map(|entry| &entry.machine);
-        self.unwelcome.retain(|id, _| removed().any(|it| it.id == *id));
-        let is_overdue = |it: &&Machine| {
-            self.unwelcome.get(&it.id).is_some_and(|since| now.since(*since) >= UNREPORTED_MAX)
-        };
-        let finding = |Machine { id, name, .. }: &Machine| {
-            let text = format!(
-                "{name} was removed for silence and responds again, but the application does not readmit it; let it join, or stop it"
-            );
-            Finding::new(notes::NOT_READMITTED, text).about(id.clone())
-        };
-        removed().filter(is_overdue).map(finding).collect()
+        self.left_out.retain(|id, _| run.roster.removed().any(|it| it.machine.id == *id));
+        let mut findings = Vec::new();
+        for entry in run.roster.removed() {
+            let Machine { id, name, .. } = &entry.machine;
+            let Some((result, since)) = self.left_out.get(id) else { continue };
+            if now.since(*since) < UNREPORTED_MAX {
+                continue;
+            }
+            let text = match result {
+                RemovedServer::Unwelcome => format!(
+                    "{name} was removed for silence and responds again, but the application does not readmit it; let it join, or stop it"
+                ),
+                // It may have started only after its removal. The address of any other has more likely been reused.
+                _ if entry.slot == Slot::Pending => format!(
+                    "{name} was removed for silence soon after it was added, and is not readmitted without this cluster's data; if it \
+                     runs now, let it join again"
+                ),
+                _ => continue,
+            };
+            findings.push(Finding::new(notes::NOT_READMITTED, text).about(id.clone()));
+        }
+        findings
     }
 }
