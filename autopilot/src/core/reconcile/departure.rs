@@ -6,6 +6,7 @@
 
 use raft_types::ServerId;
 
+use crate::core::input::contact::Contact;
 use crate::core::input::inputs::Inputs;
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits::VOTERS_KEPT;
@@ -35,6 +36,10 @@ pub(crate) fn next_step(
     let departing =
         state.server(server).filter(|it| it.is_voter() && inputs.overrides_load_error().is_none())?;
     let is_stopped = |it: &&ServerState| it.is_voter() && it.is_down() && !it.is_leader() && it.id != *server;
+    let is_suspect = |it: &&ServerState| {
+        it.is_voter() && it.contact() == Contact::Late && !it.is_leader() && it.id != *server
+    };
+    let cannot_wait = departure == Departure::Stop && inputs.capabilities.demotion;
     let room = Room {
         safety,
         departing,
@@ -47,6 +52,7 @@ pub(crate) fn next_step(
             .filter(|it| is_ready(inputs, safety, it))
             .collect(),
         stopped: state.servers.values().filter(|it| inputs.capabilities.demotion && is_stopped(it)).collect(),
+        suspect: state.servers.values().find(|it| cannot_wait && is_suspect(it)),
     };
     if !room.could_have_quorum() {
         None
@@ -78,6 +84,8 @@ struct Room<'a> {
     standbys: Vec<&'a ServerState>,
     /// The voters that are down, and can be demoted.
     stopped: Vec<&'a ServerState>,
+    /// A voter that may have just died. A stop cannot wait to find out.
+    suspect: Option<&'a ServerState>,
 }
 
 impl Room<'_> {
@@ -85,7 +93,17 @@ impl Room<'_> {
     fn could_have_quorum(&self) -> bool {
         let enlarged = self.voters + self.standbys.len();
         let demotions = self.stopped.len().min(enlarged.saturating_sub(VOTERS_KEPT));
-        is_quorum(self.working + self.standbys.len(), enlarged - demotions)
+        let voters = enlarged - demotions;
+        is_quorum(
+            self.working + self.standbys.len(),
+            voters - usize::from(self.spare_suspect(voters).is_some()),
+        )
+    }
+
+    /// Returns the suspect voter if this many voters can spare it. An even number tolerates no more failures than one
+    /// fewer, so nothing is lost if it was only late.
+    fn spare_suspect(&self, voters: usize) -> Option<&ServerState> {
+        self.suspect.filter(|_| voters > VOTERS_KEPT && voters.is_multiple_of(2))
     }
 
     fn is_vote_needed(&self) -> bool {
@@ -113,7 +131,8 @@ impl Room<'_> {
         if self.voters <= VOTERS_KEPT {
             return None;
         }
-        let voter = self.stopped.iter().find(|it| self.safety.check_quorum_without(it).is_ok())?;
+        let mut candidates = self.stopped.iter().copied().chain(self.spare_suspect(self.voters));
+        let voter = candidates.find(|it| self.safety.check_quorum_without(it).is_ok())?;
         let reason = Reason::MakesRoom { server: self.departing.id.clone() };
         Some(PlannedStep { step: Step::Demote { id: voter.id.clone() }, reason })
     }
@@ -140,7 +159,16 @@ mod tests {
         let safety = &Safety::new(&situation.inputs, &evidence, &config, &state);
         for (departure, voters, demotes) in [(Departure::Stop, 4, true), (Departure::Removal, 3, false)] {
             let (departing, stopped) = (&state.servers[&"n3".into()], vec![&state.servers[&"n4".into()]]);
-            let room = Room { safety, departing, departure, voters, working: 2, standbys: vec![], stopped };
+            let room = Room {
+                safety,
+                departing,
+                departure,
+                voters,
+                working: 2,
+                standbys: vec![],
+                stopped,
+                suspect: None,
+            };
             assert_eq!(room.demotion().is_some(), demotes);
         }
     }
