@@ -27,12 +27,13 @@ use crate::support::{finding_codes, id, poll, sleep_secs, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The state is the last command.
+/// The state is the last command. The state `broken` makes the next command panic.
 #[derive(Clone, Default)]
 struct Note(Arc<Mutex<Vec<u8>>>);
 
 impl StateMachine for Note {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+        assert_ne!(*self.0.lock(), b"broken");
         commands.iter().map(|it| std::mem::replace(&mut *self.0.lock(), it.data.to_vec()).into()).collect()
     }
 
@@ -138,6 +139,16 @@ impl Service {
         found.await.expect("a server should lead")
     }
 
+    /// Adds n4, and keeps it from being promoted automatically.
+    async fn add_standby(&mut self) -> Autopilot {
+        self.start("n4").await;
+        let (_, autopilot) = self.leader().await;
+        autopilot.disable_reconciliation();
+        autopilot.add_server("n4", address("n4")).await.unwrap();
+        sleep_secs(3).await;
+        autopilot
+    }
+
     async fn approve_stop(&self, server: &str) {
         assert!(self.leader().await.1.safe_to_stop(server).await.unwrap().safe, "{server}");
     }
@@ -158,6 +169,83 @@ async fn quick_restart_ends_its_hold() {
         service.restart(&[server]).await;
         assert!(!service.keeps_a_hold().await, "{server}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_before_the_approval_does_not_end_the_hold() {
+    let mut ended = Vec::new();
+    for (server, downtime) in [("n2", 0), ("n2", 3), ("n4", 0), ("n4", 3)] {
+        let mut service = Service::default().with_voters(3).await;
+        let autopilot = service.add_standby().await;
+        service.running[server].raft.shutdown().await;
+        sleep_secs(downtime).await;
+        service.start(server).await;
+        assert!(autopilot.safe_to_stop(server).await.unwrap().safe);
+        if !service.keeps_a_hold().await {
+            ended.push((server, downtime));
+            continue;
+        }
+        service.running["n1"].raft.transfer_leadership(Some(id("n3"))).await.unwrap();
+        assert!(service.keeps_a_hold().await, "{server} after {downtime} s, under the next leader");
+    }
+    assert_eq!(ended, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_restart_of_a_nonvoter_ends_its_hold() {
+    let mut service = Service::default().with_voters(3).await;
+    service.add_standby().await;
+    service.approve_stop("n4").await;
+    service.restart(&["n4"]).await;
+    assert!(!service.keeps_a_hold().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn urgent_stop_makes_room_beside_a_voter_that_has_just_died() {
+    let mut service = Service::default().with_voters(3).await;
+    let autopilot = service.add_standby().await;
+    service.running["n2"].raft.shutdown().await;
+    wait_until("n2 is suspect", async || {
+        !autopilot.compute_state().await.unwrap().servers[&id("n2")].health.doubts.is_empty()
+    })
+    .await;
+    let response = autopilot.prepare_stop("n3").await.unwrap();
+    assert!(response.safe, "{response:?}");
+    service.running["n3"].raft.shutdown().await;
+    service.running["n1"].raft.propose("write").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_starts_after_its_removal_has_a_finding() {
+    let mut service = Service::default().with_voters(3).await;
+    let (_, autopilot) = service.leader().await;
+    autopilot.admit("n4", address("n4"), None).await.unwrap();
+    wait_until("n4 is removed", async || autopilot.server_health(&id("n4")).is_none()).await;
+    sleep_secs(30).await;
+    assert_eq!(finding_codes(&autopilot), [""; 0]);
+
+    service.start("n4").await;
+    sleep_secs(30).await;
+    assert_eq!(finding_codes(&autopilot), ["not-readmitted"]);
+    autopilot.admit("n4", address("n4"), None).await.unwrap();
+    wait_until("n4 votes", async || autopilot.state().voters.contains(&id("n4"))).await;
+    assert_eq!(finding_codes(&autopilot), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_server_names_no_leader() {
+    let service = Service::default().with_voters(5).await;
+    service.leader().await;
+    let mut results = Vec::new();
+    for server in ["n5", "n1"] {
+        let Member { raft, note, supervisor, .. } = &service.running[server];
+        *note.0.lock() = b"broken".to_vec();
+        let _ = service.running["n1"].raft.propose("write").await;
+        wait_until("it fails", async || raft.current_metrics().storage_failed).await;
+        let found = tokio::time::timeout(60 * SECOND, supervisor.leader(raft)).await;
+        results.push((raft.current_metrics().leader.clone(), found.ok().map(|it| it.map(|it| it.id))));
+    }
+    assert_eq!(results, vec![(None, Some(Err(RequestError::NotRunning))); 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use autopilot::overrides::LeaveResponse;
 use autopilot::testing::Behaviour;
 use autopilot::{Changes, ClusterError, Promoter, PromoterInput, RaftApplication, RequestError};
 
-use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, kill};
+use crate::support::fakes::{TERM, address, autopilot_for, fail_over, fakes, kill, members};
 use crate::support::servers::Servers;
 use crate::support::{finding_codes, id, sleep_secs};
 
@@ -207,4 +207,93 @@ async fn next_leader_knows_that_an_approved_server_is_down() {
     cluster.silent("n3", Duration::from_secs(1));
     sleep_secs(9).await;
     assert_eq!(fail_over(&cluster, &builder, &autopilot).await.state().failure_tolerance, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_join_fails_until_the_first_is_committed() {
+    let servers = Servers::start(3, 1).await;
+    servers.supervise(|server| RaftApplication::new(&server.raft, Duration::from_secs(30)));
+    let autopilot = servers.wait_for("all are healthy", |state| state.healthy).await;
+    for follower in ["n2", "n3"] {
+        servers[follower].delay(raft::Operation::Write, Duration::MAX);
+    }
+    autopilot.admit("n4", address("n4"), None).await.unwrap_err();
+    let repeated = autopilot.admit("n4", address("n4"), None).await;
+    assert_eq!(repeated.map_err(|error| error.code()), Err(Some("change-in-progress")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_response_rests_on_an_uncommitted_configuration() {
+    let (cluster, _, builder) = fakes(3, 1);
+    let autopilot = builder.start(TERM).await;
+    autopilot.remove_server("n4").await.unwrap();
+    let (alone, _, builder) = fakes(1, 0);
+    let last = builder.start(TERM).await;
+    for cluster in [&cluster, &alone] {
+        cluster.edit(|view| view.configuration_committed = false);
+    }
+    let codes = [
+        ("admit n4", autopilot.admit("n4", address("n4"), None).await.err().and_then(|it| it.code())),
+        ("remove n4", autopilot.remove_server("n4").await.err().and_then(|it| it.code())),
+        ("n4 leaves", autopilot.leave("n4").await.err().and_then(|it| it.code())),
+        ("check a member", autopilot.check_removal("n3").await.err().and_then(|it| it.code())),
+        ("check n4", autopilot.check_removal("n4").await.err().and_then(|it| it.code())),
+        ("clean up", autopilot.remove_dead_servers().await.err().and_then(|it| it.code())),
+        ("the leader leaves", autopilot.leave("n1").await.err().and_then(|it| it.code())),
+        ("the last leaves", last.leave("n1").await.err().and_then(|it| it.code())),
+    ];
+    let wrong = Vec::from_iter(codes.iter().filter(|(_, code)| *code != Some("change-in-progress")));
+    assert!(wrong.is_empty(), "{wrong:?}");
+
+    // The change adds n4 again, and does not concern n3.
+    cluster.edit(|view| view.configuration = raft::Configuration::new(members(3, 1)));
+    autopilot.add_server("n3", address("n3")).await.unwrap();
+    let repeated = autopilot.add_server("n4", address("n4")).await;
+    assert_eq!(repeated.unwrap_err().code(), Some("change-in-progress"));
+    // The last round has not seen the commit.
+    cluster.edit(|view| view.configuration_committed = true);
+    autopilot.add_server("n4", address("n4")).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_join_says_how_to_readmit_the_server() {
+    let autopilot = fakes(3, 1).2.start(TERM).await;
+    autopilot.leave("n4").await.unwrap();
+    let refusal = autopilot.admit("n4", address("n4"), None).await.unwrap_err().to_string();
+    assert!(refusal.contains("`add_server`"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn adding_a_server_that_was_gone_lifts_the_overrides_from_before() {
+    let autopilot = fakes(3, 2).2.start(TERM).await;
+    for server in ["n4", "n5"] {
+        autopilot.drain(server, "reinstall").await.unwrap();
+        autopilot.leave(server).await.unwrap();
+    }
+    sleep_secs(1).await;
+    autopilot.cordon("n5", "not yet").await.unwrap();
+    for server in ["n4", "n5"] {
+        autopilot.add_server(server, address(server)).await.unwrap();
+    }
+    let overrides = autopilot.overrides().await.unwrap();
+    assert!(overrides.drained.is_empty() && overrides.cordoned.keys().eq([&id("n5")]), "{overrides:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unknown_id_is_refused_if_the_caller_asks_for_that() {
+    let (_, application, builder) = fakes(3, 1);
+    let lenient = builder.start(TERM).await;
+    let strict = lenient.refuse_unknown_ids();
+    assert_eq!(strict.leave("typo").await.unwrap_err().code(), Some("not-member"));
+    assert_eq!(strict.safe_to_stop("typo").await.unwrap_err().code(), Some("not-member"));
+    assert_eq!(strict.prepare_stop("typo").await.unwrap_err().code(), Some("not-member"));
+    assert!(strict.last_overrides().leaving.is_empty());
+    assert_eq!(lenient.leave("typo").await.unwrap(), LeaveResponse::Left);
+    assert!(lenient.safe_to_stop("typo").await.unwrap().safe);
+
+    // Its tombstone keeps a retry safe.
+    for _ in 0..2 {
+        assert_eq!(strict.leave("n4").await.unwrap(), LeaveResponse::Left);
+        application.forget("n4");
+    }
 }

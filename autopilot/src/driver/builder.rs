@@ -237,7 +237,12 @@ impl Builder {
             slots: self.slots.clone(),
             faults: Faults::default(),
         };
-        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, is_forced: false };
+        let autopilot = Autopilot {
+            shared: shared.clone(),
+            by: Actor::REQUESTER,
+            is_forced: false,
+            refuses_unknown_ids: false,
+        };
         *last_run = Some(autopilot.clone());
         launch(Task::new(Context::new(external, shared, published), request_rx)).await;
         autopilot

@@ -116,7 +116,7 @@ pub enum AddServerError {
     },
     /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
     /// explicitly or restarts with a higher incarnation.
-    #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
+    #[error("server {} was removed by {}: {}; {}", .tombstone.id, .tombstone.by, .tombstone.why, way_back(.tombstone))]
     Removed {
         /// The record of the removal.
         tombstone: Box<Tombstone>,
@@ -129,6 +129,15 @@ pub enum AddServerError {
         /// The engine's error.
         source: ClusterError,
     },
+}
+
+fn way_back(tombstone: &Tombstone) -> &'static str {
+    // Such a server is refused only for its address, and `add_server` would evict the member that has it.
+    if tombstone.is_reversible() {
+        "a member now has its address, so it must join at another"
+    } else {
+        "to let it rejoin, call `add_server`"
+    }
 }
 
 impl AddServerError {

@@ -1,7 +1,8 @@
 //! Releases the stop holds of servers that have restarted and are healthy.
 //!
 //! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
-//! its incarnation.
+//! its incarnation. If it did not respond when it was approved, it may have restarted just before, and its stop may still
+//! be to come. Its hold then lasts until it expires.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,10 @@ use raft_types::{ServerId, Time};
 
 use crate::core::input::inputs::KnownServers;
 use crate::model::{HealthReason, Overrides, State};
+
+/// Stands for the incarnation of a server that did not respond when it was approved. No restart exceeds it, so the next
+/// leader keeps the hold too, whatever its release.
+const UNCONFIRMED: u64 = u64::MAX;
 
 /// What this leader has observed of each server under a stop hold.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +40,16 @@ impl StopHolds {
         Self(overrides.leaving.iter().map(|(id, until)| (id.clone(), hold(id, *until))).collect())
     }
 
+    pub(super) fn keep_until_expiry(&mut self, id: &ServerId) {
+        if let Some(hold) = self.0.get_mut(id) {
+            hold.incarnation = Some(UNCONFIRMED);
+        }
+    }
+
+    pub(super) fn lasts_until_expiry(&self, id: &ServerId) -> bool {
+        self.0.get(id).is_some_and(|hold| hold.incarnation == Some(UNCONFIRMED))
+    }
+
     /// Removes the holds that are over, and returns their servers.
     pub(super) fn end(
         &mut self,
@@ -51,6 +66,9 @@ impl StopHolds {
                 self.0.insert(id.clone(), Hold { until, incarnation, was_down: false });
                 continue;
             };
+            if hold.incarnation == Some(UNCONFIRMED) {
+                continue;
+            }
             hold.incarnation = hold.incarnation.or(incarnation);
             let is_lost_contact = |reason: &HealthReason| matches!(reason, HealthReason::LastContact { .. });
             hold.was_down |= health.reasons.iter().any(is_lost_contact);

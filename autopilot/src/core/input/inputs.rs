@@ -127,6 +127,10 @@ pub struct KnownServers {
 }
 
 impl KnownServers {
+    pub(crate) fn has_incarnation(&self, id: &ServerId) -> bool {
+        self.servers.get(id).is_some_and(|server| server.incarnation.is_some())
+    }
+
     /// Returns the server's name for messages, or its id if it has no name.
     pub(crate) fn label<'a>(&'a self, id: &'a ServerId) -> &'a str {
         self.servers

@@ -8,7 +8,7 @@ use crate::core::reconcile::add::{AddPlan, AddRefusal, check_evictions, plan_add
 use crate::core::reconcile::departure::Departure;
 use crate::core::safety::checklist::Origin;
 use crate::core::safety::gate::Purpose;
-use crate::model::{AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Reason};
+use crate::model::{AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Phase, Reason};
 
 impl Handler<'_, '_> {
     pub(super) fn admit(
@@ -24,6 +24,7 @@ impl Handler<'_, '_> {
             && members.server(id).is_none()
             && tombstone.refuses(incarnation, members.server_at(address).is_some())
         {
+            self.check_committed()?;
             return Err(refuse(AddServerError::Removed { tombstone: Box::new(tombstone.clone()) }));
         }
         self.add(Origin::Admit, id, address)
@@ -49,6 +50,10 @@ impl Handler<'_, '_> {
         let Leader { inputs, state, .. } = *self.leader;
         let member = inputs.view.configuration.server(id);
         if member.is_some_and(|it| it.address == *address) {
+            // An earlier attempt may have timed out, and its addition may yet be lost.
+            if !self.was_member_before(id, address) {
+                self.check_committed()?;
+            }
             return Ok(AddServerOutcome::Unchanged);
         }
         self.observe()?;
@@ -78,6 +83,16 @@ impl Handler<'_, '_> {
             Change::Add { id: id.clone(), address: address.clone(), as_voter, is_member: member.is_some() };
         let reason = if origin == Origin::Readmission { Reason::RespondsAgain } else { self.reason() };
         self.perform(&permit, change, reason)
+    }
+
+    /// Returns whether a committed configuration had this member already. The roster follows only those, but may not have
+    /// seen the latest removal yet.
+    fn was_member_before(&self, id: &ServerId, address: &ServerAddress) -> bool {
+        let run = &self.leader.run;
+        let Some(entry) = run.roster.0.get(id) else { return false };
+        entry.phase != Phase::Removed
+            && entry.machine.address == *address
+            && !run.history().tombstones.contains_key(id)
     }
 
     /// Checks all the evictions that the addition needs, and returns the first.

@@ -4,6 +4,8 @@ use raft_types::ServerId;
 
 use super::handler::{Flow, Handler, Interrupt, Leader, Permit};
 use super::operation::{Operation, Question};
+use crate::compat::codes::refusal;
+use crate::core::input::contact::Contact;
 use crate::core::input::inputs::Mode;
 use crate::core::reconcile::departure::{self, Departure};
 use crate::core::reconcile::leave;
@@ -45,6 +47,7 @@ impl Handler<'_, '_> {
 
     pub(super) fn check_removal(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
         self.observe()?;
+        self.check_committed()?;
         let Some(server) = self.leader.state.server(id) else {
             return Ok(Err(RemoveServerError::NotMember { id: id.clone() }));
         };
@@ -61,11 +64,9 @@ impl Handler<'_, '_> {
 
     /// Keeps a server out that is no longer a member. Returns false if there was nothing left to do.
     fn make_removal_final(&mut self, id: &ServerId) -> Flow<bool> {
+        // An earlier attempt may have timed out, and its removal may yet be lost. A tombstone may be older than that.
+        self.check_committed()?;
         let has_tombstone = self.leader.run.history().tombstones.contains_key(id);
-        if !has_tombstone {
-            // An earlier attempt may have timed out, and its removal may yet be lost.
-            self.check_committed()?;
-        }
         let run = &mut *self.leader.run;
         let could_return = run.dismiss(id, &self.caller.by);
         // The leader that removed it for silence has failed before it could store that.
@@ -90,10 +91,14 @@ impl Handler<'_, '_> {
         self.check(Origin::Leave, state.server(id))?;
         let Some(server) = state.server(id) else {
             self.make_removal_final(id)?;
+            self.check_known(id)?;
             return Ok(LeaveResponse::Left);
         };
         self.make_room(Origin::Leave, id, Departure::Removal)?;
         if let Some(response) = leave::obstacle(inputs, state, &self.safety(), server) {
+            if response == LeaveResponse::Last {
+                self.check_committed()?;
+            }
             return Ok(response);
         }
         // For the quorum, a voter that leaves is the same as one that is demoted.
@@ -104,6 +109,7 @@ impl Handler<'_, '_> {
         match self.gate(&purpose)? {
             Err(reason) => Ok(LeaveResponse::Needed { reason, soon: true }),
             Ok(_) if server.is_leader() => {
+                self.check_committed()?;
                 // The hold keeps the next leader from transferring leadership back.
                 self.place_hold(id);
                 Ok(LeaveResponse::Leads)
@@ -129,15 +135,22 @@ impl Handler<'_, '_> {
         self.observe()?;
         self.check_ledger(Origin::Stop)?;
         let Leader { now, inputs, state, .. } = *self.leader;
+        self.check_known(id)?;
         let mut response = safe_to_stop(state, self.leader.overrides, id, now);
+        let mut is_unheard = false;
         if let Some(member) = state.server(id) {
+            is_unheard = member.contact() >= Contact::Late;
             // In a joint configuration, a non-voter may still be one of the outgoing voters.
             let may_vote = member.is_voter() || inputs.view.configuration.is_joint();
+            // Only a response to the probe shows that the server has not restarted since it reported its generation.
             if response.safe
-                && may_vote
+                && (may_vote || inputs.known.has_incarnation(id))
                 && let Some(probe) = self.probe(&Purpose::Stop(id.clone()))?
             {
                 response = probe.safe_to_stop(state, self.leader.overrides, id, now);
+                if probe.wrote_noop() {
+                    is_unheard = !probe.replicates(id);
+                }
             }
             if let Err(reason) = self.check_limits(Origin::Stop, None) {
                 response.reasons.push(reason);
@@ -147,8 +160,26 @@ impl Handler<'_, '_> {
         }
         if response.safe {
             self.place_hold(id);
+            if is_unheard {
+                self.leader.run.keep_hold_until_expiry(id);
+            }
         }
         Ok(response)
+    }
+
+    /// Refuses an id that may be mistyped, if the caller has asked for that.
+    fn check_known(&self, id: &ServerId) -> Flow<()> {
+        let Leader { inputs, state, run, .. } = &*self.leader;
+        let is_known = state.server(id).is_some()
+            || inputs.known.servers.contains_key(id)
+            || run.history().tombstones.contains_key(id)
+            || run.roster.0.contains_key(id);
+        if is_known || !self.caller.refuses_unknown_ids {
+            return Ok(());
+        }
+        // An unfinished change may be removing it.
+        self.check_committed()?;
+        Err(refusal(&Reason::NotMember, format!("no server has the id {id}")).into())
     }
 
     fn place_hold(&mut self, id: &ServerId) {

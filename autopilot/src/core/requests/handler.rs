@@ -116,6 +116,8 @@ impl<'a> Handler<'a, '_> {
         let Leader { inputs, state, .. } = *self.leader;
         let is_current = self.check_leads(&inputs.view).is_ok()
             && inputs.view.configuration == self.view.configuration
+            && inputs.view.configuration_index == self.view.configuration_index
+            && inputs.view.configuration_committed == self.view.configuration_committed
             && inputs.overrides_load_error().is_none()
             && !state.is_empty();
         if is_current { self.check_leads(self.view) } else { self.observe() }
@@ -157,7 +159,8 @@ impl<'a> Handler<'a, '_> {
         origin.check(Check::RateLimits, || limits::check_removal_rate(inputs, self.config, state, server))
     }
 
-    /// Another leader could replace an uncommitted configuration at the same index, which would then not identify it.
+    /// Must precede every change, and every response that says who is a member. An uncommitted configuration may be lost,
+    /// and another leader could replace it at the same index, which would then not identify it.
     pub(super) fn check_committed(&self) -> Flow<()> {
         let view = &self.leader.inputs.view;
         let is_settled = view.configuration_committed && !view.configuration.is_joint();

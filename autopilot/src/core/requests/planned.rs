@@ -39,6 +39,10 @@ impl Handler<'_, '_> {
             }
             kept.push(KeptServer { id, reason });
         }
+        if removed.is_empty() && kept.is_empty() {
+            // An earlier attempt may have timed out, and its removal may yet be lost.
+            self.check_committed()?;
+        }
         if !removed.is_empty() {
             self.promise(true);
         } else if self.leader.run.has_unstored_promise {

@@ -14,6 +14,8 @@ pub struct Caller {
     pub by: Actor,
     /// Whether the request skips the gate.
     pub is_forced: bool,
+    /// Whether a stop or a leave is refused if no server has its id.
+    pub refuses_unknown_ids: bool,
     /// Whether it has waited for the ledger for as long as it may.
     pub has_waited: bool,
 }
@@ -21,7 +23,7 @@ pub struct Caller {
 impl Caller {
     #[must_use]
     pub const fn new(by: Actor) -> Self {
-        Self { by, is_forced: false, has_waited: false }
+        Self { by, is_forced: false, refuses_unknown_ids: false, has_waited: false }
     }
 }
 

@@ -11,8 +11,8 @@ use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::gate::Purpose;
 use crate::core::safety::probe::Probe;
 use crate::model::{
-    AddServerError, AddServerOutcome, Change, ClusterError, ClusterView, LeaveResponse, Reason,
-    RemoveServerError, RequestError, Step,
+    AddServerError, AddServerOutcome, Change, ClusterError, ClusterView, EventKind, LeaveResponse, Overrides,
+    Reason, RemoveServerError, RequestError, Step,
 };
 
 /// One request. Call [`RequestSequence::next`] until it returns `None`, and then [`RequestSequence::response`].
@@ -120,7 +120,9 @@ impl RequestSequence {
                 self.progress.is_refuted =
                     purpose.check(leader.state, leader.overrides, probe.as_ref(), now).is_err();
                 // If a slow disk has held a confirmation up, a new round must lead to the same decision.
-                self.progress.is_observed = match purpose {
+                self.progress.is_observed = match &purpose {
+                    // The hold needs the generation that has responded, and the last round may have an earlier one.
+                    Purpose::Stop(id) if inputs.known.has_incarnation(id) => false,
                     Purpose::Stop(_) => now.since(plan.at) <= Probe::SLOW,
                     _ => self.progress.is_refuted || !leader.run.is_outdated(plan, now),
                 };
@@ -191,6 +193,11 @@ impl RequestSequence {
             // It only prepared the request's own change, or is one of several.
             (_, Change::Remove { .. } | Change::Step(_)) => None,
         };
+        if let (Request::AddServer { .. }, Change::Add { id, is_member: false, .. }) =
+            (&self.request, &change)
+        {
+            self.lift_earlier_overrides(leader, id);
+        }
         self.progress.changes.push((change, index));
         self.progress.is_observed = false;
         self.progress.advice = None;
@@ -198,6 +205,29 @@ impl RequestSequence {
             // A non-voter may have to be promoted.
             leader.run.reconcile_soon(leader.now);
             self.respond(leader, Ok(response));
+        }
+    }
+
+    /// An operator who adds a server that was gone wants it to serve again. An override from after its removal is meant
+    /// for its return, and stays.
+    fn lift_earlier_overrides(&mut self, leader: &mut Leader<'_>, id: &ServerId) {
+        let Some(tombstone) = leader.inputs.history().tombstones.get(id) else { return };
+        if tombstone.is_reversible() {
+            return;
+        }
+        let Overrides { cordoned, drained, .. } = &mut *leader.overrides;
+        for (overrides, kind) in [(cordoned, EventKind::Uncordoned), (drained, EventKind::Undrained)] {
+            if overrides.get(id).is_some_and(|it| it.at <= tombstone.at) {
+                overrides.remove(id);
+                leader.run.has_unstored_promise = true;
+                let (by, server) = (self.caller.by.clone(), id.clone());
+                self.progress.queue.push_back(Operation::Report {
+                    kind,
+                    by,
+                    server,
+                    reason: Reason::Requested,
+                });
+            }
         }
     }
 

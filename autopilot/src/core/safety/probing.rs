@@ -83,9 +83,10 @@ impl Probing {
                 // These two refusals mean that more servers must persist the entry, which may still happen.
                 !matches!(verdict, Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. }))
             }
-            // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
+            // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too. So does the
+            // server itself, whose hold otherwise cannot end early.
             Purpose::Stop(server) => {
-                state.voters.iter().all(|id| probe.has_persisted(id))
+                state.voters.iter().chain([server]).all(|id| probe.has_persisted(id))
                     || (waited > Probe::SLOW && probe.safe_to_stop(state, overrides, server, now).safe)
             }
         };

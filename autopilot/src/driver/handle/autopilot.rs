@@ -64,7 +64,8 @@ pub enum Status {
 /// * **[Change membership and leadership](#change-membership-and-leadership)**: [`add_server`](Self::add_server),
 ///   [`admit`](Self::admit), [`remove_dead_servers`](Self::remove_dead_servers), [`leave`](Self::leave),
 ///   [`remove_server`](Self::remove_server), [`check_removal`](Self::check_removal),
-///   [`transfer_leadership`](Self::transfer_leadership), [`force`](Self::force), [`tombstones`](Self::tombstones)
+///   [`transfer_leadership`](Self::transfer_leadership), [`force`](Self::force),
+///   [`refuse_unknown_ids`](Self::refuse_unknown_ids), [`tombstones`](Self::tombstones)
 /// * **[Control the run](#control-the-run)**: [`stop`](Self::stop), [`status`](Self::status), [`term`](Self::term),
 ///   [`enable_reconciliation`](Self::enable_reconciliation),
 ///   [`disable_reconciliation`](Self::disable_reconciliation),
@@ -107,6 +108,7 @@ pub struct Autopilot {
     /// The actor to whom this handle's requests are attributed.
     pub(crate) by: Actor,
     pub(crate) is_forced: bool,
+    pub(crate) refuses_unknown_ids: bool,
 }
 
 /// The time at which the clock of every run starts. It is far from zero, so that timestamps inherited from earlier
@@ -225,7 +227,7 @@ impl Autopilot {
         self.call(|reply| Command::KnownServer { id, reply }).await
     }
 
-    /// Queries the engine for the current number of voters.
+    /// Queries the engine for the number of voters in its latest configuration, which may not be committed yet.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.
@@ -244,7 +246,8 @@ impl Autopilot {
 impl Autopilot {
     /// Adds a server as a non-voter; the promoter decides when to promote it. An existing member keeps its
     /// suffrage and gets the new address, once it no longer responds at the old one. Other members with the same
-    /// address are removed first, if quorum allows.
+    /// address are removed first, if quorum allows. If the server had left or was removed on request, a cordon or drain
+    /// from before that is lifted.
     ///
     /// Use this for an operator's request, and [`Autopilot::admit`] for a server that asks to join.
     ///
@@ -291,7 +294,7 @@ impl Autopilot {
     /// Gracefully removes a member, if the cluster can continue without it. A healthy standby that the promoter wants
     /// in its place is promoted first, without the stabilization time. If its vote is still needed, voters that have stopped
     /// are demoted. The leader is not removed: after [`LeaveResponse::Leads`], transfer leadership and call this on the new
-    /// leader.
+    /// leader. A server that is no member has left, but see [`Autopilot::refuse_unknown_ids`].
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
@@ -346,7 +349,18 @@ impl Autopilot {
         Self { is_forced: true, ..self.clone() }
     }
 
-    /// Returns the records of removed servers, each with the actor and the reason: at most
+    /// Returns a handle whose [`leave`](Self::leave), [`safe_to_stop`](Self::safe_to_stop) and
+    /// [`prepare_stop`](Self::prepare_stop) fail with the code `not-member` for an id that is no member, has no tombstone, and
+    /// is unknown to the application. Use it for ids that a person has typed.
+    ///
+    /// Otherwise they succeed, because the server may be about to join, or may have left under a leader that stored no
+    /// ledger.
+    #[must_use]
+    pub fn refuse_unknown_ids(&self) -> Self {
+        Self { refuses_unknown_ids: true, ..self.clone() }
+    }
+
+    /// Returns the records of removed servers as of the last round, each with the actor and the reason: at most
     /// [`History::TOMBSTONES_MAX`](crate::core::History::TOMBSTONES_MAX).
     ///
     /// # Errors
@@ -530,7 +544,12 @@ impl Autopilot {
         let deadline = Instant::now() + self.shared.ledger_wait;
         loop {
             let has_waited = Instant::now() >= deadline;
-            let caller = Caller { by: self.by.clone(), is_forced: self.is_forced, has_waited };
+            let caller = Caller {
+                by: self.by.clone(),
+                is_forced: self.is_forced,
+                refuses_unknown_ids: self.refuses_unknown_ids,
+                has_waited,
+            };
             match self.call(|reply| Command::Request { request: request.clone(), caller, reply }).await {
                 Err(RequestError::LedgerUnread { .. }) if !has_waited => {
                     drop(self.shared.retry_pause().await);
@@ -596,7 +615,8 @@ mod tests {
             events: broadcast::Sender::new(1),
             inherited_audit: Mutex::default(),
         });
-        let autopilot = Autopilot { shared, by: Actor::REQUESTER, is_forced: false };
+        let autopilot =
+            Autopilot { shared, by: Actor::REQUESTER, is_forced: false, refuses_unknown_ids: false };
         // This leaves the request in the queue, as a send does that races with the end of the task.
         let both = async { tokio::join!(biased; autopilot.voters_count(), async { queue.close() }) };
         let (count, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");

@@ -20,7 +20,8 @@ impl Autopilot {
     ///
     /// A positive result places a hold, which is stored before the call returns: the server counts as down until it has
     /// restarted and is healthy, or at most for the duration [`Overrides::LEAVING`]. Two concurrent callers cannot
-    /// break the quorum.
+    /// break the quorum. If the server itself does not respond during the call, its hold lasts for that whole duration. A
+    /// server that is no member may stop, but see [`Autopilot::refuse_unknown_ids`].
     ///
     /// Use this for a restart that can wait, [`Autopilot::prepare_stop`] for one that cannot, and
     /// [`Autopilot::leave`] for a server that will not return.

@@ -58,6 +58,11 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         if self.fleet.operators.to_readmit.iter().any(|it| self.servers[*it].id() == id) {
             self.record_coverage("operators: servers readmitted");
+            if !self.fleet.operators.removed_for_silence.contains_key(id) {
+                self.fleet.operators.lift(
+                    |kind| matches!(kind, GuaranteeKind::Cordoned(it) | GuaranteeKind::Drained(it) if it == id),
+                );
+            }
         } else {
             let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), id, generation);
             self.check("a_tombstones", verdict);

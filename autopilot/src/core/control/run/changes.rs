@@ -1,4 +1,4 @@
-//! The part of a run that records completed changes.
+//! The part of a run that records completed changes and approvals.
 
 use raft_types::{LogIndex, ServerId, Time};
 
@@ -34,7 +34,8 @@ impl Run {
             }
             Change::Add { id, is_member, .. } => {
                 // It has restarted at another address, or the hold dates from its leave. Any other stop is still to come.
-                if *is_member || self.history().tombstones.get(id).is_some_and(|it| !it.is_reversible()) {
+                let has_restarted = *is_member && !self.stop_holds.lasts_until_expiry(id);
+                if has_restarted || self.history().tombstones.get(id).is_some_and(|it| !it.is_reversible()) {
                     overrides.release_stop_hold(id);
                 }
                 match self.history_mut().readmitted(id) && !is_member {
@@ -44,6 +45,11 @@ impl Run {
             }
             Change::Transfer(_) => EventKind::Transferred,
         }
+    }
+
+    /// Keeps a restart from ending the hold that was just placed.
+    pub(crate) fn keep_hold_until_expiry(&mut self, id: &ServerId) {
+        self.stop_holds.keep_until_expiry(id);
     }
 
     pub(crate) fn details<'a>(
