@@ -79,6 +79,10 @@ impl Service {
             }
             "stop" | "leave" => {
                 if let Some(autopilot) = self.supervisor.current() {
+                    // It has no successor, and resumes the cluster when it restarts.
+                    if self.raft.configuration().configuration.servers().len() == 1 {
+                        return Ok(format!("{id} is the last server, and may stop"));
+                    }
                     autopilot.transfer_leadership(None).await?;
                 }
                 self.on_leader(&format!("{request} {id}")).await
@@ -101,12 +105,18 @@ impl Service {
                 autopilot.admit(id, address, None).await?;
                 Ok(format!("{id} is a member"))
             }
-            ["stop", id] => match autopilot.safe_to_stop(id).await? {
+            ["readmit", id, address] => {
+                client_address(address)?;
+                autopilot.add_server(id, address).await?;
+                Ok(format!("{id} is a member"))
+            }
+            ["stop", id] => match autopilot.refuse_unknown_ids().safe_to_stop(id).await? {
                 stop if stop.safe => Ok(format!("{id} may stop")),
                 stop => Err(Vec::from_iter(stop.reasons.iter().map(ToString::to_string)).join("; ").into()),
             },
-            ["leave", id] => match autopilot.leave(id).await? {
+            ["leave", id] => match autopilot.refuse_unknown_ids().leave(id).await? {
                 LeaveResponse::Left => Ok(format!("{id} has left")),
+                LeaveResponse::Last => Ok(format!("{id} is the last server, and stays a member")),
                 LeaveResponse::Needed { reason, .. } => Err(reason.to_string().into()),
                 _ => Err(format!("{id} is the leader; send `leave` to it").into()),
             },
@@ -120,9 +130,10 @@ impl Service {
                 }
                 Ok(report)
             }
-            _ => {
-                Err("the requests are init, join ID ADDRESS, add AMOUNT, get, health, stop and leave".into())
-            }
+            _ => Err(
+                "the requests are init, join or readmit ID ADDRESS, add AMOUNT, get, health, stop and leave"
+                    .into(),
+            ),
         }
     }
 

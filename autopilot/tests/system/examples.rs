@@ -146,3 +146,26 @@ fn processes_start_join_reboot_and_replace_a_dead_machine() {
     cluster.exit(cluster.leader(), "leave");
     cluster.settle(count);
 }
+
+#[test]
+fn single_server_stops_and_a_server_that_has_left_is_readmitted() {
+    let mut cluster = Processes::new();
+    cluster.start(1);
+    assert_eq!(cluster.ask(1, "init").unwrap(), "n1 leads");
+    assert_eq!(cluster.ask(1, "leave n1").unwrap(), "n1 is the last server, and stays a member");
+    for request in ["stop", "leave"] {
+        cluster.exit(1, request);
+        cluster.start(1);
+        cluster.settle(0);
+    }
+    for request in ["stop n7", "leave n7"] {
+        cluster.until(1, request, |it| it.as_ref().is_err_and(|it| it.contains("not-member")));
+    }
+
+    cluster.join(2, 1);
+    cluster.until(1, "leave n2", Result::is_ok);
+    let server = format!("n2 {}", cluster.address(2));
+    cluster.until(1, &format!("join {server}"), |it| it.as_ref().is_err_and(|it| it.contains("add_server")));
+    cluster.until(1, &format!("readmit {server}"), Result::is_ok);
+    cluster.until(1, "health", |it| it.as_ref().is_ok_and(|it| it.contains("n2")));
+}
