@@ -1,5 +1,5 @@
 //! Writes the data of a program on `raft` and `autopilot` into a directory: a durable state machine that holds the
-//! ledger and tags, the history of its log, recorded rounds and reasons.
+//! ledger and tags, the history of its log, recorded rounds and reasons. A second ledger has every mark of the roster.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, run it with the directory, and archive that.
 
@@ -12,12 +12,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use autopilot::health::MemberReport;
 use autopilot::ledger::LedgerStateMachine;
-use autopilot::promoter::PromoterMemory;
+use autopilot::promoter::{PromoterMemory, Requirements};
 use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Changes, Ledger, Promoter, PromoterInput, RaftApplication, Reason,
-    Server, Term,
+    ApplicationIntegration, Autopilot, Capabilities, Changes, Cluster, ClusterError, ClusterView, Config,
+    Ledger, LogIndex, NodeStatus, Promoter, PromoterInput, RaftApplication, Reason, Server, ServerAddress,
+    ServerId, Term,
 };
 use serde_json::json;
 
@@ -72,12 +75,92 @@ async fn lead() -> Result<(Vec<Ledger>, String), server::Error> {
     Ok((ledgers, rounds))
 }
 
+struct ThreeVoters;
+
+impl Promoter for ThreeVoters {
+    fn name(&self) -> &str {
+        "three-voters"
+    }
+
+    fn requirements(&self) -> Requirements {
+        Requirements::default().with_voters(3)
+    }
+
+    fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        let mut changes = Changes::default();
+        if input.state.healthy_voters_count() < 3 {
+            changes.promote(&"n4".into(), "a voter is down");
+        }
+        changes
+    }
+}
+
+/// Cannot demote, like etcd, and completes no change but a promotion.
+struct OnlyPromotes(FakeCluster);
+
+type Changed = Result<LogIndex, ClusterError>;
+
+#[async_trait]
+impl Cluster for OnlyPromotes {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { demotion: false, ..Capabilities::default() }
+    }
+
+    async fn view(&self) -> Result<ClusterView, ClusterError> {
+        self.0.view().await
+    }
+
+    async fn add_voter(&self, id: ServerId, address: ServerAddress, expected: Option<LogIndex>) -> Changed {
+        self.0.add_voter(id, address, expected).await
+    }
+
+    async fn add_nonvoter(&self, _: ServerId, _: ServerAddress, _: Option<LogIndex>) -> Changed {
+        Err(ClusterError::NotReady)
+    }
+
+    async fn demote_voter(&self, _: ServerId, _: Option<LogIndex>) -> Changed {
+        Err(ClusterError::NotReady)
+    }
+
+    async fn remove_server(&self, _: ServerId, _: Option<LogIndex>) -> Changed {
+        Err(ClusterError::NotReady)
+    }
+
+    async fn transfer_leadership(&self, _: ServerId) -> Result<(), ClusterError> {
+        Err(ClusterError::NotReady)
+    }
+}
+
+/// Returns a ledger in which n3 is dead, has a successor, and is reported to hold unique writes.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn mark() -> Result<Ledger, server::Error> {
+    let ids = ["n1", "n2", "n3", "n4"];
+    let mut members = ids.map(|id| Server::voter(id, format!("{id}.test:8300")));
+    members[3] = Server::nonvoter("n4", "n4.test:8300");
+    let (cluster, application) = (FakeCluster::new(members.into()), FakeApplication::knowing(&ids));
+    // The grace period must be over before the promotion.
+    let mut config = Config::default();
+    config.removal.voter_after = Some(Duration::from_secs(1));
+    application.set_config(Some(config));
+    cluster.silent("n3", Duration::from_secs(60));
+    application.status("n3", NodeStatus::Failed);
+    let mut report = MemberReport::default();
+    report.unique_writes = Some(["n3".into()].into());
+    application.report("n2", report);
+    let builder = Autopilot::builder(OnlyPromotes(cluster), application.clone()).promoter(ThreeVoters);
+    let autopilot = builder.clock(runtime_clock()).start(Term(1)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    autopilot.stop().await;
+    Ok(application.ledger().ok_or("no ledger")?)
+}
+
 fn main() -> Result<(), server::Error> {
     let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: make-library-data DIRECTORY")?);
     std::fs::create_dir_all(&dir)?;
     let (ledgers, rounds) = lead()?;
     std::fs::write(dir.join("rounds.jsonl"), rounds)?;
     std::fs::write(dir.join("ledger"), ledgers[2].encode())?;
+    std::fs::write(dir.join("marked-ledger"), mark()?.encode())?;
     let reasons = [
         Reason::Forced,
         Reason::BrokenLink { from: "n1".into(), to: "n2".into() },

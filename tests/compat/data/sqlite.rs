@@ -1,4 +1,4 @@
-//! An application on `autopilot-sqlite` with two migrations and every type of value.
+//! An application on `autopilot-sqlite` with three migrations, every type of value, and a table without a key.
 //!
 //! Copy it to `tests/compat/examples` in a checkout of the release, build it, and run
 //! `make-application-data PROGRAM /rows ARCHIVE TERM`.
@@ -6,6 +6,9 @@
 use autopilot_node::axum::routing::{Router, post};
 use autopilot_node::{Builder, Error, OnDisk};
 use autopilot_sqlite::{Command, Context, Result, Sqlite, rusqlite::Connection};
+
+/// The budget of the commands in the archives. It is not the default.
+pub(crate) const BUDGET: u32 = 123_456_788;
 
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct Insert(String);
@@ -22,9 +25,13 @@ impl Command for Insert {
         "CREATE INDEX by_word ON items (word);
          CREATE VIRTUAL TABLE words USING fts5 (word);
          CREATE TRIGGER indexes AFTER INSERT ON items BEGIN INSERT INTO words VALUES (new.word); END",
+        "CREATE TABLE budgets (budget); INSERT INTO budgets (rowid) VALUES (7)",
     ];
 
-    fn apply(self, db: &Connection, _: &Context) -> Result<u32> {
+    fn apply(self, db: &Connection, context: &Context) -> Result<u32> {
+        if context.format >= 3 {
+            db.execute("INSERT INTO budgets VALUES (?)", [context.budget])?;
+        }
         db.execute("INSERT INTO items VALUES (NULL, ?, -5000000000, 0.1, x'00ff', NULL)", [self.0])?;
         let count = "SELECT count(*) FROM items INDEXED BY by_word
                      WHERE word = 'x' AND (number, fraction, bytes, absent) IS (-5000000000, 0.1, x'00ff', NULL)
@@ -47,5 +54,5 @@ pub(crate) fn builder() -> Builder<OnDisk<Sqlite<Insert>>> {
 
 #[cfg(not(test))]
 fn main() -> std::process::ExitCode {
-    builder().main()
+    builder().command_budget(BUDGET).main()
 }

@@ -21,40 +21,54 @@ use autopilot::{
 };
 use autopilot_node::Node;
 use autopilot_node::config::AgentConfig;
+use autopilot_sqlite::rusqlite::Connection;
+use autopilot_sqlite::{Command, Context};
 use flate2::read::GzDecoder;
 use live_tests::http::{get, put, request};
 use live_tests::process::{printed, run};
 use live_tests::{Agent, wait_for};
 use raft::History;
+use raft::storage::{DataDirectory, SnapshotStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The archives of `make-data`.
-const AGENTS: [&str; 4] = ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3"];
+const AGENTS: [&str; 5] = ["agent-0.1.0-alpha", "agent-0.1.1", "agent-0.1.2", "agent-0.1.3", "agent-0.1.4"];
 /// The archives of `make-application-data`, each with its route and the files to delete from its data directory. The
 /// server then rebuilds its database from the snapshot, or from the log alone.
-const APPLICATIONS: [(&str, &str, &[&str]); 9] = [
+const APPLICATIONS: [(&str, &str, &[&str]); 12] = [
     ("counter-0.1.0", "/counter", &[]),
     ("counter-0.1.1", "/counter", &[]),
     ("counter-0.1.2", "/counter", &[]),
     ("counter-0.1.3", "/counter", &[]),
+    ("counter-0.1.4", "/counter", &[]),
     ("notes-0.1.2", "/notes/key", &[]),
     ("notes-0.1.2", "/notes/key", &["notes.redb"]),
     ("notes-0.1.2", "/notes/key", &["notes.redb", "snapshots"]),
     ("notes-0.1.3", "/notes/key", &[]),
     ("notes-0.1.3", "/notes/key", &["notes.redb"]),
+    ("notes-0.1.4", "/notes/key", &[]),
+    ("notes-0.1.4", "/notes/key", &["notes.redb"]),
 ];
 /// The same for the application in `sqlite.rs`.
-const SQLITE: [(&str, &[&str]); 3] =
-    [("sqlite-0.1.3", &[]), ("sqlite-0.1.3", &["sqlite.db"]), ("sqlite-0.1.3", &["sqlite.db", "snapshots"])];
+const SQLITE: [(&str, &[&str]); 6] = [
+    ("sqlite-0.1.3", &[]),
+    ("sqlite-0.1.3", &["sqlite.db"]),
+    ("sqlite-0.1.3", &["sqlite.db", "snapshots"]),
+    ("sqlite-0.1.4", &[]),
+    ("sqlite-0.1.4", &["sqlite.db"]),
+    ("sqlite-0.1.4", &["sqlite.db", "snapshots"]),
+];
 /// The archives of `make-recovery-data`.
-const RECOVERIES: [&str; 2] = ["recovery-0.1.2", "recovery-0.1.3"];
+const RECOVERIES: [&str; 3] = ["recovery-0.1.2", "recovery-0.1.3", "recovery-0.1.4"];
 /// The archives of `make-fork-data`.
-const FORKS: [&str; 1] = ["fork-0.1.3"];
+const FORKS: [&str; 2] = ["fork-0.1.3", "fork-0.1.4"];
+/// The archives of `make-rollback-data`.
+const ROLLBACKS: [&str; 1] = ["rollback-0.1.4"];
 /// The archives of `make-library-data.rs`.
-const LIBRARIES: [&str; 2] = ["library-0.1.2", "library-0.1.3"];
+const LIBRARIES: [&str; 3] = ["library-0.1.2", "library-0.1.3", "library-0.1.4"];
 
 /// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
 /// concurrent test run waits.
@@ -95,6 +109,10 @@ fn decode_round(line: &str) -> (Record, Option<Evidence>) {
     let round: Value = serde_json::from_str(line).expect("JSON");
     let record = json!({ "inputs": round["inputs"], "step": round["step"] });
     (decode_whole(&record.to_string()), decode_whole(&round["evidence"].to_string()))
+}
+
+fn ledger_body(bytes: &[u8]) -> Value {
+    serde_json::from_slice(bytes.splitn(2, |byte| *byte == b'\n').nth(1).expect("a body")).expect("JSON")
 }
 
 fn children(dir: &Path) -> Vec<PathBuf> {
@@ -247,6 +265,127 @@ fn sqlite_data_and_backups_open() {
     }
 }
 
+/// From the log alone, this needs the change of format, and the leader's budget in each command.
+#[test]
+fn sqlite_budgets_row_ids_and_format_index_are_kept() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    // Release 0.1.3 has none of them.
+    for (name, deleted) in &SQLITE[3..] {
+        let dir = unpack(name);
+        let data = dir.path().join("n1");
+        let read_database = || -> (Vec<u8>, String) {
+            let sql = "SELECT value, name FROM _autopilot_checkpoint, sqlite_schema
+                       WHERE key = CAST('APf1' AS BLOB) AND type = 'index' AND tbl_name = 'budgets'";
+            let db = Connection::open(data.join("sqlite.db")).expect("the database");
+            db.query_one(sql, [], |row| row.try_into()).expect("the format's index, and one for the row ids")
+        };
+        let stored = read_database();
+        remove_files(&data, deleted);
+        let builder = sqlite::builder().data_dir(&data).configure(use_any_ports);
+        let node = runtime.block_on(builder.start()).expect("the start");
+        wait_for("a write", || {
+            request("POST", &format!("http://{}/rows", node.addresses().http), b"x")?.ok()
+        });
+        let rows = autopilot_sqlite::read(&node, |db| {
+            // Another build than the leader's gets half of the budget.
+            let sql = "SELECT min(rowid), count(*) FROM budgets WHERE budget IN (?1, ?1 / 2)";
+            db.query_one(sql, [sqlite::BUDGET], |row| <(u32, u32)>::try_from(row))
+        });
+        assert_eq!(runtime.block_on(rows).expect("a read"), (8, 100), "{name} without {deleted:?}");
+        assert_eq!(node.format(), 3);
+        runtime.block_on(node.stop());
+        assert_eq!(read_database(), stored, "{name} without {deleted:?}");
+    }
+}
+
+/// A build of `sqlite.rs` whose last script has changed.
+#[derive(Serialize, serde::Deserialize)]
+struct Edited(String);
+
+impl Command for Edited {
+    type Response = u32;
+
+    const MIGRATIONS: &[&str] =
+        &[sqlite::Insert::MIGRATIONS[0], sqlite::Insert::MIGRATIONS[1], "CREATE TABLE other (budget)"];
+
+    fn apply(self, _: &Connection, _: &Context) -> autopilot_sqlite::Result<u32> {
+        Ok(0)
+    }
+}
+
+#[test]
+fn stored_checksums_refuse_an_edited_script() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    for (name, deleted) in SQLITE[3..].iter().filter(|(_, deleted)| !deleted.contains(&"snapshots")) {
+        let dir = unpack(name);
+        let data = dir.path().join("n1");
+        remove_files(&data, deleted);
+        let builder = autopilot_sqlite::builder::<Edited>("rows").data_dir(&data).configure(use_any_ports);
+        let refusal = format!("{:?}", runtime.block_on(builder.start()).err());
+        assert!(refusal.contains("migration 3 of this build"), "{name} without {deleted:?}: {refusal}");
+    }
+}
+
+#[test]
+fn promise_is_read() {
+    // Earlier releases stored none.
+    for name in &AGENTS[4..] {
+        let dir = unpack(name);
+        let data = dir.path().join("n1");
+        let text = fs::read_to_string(data.join("promise")).expect("the file");
+        let snapshots = DataDirectory::open(data).and_then(|it| it.snapshots(2)).expect("the store");
+        let promise = snapshots.load_promise().expect("a known format");
+        assert!(!promise.is_zero() && text.starts_with(&format!("{}\n", promise.as_micros())), "{promise:?}");
+    }
+}
+
+#[test]
+fn choice_after_a_rollback_keeps_its_meaning() {
+    for dir in ROLLBACKS.map(unpack) {
+        let read = |file: String| fs::read_to_string(dir.path().join(file)).expect("the file");
+        for (id, is_fenced) in [("n1", false), ("n3", true)] {
+            let record: raft::fence::Record = decode_whole(&read(format!("{id}/fence")));
+            let choice = &json!(record)["choice"];
+            // It runs alone, so only its data can tell it about the choice.
+            let mut agent = Agent::new(dir.path(), id);
+            agent.start(&[]);
+            let side = get(&agent.url("/v1/agent/side")).expect("a response").json();
+            assert!(choice.is_object() && side["Side"]["choice"] == *choice, "{choice}\nbecame\n{side}");
+            assert_eq!(side["IsFenced"], is_fenced, "{id}");
+        }
+    }
+}
+
+#[test]
+fn roster_marks_are_read_whole() {
+    // Earlier releases stored none.
+    for name in &LIBRARIES[2..] {
+        let stored = fs::read(unpack(name).path().join("marked-ledger")).expect("the ledger");
+        let encoded = Ledger::decode(&stored).expect("a known format").encode();
+        let (old, new) = (ledger_body(&stored), ledger_body(&encoded));
+        assert!(is_subset(&old, &new), "{old}\nbecame\n{new}");
+        let marked = &new["memory"]["roster"]["n3"];
+        assert!(marked["unique_writes"] == "reported" && marked["is_succeeded"] == true, "{new}");
+    }
+}
+
+#[test]
+fn server_that_a_recovery_dropped_stays_marked() {
+    for name in &RECOVERIES[2..] {
+        let dir = unpack(name);
+        let mut recovered = Agent::new(dir.path(), "n1");
+        recovered.start(&[]);
+        wait_for("the finding", || {
+            let health = get(&recovered.url("/v1/operator/autopilot/health"))?.body;
+            if health.contains("force-leave n2") && health.contains("unique-writes") {
+                Ok(())
+            } else {
+                Err(health)
+            }
+        });
+    }
+}
+
 #[test]
 fn both_sides_of_a_recovery_open() {
     for name in RECOVERIES {
@@ -395,14 +534,8 @@ fn replicated_ledger_opens() {
                 stored.expect("no error").expect("a ledger").ledger
             });
             assert_eq!(stored, fs::read(dir.path().join("ledger")).expect("the recorded ledger"));
-            let body = |bytes: &[u8]| -> Value {
-                serde_json::from_slice(bytes.splitn(2, |byte| *byte == b'\n').nth(1).expect("a body"))
-                    .expect("JSON")
-            };
-            assert!(is_subset(
-                &body(&stored),
-                &body(&Ledger::decode(&stored).expect("a known format").encode())
-            ));
+            let encoded = Ledger::decode(&stored).expect("a known format").encode();
+            assert!(is_subset(&ledger_body(&stored), &ledger_body(&encoded)));
         }
     }
 }
