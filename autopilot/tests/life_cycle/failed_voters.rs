@@ -1,9 +1,12 @@
 //! The grace period protects a server's membership, not its vote.
 
+use std::time::Duration;
+
 use autopilot::{ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::kill;
+use crate::support::promoters::take;
 use crate::support::sleep_secs;
 
 impl Fleet {
@@ -76,9 +79,9 @@ async fn second_step_needs_neither_cleanup_nor_a_known_size() {
 #[tokio::test(start_paused = true)]
 async fn swapped_voter_keeps_its_grace_period_if_nonvoters_have_none() {
     let fleet = Fleet::start(3, 0, StablePromoter).await;
-    fleet.configure(|it| it.removal.nonvoter_after = Some(std::time::Duration::ZERO));
+    fleet.configure(|it| it.removal.nonvoter_after = Some(Duration::ZERO));
     fleet.add("n4", 4).await;
-    fleet.cluster.silent("n3", std::time::Duration::from_secs(60));
+    fleet.cluster.silent("n3", Duration::from_secs(60));
     sleep_secs(7).await;
     assert_eq!(fleet.voters(), "n1 n2 n4");
     fleet.kill("n3", 25).await;
@@ -146,7 +149,7 @@ async fn later_death_waits_for_the_cool_down() {
     fleet.set_min_quorum(3);
     fleet.kill("n6", 4).await;
     kill(&fleet.cluster, &fleet.application, "n5");
-    fleet.configure(|it| (it.min_quorum, it.health.suspension) = (3, std::time::Duration::ZERO));
+    fleet.configure(|it| (it.min_quorum, it.health.suspension) = (3, Duration::ZERO));
     fleet.kill("n4", 5).await;
     assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5");
     sleep_secs(3).await;
@@ -197,6 +200,25 @@ async fn voter_that_restarts_every_twenty_seconds_for_an_hour_causes_few_changes
         assert!(changes.len() <= changes_max, "{voters} voters: {changes:?}");
         assert!(fleet.has("n3"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn approved_restart_does_not_delay_the_replacement_of_another_voter() {
+    let fleet = Fleet::start(5, 1, take(5)).await;
+    assert!(fleet.autopilot.safe_to_stop("n5").await.unwrap().safe);
+    fleet.kill("n5", 1).await;
+    fleet.kill("n4", 4).await;
+    assert_eq!(fleet.voters(), "n1 n2 n3 n5 n6");
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_joins_right_after_a_death_is_a_replacement() {
+    let fleet = Fleet::start(3, 0, StablePromoter).await;
+    fleet.cluster.silent("n3", Duration::from_millis(150));
+    fleet.add("n4", 0).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    fleet.kill("n3", 180).await;
+    assert_eq!(fleet.autopilot.capacity().unwrap().missing, []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -98,6 +98,12 @@ fn demotion_waits_for_a_blocked_promotion_unless_it_lowers_the_quorum() {
 }
 
 #[test]
+fn drain_waits_for_a_standby_that_is_only_suspect() {
+    let cluster = healthy(3, 1).drained("n3").silent("n4", 300);
+    decides(&cluster, "+n4", "demote n3 awaits-promotion, promote n4 last-contact");
+}
+
+#[test]
 fn cool_down_is_cut_short_only_while_a_voter_is_unhealthy() {
     let hung = cooling_down(1).hung("n3").with(|it| it.capabilities.atomic = false);
     decides(&hung, "+n4", "promote n4 replaces");

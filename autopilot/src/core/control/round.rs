@@ -127,7 +127,7 @@ fn reconcile(
     let mut candidates = faulty_leader::transfer(input, safety, promoter);
     let replacement = drain_swap.or(replacement);
     candidates.extend(replacement.clone());
-    let others = [drain::drains(input, safety, promoter), proposed, demotions, optional, removals];
+    let others = [drain::drains(input, safety, &proposed, promoter), proposed, demotions, optional, removals];
     for candidate in others.into_iter().flatten() {
         // The last step of a replacement may be among these too.
         if replacement.as_ref().is_none_or(|first| !first.is_same_step(&candidate)) {

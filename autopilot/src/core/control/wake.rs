@@ -97,7 +97,22 @@ impl Wake {
     pub(super) fn awaits_restart(&self, latest: Latest<'_>) -> bool {
         let state = latest.state;
         let mut held = state.servers.values().filter(|it| it.is_voter() && is_held(latest, it));
-        held.any(|voter| self.is_in_doubt(latest, voter))
+        held.any(|voter| self.is_in_doubt(latest, voter)) && !self.replaces_another_voter(latest)
+    }
+
+    /// Returns whether the next step takes the vote of a voter that is down without approval. No restart delays that.
+    fn replaces_another_voter(&self, latest: Latest<'_>) -> bool {
+        let Latest { state, plan, overrides, .. } = latest;
+        let Some(next) = plan.decisions.iter().find(|it| it.reason == Reason::NextRound) else {
+            return false;
+        };
+        state.servers.values().filter(|it| it.is_voter() && it.is_down()).any(|voter| {
+            let is_expected =
+                is_held(latest, voter) || overrides.maintenance_reason(Some(&voter.id), state.at).is_some();
+            let is_affected =
+                next.server == voter.id || matches!(next.action, Action::Swap | Action::Promote);
+            is_affected && !is_expected && !self.is_in_doubt(latest, voter)
+        })
     }
 
     /// Returns whether a step waits for nothing but a reconciliation.
@@ -114,7 +129,8 @@ impl Wake {
             return false;
         }
         // The step may be a reaction to a blip.
-        !state.servers.values().any(|it| it.is_voter() && self.is_in_doubt(latest, it))
+        let mut others = state.servers.values().filter(|it| it.is_voter() && !is_held(latest, it));
+        !others.any(|voter| self.is_in_doubt(latest, voter)) && !self.awaits_restart(latest)
     }
 
     /// Returns whether the voter fails a check, but has not done so for long enough to act on that early.

@@ -37,9 +37,14 @@ pub(crate) fn swap(
 pub(crate) fn drains(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
+    proposed: &[Candidate],
     promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
     let state = input.state;
+    // The next check either clears this standby for a swap, or makes the promoter choose another.
+    let suspect_standby = proposed.iter().find(|it| {
+        it.action == Action::Promote && state.server(&it.server).is_some_and(|it| it.health.is_suspect())
+    });
     let mut candidates = Vec::new();
     for (id, Override { by, why, .. }) in &input.overrides().drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
@@ -49,7 +54,10 @@ pub(crate) fn drains(
             candidates.extend(succession.transfer(succession.best(), reason));
             continue;
         }
-        let result = safety.check_demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
+        let mut result = safety.check_demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
+        if let Some(standby) = suspect_standby.filter(|_| result.is_ok() && input.config.removal.swap) {
+            result = Err(Reason::AwaitsPromotion { server: standby.server.clone() });
+        }
         candidates.push(Candidate { server: id.clone(), action: Action::Demote, result });
     }
     candidates

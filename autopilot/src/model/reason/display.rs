@@ -198,7 +198,7 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("it does not respond, but the application still reports it as alive")
         }
         Reason::Down { before, after } if after > before => {
-            write!(f, "down, and failure tolerance rises from {before} to {after} without its vote")
+            write!(f, "down, and failure tolerance rises from {before} to {after} without the failed voters")
         }
         Reason::Down { .. } => f.write_str("down, and another server has taken its place"),
         Reason::RaisesQuorum { server, why } => {

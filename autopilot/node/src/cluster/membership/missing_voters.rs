@@ -2,7 +2,7 @@
 
 use autopilot::health::NodeType;
 use autopilot::membership::Tombstone;
-use autopilot::{Autopilot, State};
+use autopilot::{Autopilot, NodeStatus, State};
 use raft::LogIndex;
 
 use super::Membership;
@@ -28,14 +28,15 @@ impl MissingVoters {
         if voters == 0 || voters >= before {
             return None;
         }
-        let waiting = state.servers.values();
-        let waiting =
-            waiting.filter(|server| !server.is_voter() && server.node_type != NodeType::READ_REPLICA);
-        let waiting: Vec<String> = waiting.map(|server| name(server.id.as_str())).collect();
-        removed.retain(Tombstone::is_for_unresponsive);
+        let nonvoters =
+            state.servers.values().filter(|it| !it.is_voter() && it.node_type != NodeType::READ_REPLICA);
+        let (waiting, dead): (Vec<_>, Vec<_>) = nonvoters.partition(|it| it.node_status == NodeStatus::Alive);
+        let waiting: Vec<String> = waiting.into_iter().map(|server| name(server.id.as_str())).collect();
+        removed.retain(|it| it.is_for_unresponsive() && state.server(&it.id).is_none());
         removed.sort_by_key(|tombstone| std::cmp::Reverse(tombstone.at));
-        let missing = removed.iter().take((before - voters).saturating_sub(waiting.len()));
-        let missing: Vec<String> = missing.map(|tombstone| name(tombstone.id.as_str())).collect();
+        let missing = dead.iter().map(|it| &it.id).chain(removed.iter().map(|it| &it.id));
+        let missing = missing.take((before - voters).saturating_sub(waiting.len()));
+        let missing: Vec<String> = missing.map(|id| name(id.as_str())).collect();
 
         let voter_count = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
         let mut text = format!("the cluster has {voter_count}, down from {before}");
@@ -92,7 +93,7 @@ impl Tracker {
 mod tests {
     use autopilot::overrides::Actor;
     use autopilot::testing::Situation;
-    use autopilot::{NodeStatus, Reason, ServerId, StablePromoter, Term, Time};
+    use autopilot::{Reason, ServerId, StablePromoter, Term, Time};
 
     use super::*;
 
@@ -128,6 +129,9 @@ mod tests {
             message(&three.clone().nonvoter("n4"), vec![removed("n5", 3, Actor::AUTOPILOT)]).as_deref(),
             Some(text)
         );
+        let demoted = three.clone().nonvoter("n4").nonvoter("n5").failed("n4").failed("n5");
+        let text = "the cluster has 3 voters, down from 5; restart N4, N5, or add a server";
+        assert_eq!(message(&demoted, Vec::new()).as_deref(), Some(text));
         let text = "the cluster has 1 voter, down from 5; add a server";
         assert_eq!(message(&Situation::new("n1"), Vec::new()).as_deref(), Some(text));
         assert_eq!(message(&three.voter("n4").voter("n5"), tombstones()), None);

@@ -53,8 +53,12 @@ impl Roster {
         if entry.slot != Slot::Pending || round.is_stated_for(entry) {
             return BTreeSet::new();
         }
+        let now = round.inputs.now;
         let is_down = |it: &RosterEntry| {
-            round.member(it).is_none_or(|it| !it.health.healthy || it.contact() >= Contact::Late)
+            let Some(member) = round.member(it) else { return true };
+            // One that died just before the join has missed no check yet.
+            let has_responded_since = member.silent_for(now).is_none_or(|it| it <= now.since(entry.since));
+            !member.health.healthy || member.contact() >= Contact::Late || !has_responded_since
         };
         self.0
             .values()

@@ -22,13 +22,10 @@ pub(crate) struct FailedVoters<'a> {
 }
 
 impl<'a> FailedVoters<'a> {
-    /// Returns the unhealthy followers, by id. One that was approved to stop is expected back, so it comes last.
+    /// Returns the unhealthy followers, by id.
     pub(super) fn unhealthy_voters(&self) -> Vec<&'a ServerState> {
         let servers = self.input.state.servers.values();
-        let mut voters: Vec<_> =
-            servers.filter(|it| it.is_voter() && !it.health.healthy && !it.is_leader()).collect();
-        voters.sort_by_key(|it| self.is_held(it));
-        voters
+        servers.filter(|it| it.is_voter() && !it.health.healthy && !it.is_leader()).collect()
     }
 
     /// Returns whether the voter is down or hung. Under the rules of hashicorp/raft-autopilot none is, so only the promoter

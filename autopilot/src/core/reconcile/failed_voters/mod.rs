@@ -30,8 +30,8 @@ impl FailedVoters<'_> {
             return Some(second_step);
         }
         let mut voters = self.unhealthy_voters();
-        // The promoter knows best which voter its promotion replaces, as in a zone.
-        voters.sort_by_key(|voter| demotion_of(proposed, voter).is_none());
+        // A held voter is expected back. Among the others, the promoter knows best whom it replaces, as in a zone.
+        voters.sort_by_key(|voter| (self.is_held(voter), demotion_of(proposed, voter).is_none()));
         let swap = voters.iter().find_map(|voter| self.swap(voter, proposed, promoter));
         self.prepare_first_step(&voters, proposed, promoter);
         swap
