@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use autopilot::testing::Situation;
 use autopilot::{ClusterError, Config, Promoter, PromoterInput, ServerState, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::kill;
 use crate::support::promoters::take;
+use crate::support::rounds::{demote, stable, step};
 use crate::support::sleep_secs;
 
 impl Fleet {
@@ -219,6 +221,34 @@ async fn server_that_joins_right_after_a_death_is_a_replacement() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     fleet.kill("n3", 180).await;
     assert_eq!(fleet.autopilot.capacity().unwrap().missing, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspect_that_makes_room_keeps_a_voters_grace_period() {
+    let fleet = Fleet::start(4, 0, StablePromoter).await;
+    fleet.cluster.silent("n4", Duration::from_secs(1));
+    assert!(fleet.autopilot.prepare_stop("n3").await.unwrap().safe);
+    assert!(!fleet.votes("n4"));
+    sleep_secs(1).await;
+    fleet.kill("n4", 25).await;
+    assert!(fleet.has("n4"));
+}
+
+#[test]
+fn demotions_that_help_only_together_need_budget_for_all_and_share_the_cool_down() {
+    let just_died = |it: Situation, id| {
+        let it = it.failed(id).healthy_for(id, Duration::from_secs(5));
+        it.config(|it| it.min_quorum = 3)
+    };
+    let five = just_died(just_died(stable(5, 0), "n4"), "n5");
+    for (spent, expected) in [(3, demote("n4")), (4, None)] {
+        assert_eq!(step(&five.clone().with(|it| it.memory.removals = vec![it.now; spent])), expected);
+    }
+    let four = just_died(stable(4, 0), "n4");
+    let four = four.with(|it| it.memory.voter_removed_at = Some(it.now - Duration::from_secs(6)));
+    assert_eq!(step(&four), None);
+    let after_failover = four.with(|it| it.memory.first_state_at = Some(it.now - Duration::from_secs(5)));
+    assert_eq!(step(&after_failover), demote("n4"));
 }
 
 #[tokio::test(start_paused = true)]

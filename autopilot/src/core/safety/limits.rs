@@ -106,6 +106,16 @@ pub(crate) fn check_removal_rate(
     Ok(())
 }
 
+/// Checks that the budget has room for one more removal after `earlier` ones, or else for as many as it ever has.
+pub(crate) fn check_budget_after(inputs: &Inputs, config: &Config, earlier: usize) -> Result<(), Reason> {
+    let (max, window) = (config.removal.budget, config.removal.window);
+    if max == 0 || earlier == 0 {
+        return Ok(());
+    }
+    let left = wait_time(&inputs.history().removals, max.saturating_sub(earlier).max(1), window, inputs.now);
+    left.map_or(Ok(()), |left| Err(Reason::RemovalBudget { left, max, window }))
+}
+
 /// Checks the budget and cool-down for demoting an unhealthy voter. Voters that had failed together count as one removal
 /// for the cool-down, because the first demotion may gain nothing without the second.
 pub(crate) fn check_demotion_rate(
@@ -117,7 +127,10 @@ pub(crate) fn check_demotion_rate(
     let history = inputs.history();
     let previous = history.servers.get(&voter.id).filter(|it| !it.healthy);
     let failed_at = previous.map(|it| it.dead_since().min(it.since + HUNG_AFTER));
-    let failed_together = config.removal.swap && failed_at.is_some() && failed_at <= history.voter_removed_at;
+    // A new leader knows only that the voter has been down since before its term.
+    let is_inherited = previous.is_some_and(|it| it.since <= state.first_state_at);
+    let failed_before = failed_at.is_some() && failed_at <= history.voter_removed_at;
+    let failed_together = config.removal.swap && (failed_before || is_inherited);
     match check_removal_rate(inputs, config, state, voter) {
         Err(Reason::RemovalCoolDown { .. }) if failed_together => Ok(()),
         result => result,

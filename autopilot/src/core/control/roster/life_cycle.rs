@@ -200,7 +200,9 @@ impl RosterEntry {
         if !server.name.is_empty() && (server.health.healthy || *self.machine.name == *server.id.as_str()) {
             self.machine.name.clone_from(&server.name);
         }
-        let is_away = !server.health.healthy || inputs.overrides().is_blocked(&server.id, inputs.now);
+        let is_away = !server.health.healthy
+            || server.health.is_suspect()
+            || inputs.overrides().is_blocked(&server.id, inputs.now);
         self.voted = server.is_voter() || (self.voted && is_away);
         let stabilization = inputs.config.as_ref().map(|it| it.server_stabilization_time).unwrap_or_default();
         let is_drained = inputs.overrides().drained.contains_key(&server.id);

@@ -76,7 +76,7 @@ impl FailedVoters<'_> {
         failed.sort_by_key(|it| self.is_hung(it));
         let (mut demoted, mut candidates) = (Vec::new(), Vec::new());
         for voter in failed {
-            match self.check_demotion(voter, voters - demoted.len() - 1, promoter) {
+            match self.check_demotion(voter, demoted.len(), promoter) {
                 Ok(()) => demoted.push(voter),
                 // Until it is reported as dead, the limits on removals are no news.
                 Err(reason) if self.is_only_silent(voter) && reason != Reason::ReportedAlive => {}
@@ -93,13 +93,14 @@ impl FailedVoters<'_> {
         candidates
     }
 
-    /// Checks that the voter may lose its vote without a replacement, which leaves `remaining` voters.
+    /// Checks that the voter may lose its vote without a replacement, after `earlier` others.
     fn check_demotion(
         &self,
         voter: &ServerState,
-        remaining: usize,
+        earlier: usize,
         promoter: &mut GuardedPromoter<'_>,
     ) -> Result<(), Reason> {
+        let remaining = self.input.state.voters.len() - earlier - 1;
         // The cluster shrinks as it would by the removal, so that must be allowed once the grace period is over.
         if !self.is_hung(voter) {
             self.removal.check_allowed_later(voter, remaining, promoter)?;
@@ -113,6 +114,7 @@ impl FailedVoters<'_> {
         }
         self.safety.check_demotion(voter)?;
         limits::min_quorum(self.input.config, remaining)?;
+        limits::check_budget_after(self.inputs, self.input.config, earlier)?;
         limits::check_demotion_rate(self.inputs, self.input.config, self.input.state, voter)
     }
 }
