@@ -71,8 +71,8 @@ pub(crate) struct RosterEntry {
     /// Whether autopilot may have removed it without learning the outcome, which leaves no tombstone.
     #[serde(skip)]
     pub(crate) may_be_removed: bool,
-    /// Whether it lost its vote while it was down, and has not been stable since. The next leader derives it from `voted`.
-    #[serde(skip)]
+    /// Whether it lost its vote while it was down, and has not been stable since.
+    #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) is_demoted: bool,
 }
 

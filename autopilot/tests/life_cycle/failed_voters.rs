@@ -160,12 +160,13 @@ async fn later_death_waits_for_the_cool_down() {
 
 #[tokio::test(start_paused = true)]
 async fn demoted_voters_return_without_stabilization_if_that_raises_the_tolerance() {
-    let fleet = Fleet::start(5, 0, StablePromoter).await;
+    let mut fleet = Fleet::start(5, 0, StablePromoter).await;
     fleet.set_min_quorum(3);
     kill(&fleet.cluster, &fleet.application, "n5");
     fleet.kill("n4", 10).await;
     fleet.revive("n4", 5).await;
     assert_eq!(fleet.blocked_by("n4"), "probation", "a fourth voter gains nothing");
+    fleet.fail_over().await;
     fleet.revive("n5", 4).await;
     assert_eq!(fleet.voters(), "n1 n2 n3 n4 n5");
 }
@@ -202,6 +203,21 @@ async fn voter_that_restarts_every_twenty_seconds_for_an_hour_causes_few_changes
         assert!(changes.len() <= changes_max, "{voters} voters: {changes:?}");
         assert!(fleet.has("n3"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_that_keep_restarting_together_soon_stay_nonvoters() {
+    let fleet = Fleet::start(5, 0, StablePromoter).await;
+    fleet.set_min_quorum(3);
+    for _ in 0..30 {
+        kill(&fleet.cluster, &fleet.application, "n5");
+        fleet.kill("n4", 6).await;
+        fleet.revive("n5", 0).await;
+        fleet.revive("n4", 14).await;
+    }
+    let changes = fleet.cluster.performed();
+    assert!(changes.len() <= 14, "{changes:?}");
+    assert_eq!(fleet.voters(), "n1 n2 n3");
 }
 
 #[tokio::test(start_paused = true)]

@@ -111,7 +111,7 @@ fn limits_and_overrides_render_as_text() {
     let by = || Actor::named("alice");
     let why = || String::from("disk");
     let left = Duration::from_secs(30);
-    let returned = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
+    let returned = "back after a failure, and its vote raises failure tolerance from 1 to 2";
     for (reason, text) in [
         (Reason::Cordoned { by: by(), why: why() }, "cordoned by alice (disk)"),
         (Reason::Drained { by: by(), why: why() }, "drained by alice (disk)"),

@@ -116,9 +116,7 @@ impl Ledger {
 
     pub(crate) fn with_roster(mut self, roster: &Roster) -> Self {
         self.stored.roster = roster.clone();
-        for entry in self.stored.roster.0.values_mut() {
-            (entry.may_be_removed, entry.is_demoted) = (false, false);
-        }
+        self.stored.roster.0.values_mut().for_each(|entry| entry.may_be_removed = false);
         self.stored.roster.times_mut().for_each(|at| shift(at, self.local.exported_at, ORIGIN));
         self
     }

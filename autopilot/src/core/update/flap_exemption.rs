@@ -2,14 +2,17 @@
 //! fails often, but such a server is still better than a dead voter.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_types::ServerId;
 
+use super::flaps;
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::limits::VOTERS_KEPT;
 use crate::model::{Config, History, ServerState, State};
 
-/// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
+/// Lets flapping standbys become stable before their flap count has decayed, if no other standby can be promoted instead.
 pub(crate) fn exempt_needed_standbys(
     inputs: &Inputs,
     config: &Config,
@@ -27,10 +30,14 @@ pub(crate) fn exempt_needed_standbys(
         } else {
             needed_to_balance_domains(state, promoter)
         };
+    // No single promotion then raises the failure tolerance, and the server would lose its vote again at its next failure.
+    let voters = state.voters.len();
+    let can_wait = state.healthy_voters_count() == voters && voters >= VOTERS_KEPT && voters % 2 == 1;
     let mut exempted = Vec::new();
     for id in needed {
         if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
-            let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
+            let wait = if can_wait { backoff(config, server) } else { config.server_stabilization_time };
+            let stable_at = server.stable_at.min(history.since + wait.saturating_sub(history.credit));
             let before = std::mem::replace(&mut server.stable_at, stable_at);
             exempted.extend((stable_at <= inputs.now).then_some((id, before)));
         }
@@ -45,6 +52,13 @@ pub(crate) fn exempt_needed_standbys(
             state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
         }
     }
+}
+
+/// Returns the stabilization time, doubled for each recent failure beyond the flap limit. A server that keeps restarting
+/// soon waits for longer than it runs.
+fn backoff(config: &Config, server: &ServerState) -> Duration {
+    let excess = flaps::failures(server.flaps).saturating_sub(config.health.flap_limit);
+    config.server_stabilization_time.saturating_mul(2_u32.saturating_pow(excess))
 }
 
 /// Returns the standbys that nothing blocks.

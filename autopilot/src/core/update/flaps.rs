@@ -16,6 +16,11 @@ const PENALTY: u32 = 1_000;
 /// The cap on the count, just above the highest limit, which prevents overflow.
 const COUNT_MAX: u32 = 1_001 * PENALTY;
 
+/// Returns the count as a number of failures.
+pub(super) const fn failures(count: u32) -> u32 {
+    count.saturating_add(PENALTY / 2) / PENALTY
+}
+
 /// Returns the count after `elapsed` of decay.
 fn decayed(count: u32, elapsed: Duration, half_life: Duration) -> u32 {
     let elapsed = elapsed.as_nanos();

@@ -158,10 +158,7 @@ fn voter_count(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         Reason::Replaces { server, why } => write!(f, "takes over from {server}{}", nested(why)),
         Reason::Returned { before, after } => {
-            write!(
-                f,
-                "rejoined after automatic removal, and its vote raises failure tolerance from {before} to {after}"
-            )
+            write!(f, "back after a failure, and its vote raises failure tolerance from {before} to {after}")
         }
         other => commit_ability(other, f),
     }
