@@ -13,6 +13,8 @@ use autopilot::plan::DryRunPlan;
 use autopilot::{Config, Finding, Overrides, RequestError, Server, ServerAddress, ServerId, State};
 use promoter_plugins::{Policies, Zones};
 
+use crate::promoter::{Defect, TestPromoter};
+
 /// The servers' ids. Each is also the server's first address.
 pub(crate) const NAMES: [&str; 30] = [
     "n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13", "n14", "n15", "n16",
@@ -32,6 +34,12 @@ pub enum Shape {
     Five,
     /// Three zones, each with a voter and a standby.
     Zones,
+    /// Three voters under the default promoter.
+    Stable,
+    /// Four voters under the default promoter.
+    Four,
+    /// Five voters under the default promoter, of which three may remain.
+    MinQuorum,
     /// Three servers without a voter target, so that every server votes.
     Plain,
     /// Like `Plain`, with the node's settings: a dead voter is removed if three remain.
@@ -44,14 +52,18 @@ pub enum Shape {
 
 impl Shape {
     pub(crate) fn voters(self) -> usize {
-        if self == Self::Five { 5 } else { 3 }
+        match self {
+            Self::Five | Self::MinQuorum => 5,
+            Self::Four => 4,
+            _ => 3,
+        }
     }
 
     pub(crate) fn members(self) -> Vec<Server> {
         let servers = match self {
-            Self::Three | Self::Five | Self::Plain | Self::Node => self.voters(),
             Self::Standby | Self::NoLedger | Self::Forgetful => 4,
             Self::Zones => 6,
+            _ => self.voters(),
         };
         let (voters, standbys) = NAMES[..servers].split_at(self.voters());
         voters
@@ -62,7 +74,11 @@ impl Shape {
     }
 
     pub(crate) fn has_target(self) -> bool {
-        !matches!(self, Self::Plain | Self::Node)
+        !matches!(self, Self::Plain | Self::Node) && !self.has_default_promoter()
+    }
+
+    fn has_default_promoter(self) -> bool {
+        matches!(self, Self::Stable | Self::Four | Self::MinQuorum)
     }
 
     pub(crate) fn config(self) -> Config {
@@ -75,14 +91,17 @@ impl Shape {
                 ..config.removal
             };
         }
+        if self == Self::MinQuorum {
+            config.min_quorum = 3;
+        }
         config
     }
 
-    pub(crate) fn policies(self, target: usize) -> Policies {
+    pub(crate) fn promoter(self, target: usize, defect: Option<Defect>) -> TestPromoter {
         let mut policies = Policies::default();
         policies.target = self.has_target().then_some(target);
         policies.zones = (self == Self::Zones).then(|| Zones::by("zone"));
-        policies
+        TestPromoter { policies: (!self.has_default_promoter()).then_some(policies), defect }
     }
 }
 
@@ -126,7 +145,7 @@ pub trait Cluster: Sized {
     const SHAPES: &[Shape];
 
     /// Starts the servers. The first one becomes the leader.
-    fn new(shape: Shape) -> Self;
+    fn new(shape: Shape, promoter: TestPromoter) -> Self;
     /// Returns an independent copy, if that is possible.
     fn copy(&self) -> Option<Self>;
     /// Returns the time since the start.
@@ -140,7 +159,7 @@ pub trait Cluster: Sized {
     /// Moves leadership without asking autopilot. The ledger cannot be read for this long.
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration);
     /// Changes the promoter.
-    fn set_policies(&mut self, policies: Policies);
+    fn set_promoter(&mut self, promoter: TestPromoter);
     /// Changes what the application says about machines.
     fn state(&mut self, statements: Statements);
     /// Returns the leader's advice about machines, and the state on which it rests.

@@ -1,4 +1,4 @@
-//! Checks the five promises. It knows what users know: which servers run, Raft's configuration, and autopilot's responses.
+//! Checks the first five promises. It knows what users know: which servers run, Raft's configuration, and autopilot's responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,7 +76,7 @@ impl Judge {
         self.bars.contains_key(&(id.clone(), Bar::Hold))
     }
 
-    fn voters(&self) -> Vec<&str> {
+    pub(crate) fn voters(&self) -> Vec<&str> {
         self.configuration.voters().map(|it| it.id.as_str()).collect()
     }
 

@@ -3,9 +3,11 @@
 
 mod cluster;
 mod event;
+mod healing;
 mod judge;
 mod model;
 mod player;
+mod promoter;
 mod scaler;
 mod search;
 #[cfg(feature = "servers")]
@@ -14,6 +16,7 @@ mod servers;
 pub use cluster::{Cluster, Reply, Report, Shape, Statements};
 pub use event::{Event, Gap};
 pub use model::Model;
+pub use promoter::{Defect, TestPromoter};
 pub use scaler::{Boot, Size};
 pub use search::{Search, Summary, play};
 #[cfg(feature = "servers")]

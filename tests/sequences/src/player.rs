@@ -11,7 +11,9 @@ use autopilot::{ServerAddress, ServerId};
 
 use crate::cluster::{Cluster, NAMES, Report, Shape, number};
 use crate::event::{Event, Gap, Name};
+use crate::healing::Healing;
 use crate::judge::{Judge, Outcome, Verdict, bars};
+use crate::promoter::Defect;
 use crate::scaler::Scaler;
 
 const fn seconds(seconds: u64) -> Duration {
@@ -42,7 +44,9 @@ pub(crate) struct Player<C> {
 #[derive(Clone)]
 struct Script {
     shape: Shape,
+    defect: Option<Defect>,
     judge: Judge,
+    healing: Healing,
     scaler: Option<Scaler>,
     addresses: BTreeMap<ServerId, ServerAddress>,
     /// The servers that an event has singled out.
@@ -58,10 +62,12 @@ struct Script {
 }
 
 impl<C: Cluster> Player<C> {
-    pub(crate) fn new(shape: Shape, is_verbose: bool) -> Verdict<Self> {
+    pub(crate) fn new(shape: Shape, defect: Option<Defect>, is_verbose: bool) -> Verdict<Self> {
         let script = Script {
             shape,
+            defect,
             judge: Judge::new(shape),
+            healing: Healing::new(shape),
             scaler: None,
             addresses: shape.members().into_iter().map(|it| (it.id, it.address)).collect(),
             involved: BTreeSet::new(),
@@ -71,7 +77,7 @@ impl<C: Cluster> Player<C> {
             has_effect: false,
             is_verbose,
         };
-        let mut player = Self { cluster: C::new(shape), script };
+        let mut player = Self { cluster: C::new(shape, shape.promoter(shape.voters(), defect)), script };
         player.wait(WARM_UP)?;
         Ok(player)
     }
@@ -94,11 +100,14 @@ impl<C: Cluster> Player<C> {
             others.rfind(|id| judge.configuration.is_voter(id) == is_voter)
         };
         let targets = [Some(&judge.leader), other(true), other(false)].into_iter().flatten();
-        // These applications differ only in what becomes of a server that fails.
-        let has_requests = !matches!(shape, Shape::NoLedger | Shape::Forgetful);
         let mut events = Vec::new();
         for server in targets.map(|id| NAMES[number(id)]).chain(involved.iter().copied()) {
-            let requests = if has_requests { Event::requests(server) } else { Vec::new() };
+            let requests = match shape {
+                // These differ from another cluster only in what becomes of a server that fails, and of its replacement.
+                Shape::NoLedger | Shape::Forgetful => Vec::new(),
+                Shape::MinQuorum => vec![Event::Join],
+                _ => Event::requests(server),
+            };
             let scaling = [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server)];
             let scaling = scaling.into_iter().filter(|_| self.script.scaler.is_some());
             for event in Event::incidents(server).into_iter().chain(requests).chain(scaling) {
@@ -227,6 +236,7 @@ impl<C: Cluster> Player<C> {
         let (before, report_before) = (self.script.judge.clone(), self.cluster.report());
         let reply = self.cluster.request(request.clone());
         self.trace(|| format!("{:?}", reply.result));
+        self.script.healing.responded(request, Outcome::of(&reply), self.cluster.now());
         // A bar holds from its acknowledgement, not during the wait for it.
         if reply.was_concurrent && matches!(reply.result, Ok(Response::Overrides(_) | Response::Stop(_))) {
             self.observe()?;
@@ -302,7 +312,14 @@ impl<C: Cluster> Player<C> {
     fn wait(&mut self, time: Duration) -> Verdict {
         let end = self.now() + time;
         while self.now() < end {
-            self.cluster.wait(time.min(seconds(2)));
+            let pause = time.min(seconds(2));
+            // An extra observation at the deadline, or the margin would depend on the phase of these.
+            let left = self.script.healing.deadline().map_or(pause, |at| at.saturating_sub(self.now()));
+            self.cluster.wait(left.min(pause));
+            if left < pause {
+                self.observe()?;
+                self.cluster.wait(pause.saturating_sub(left));
+            }
             self.observe()?;
             // Shorter waits are part of a request, whose effects are being judged.
             if time >= seconds(2) {
@@ -341,7 +358,9 @@ impl<C: Cluster> Player<C> {
             let roles = members.servers().iter().map(|it| format!("{} {:?}", it.id, it.suffrage));
             self.trace(|| format!("{id} leads {}", roles.collect::<Vec<_>>().join(", ")));
         }
-        self.script.judge.observe(self.cluster.now(), leader)
+        let has_leader = leader.is_some();
+        self.script.judge.observe(self.cluster.now(), leader)?;
+        self.script.healing.observe(&self.script.judge, has_leader)
     }
 
     fn change_leader(&mut self, ledger_delay: Duration) -> Verdict {
@@ -352,6 +371,7 @@ impl<C: Cluster> Player<C> {
         if let Some(id) = candidates.min().cloned() {
             judge.expects_election = true;
             self.script.has_effect = true;
+            self.script.healing.delay(self.cluster.now() + ledger_delay);
             self.cluster.elect(&id, ledger_delay);
         }
         self.await_leader()
@@ -360,7 +380,8 @@ impl<C: Cluster> Player<C> {
     fn set_target(&mut self, target: usize) {
         self.script.judge.target = target;
         self.script.has_effect = true;
-        self.cluster.set_policies(self.script.shape.policies(target));
+        self.script.healing.delay(self.cluster.now());
+        self.cluster.set_promoter(self.script.shape.promoter(target, self.script.defect));
     }
 
     fn stop(&mut self, name: Name, downtime: Option<Duration>) {
@@ -371,6 +392,7 @@ impl<C: Cluster> Player<C> {
         if self.script.judge.running.contains_key(&id) {
             self.trace(|| format!("{id} stops"));
             self.script.judge.stopped(&id, self.cluster.report().tolerance);
+            self.script.healing.stopped(&id, self.cluster.now());
             self.cluster.stop(&id);
         }
     }
@@ -380,6 +402,7 @@ impl<C: Cluster> Player<C> {
         self.script.starts.remove(id);
         self.script.judge.running.insert(id.clone(), self.cluster.now());
         self.script.has_effect = true;
+        self.script.healing.started(id, self.cluster.now());
         self.cluster.start(id, &self.script.addresses[id]);
     }
 

@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, Shape};
 use crate::event::{Event, Gap};
 use crate::judge::Verdict;
 use crate::player::Player;
+use crate::promoter::Defect;
 use crate::scaler::{Boot, Size};
 
 /// How many failures of each kind are shown.
@@ -25,13 +26,18 @@ const REUSE_MAX: Duration = Duration::from_millis(100);
 /// # Panics
 /// If a promise is broken.
 pub fn play<C: Cluster>(shape: Shape, events: &[(Gap, Event)]) {
-    if let Err(broken) = replay::<C>(shape, events, true).and_then(|mut player| player.finish()) {
+    if let Err(broken) = replay::<C>(shape, None, events, true).and_then(|mut player| player.finish()) {
         panic!("{broken}");
     }
 }
 
-fn replay<C: Cluster>(shape: Shape, events: &[(Gap, Event)], is_verbose: bool) -> Verdict<Player<C>> {
-    let mut player = Player::new(shape, is_verbose)?;
+fn replay<C: Cluster>(
+    shape: Shape,
+    defect: Option<Defect>,
+    events: &[(Gap, Event)],
+    is_verbose: bool,
+) -> Verdict<Player<C>> {
+    let mut player = Player::new(shape, defect, is_verbose)?;
     for (gap, event) in events {
         player.pass(*gap)?;
         player.play(*event)?;
@@ -50,6 +56,8 @@ pub struct Search {
     pub only: Vec<String>,
     /// Whether each sequence is played under each kind of scaler.
     pub has_scaler: bool,
+    /// With a defect, the search should fail.
+    pub defect: Option<Defect>,
 }
 
 /// The result of a search.
@@ -62,6 +70,12 @@ pub struct Summary {
 }
 
 impl Search {
+    /// Selects every sequence of up to this length, without a scaler or a defect.
+    #[must_use]
+    pub const fn all(length: usize) -> Self {
+        Self { length, one_in: 1, only: Vec::new(), has_scaler: false, defect: None }
+    }
+
     /// Plays the sequences on all processors.
     ///
     /// # Panics
@@ -69,7 +83,7 @@ impl Search {
     #[must_use]
     pub fn run<C: Cluster>(&self) -> Summary {
         let first_events = |(shape, path): (Shape, Vec<_>)| {
-            let player = replay::<C>(shape, &path, false).expect("the cluster starts");
+            let player = replay::<C>(shape, self.defect, &path, false).expect("the cluster starts");
             player.events().into_iter().map(move |event| (shape, path.clone(), event))
         };
         let queue = Mutex::new(self.beginnings::<C>().into_iter().flat_map(first_events).collect::<Vec<_>>());
@@ -161,7 +175,8 @@ impl Branch<'_> {
     /// Lets the gap pass after the path, which is played again unless there is a copy.
     fn after_gap<C: Cluster>(&self, copy: Option<Player<C>>, gap: Gap) -> Option<Player<C>> {
         self.judge::<C, _>(|| {
-            let mut player = copy.map_or_else(|| replay(self.shape, &self.path, false), Ok)?;
+            let mut player =
+                copy.map_or_else(|| replay(self.shape, self.search.defect, &self.path, false), Ok)?;
             player.pass(gap).map(|()| player)
         })
     }

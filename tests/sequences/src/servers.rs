@@ -22,7 +22,6 @@ use autopilot::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use promoter_plugins::Policies;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Configuration, Executor, Raft, Role, SnapshotWriter, StateMachine};
@@ -30,6 +29,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, Statements, number, tags};
+use crate::promoter::TestPromoter;
 
 /// Eight times the default, because heartbeats would take most of the processor time.
 const HEARTBEAT: Duration = Duration::from_millis(400);
@@ -50,7 +50,7 @@ pub struct Servers {
 /// What the applications of all servers have in common.
 #[derive(Debug)]
 struct Shared {
-    policies: Arc<Policies>,
+    promoter: Arc<TestPromoter>,
     statements: Statements,
     ledger_readable_at: Instant,
 }
@@ -77,10 +77,19 @@ impl Servers {
 impl Cluster for Servers {
     /// Holds, pauses, reboots and grace periods. Waiting for the rate limits too would take five times as long.
     const EXPIRY: Duration = Duration::from_secs(110);
-    const SHAPES: &[Shape] =
-        &[Shape::Three, Shape::Standby, Shape::Five, Shape::Zones, Shape::NoLedger, Shape::Forgetful];
+    const SHAPES: &[Shape] = &[
+        Shape::Three,
+        Shape::Standby,
+        Shape::Five,
+        Shape::Zones,
+        Shape::Stable,
+        Shape::Four,
+        Shape::MinQuorum,
+        Shape::NoLedger,
+        Shape::Forgetful,
+    ];
 
-    fn new(shape: Shape) -> Self {
+    fn new(shape: Shape, promoter: TestPromoter) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -89,7 +98,7 @@ impl Cluster for Servers {
         let runtime = runtime.expect("the runtime starts");
         let started_at = runtime.block_on(async { Instant::now() });
         let shared = Shared {
-            policies: Arc::new(shape.policies(shape.voters())),
+            promoter: Arc::new(promoter),
             statements: Statements::default(),
             ledger_readable_at: started_at,
         };
@@ -162,8 +171,8 @@ impl Cluster for Servers {
         }
     }
 
-    fn set_policies(&mut self, policies: Policies) {
-        self.shared.lock().policies = Arc::new(policies);
+    fn set_promoter(&mut self, promoter: TestPromoter) {
+        self.shared.lock().promoter = Arc::new(promoter);
     }
 
     fn state(&mut self, statements: Statements) {
@@ -298,7 +307,7 @@ impl ApplicationIntegration for Application {
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
-        Some(self.shared.lock().policies.clone())
+        Some(self.shared.lock().promoter.clone())
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {

@@ -3,12 +3,21 @@
 use sequences::Event::*;
 use sequences::Gap::*;
 use sequences::Shape::*;
-use sequences::{Boot::*, Model, Search, Servers, Size::*, play};
+use sequences::{Boot::*, Defect, Model, Search, Servers, Size::*, play};
 
 #[test]
 fn sample_of_the_pairs_keeps_the_promises() {
-    let summary = Search { length: 2, one_in: 400, only: Vec::new(), has_scaler: false }.run::<Servers>();
+    let summary = Search { one_in: 400, ..Search::all(2) }.run::<Servers>();
     assert!(summary.has_passed(2), "{summary}");
+}
+
+#[test]
+fn cluster_that_does_not_heal_breaks_a_promise() {
+    let only = vec!["Crash".to_owned()];
+    for defect in [None, Some(Defect::NeverPromotes), Some(Defect::NeverReplaces)] {
+        let summary = Search { only: only.clone(), defect, ..Search::all(1) }.run::<Model>().to_string();
+        assert_eq!(summary.contains("the best tolerance is not reached"), defect.is_some(), "{summary}");
+    }
 }
 
 #[test]

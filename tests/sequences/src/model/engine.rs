@@ -25,6 +25,8 @@ pub(super) struct Engine {
     machines: BTreeMap<ServerId, Machine>,
     /// When a leader last had a quorum.
     led_at: Time,
+    /// The previous leader, if this one followed it.
+    predecessor: Option<ServerId>,
 }
 
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ struct Machine {
     contact: Option<(Time, EntryId)>,
     /// When this leader first saw it as a member.
     seen_at: Time,
+    /// The last leader that this process has followed.
+    followed: Option<ServerId>,
 }
 
 impl Engine {
@@ -47,6 +51,7 @@ impl Engine {
             configuration_index: LogIndex(1),
             machines: BTreeMap::new(),
             led_at: now,
+            predecessor: None,
         };
         members.iter().for_each(|it| engine.start(&it.id, &it.address));
         engine
@@ -58,7 +63,8 @@ impl Engine {
         let (meta, incarnation) = (Arc::new(tags(id).into()), Some(incarnation));
         let known = KnownServer { meta, incarnation, ..KnownServer::alive(id.clone(), address.clone()) };
         let (contact, seen_at) = earlier.map_or((None, self.now), |it| (it.contact, it.seen_at));
-        self.machines.insert(id.clone(), Machine { known, is_running: true, contact, seen_at });
+        self.machines
+            .insert(id.clone(), Machine { known, is_running: true, contact, seen_at, followed: None });
     }
 
     pub(super) fn stop(&mut self, id: &ServerId) {
@@ -92,6 +98,9 @@ impl Engine {
             match self.configuration.server(id) {
                 Some(it) if machine.is_running && machine.known.address == it.address => {
                     machine.contact = Some((self.now, self.last));
+                    if machine.followed != self.leader && self.leader.as_ref().is_some_and(|it| it != id) {
+                        machine.followed.clone_from(&self.leader);
+                    }
                 }
                 Some(_) => {}
                 None => (machine.contact, machine.seen_at) = (None, self.now),
@@ -105,6 +114,7 @@ impl Engine {
             && self.live_voters().any(|it| it.id == *id)
         {
             self.leader = Some(id.clone());
+            self.predecessor = self.machines[id].followed.clone();
             self.last.term = self.last.term.next();
             self.machines.values_mut().for_each(|it| (it.contact, it.seen_at) = (None, self.now));
             self.append();
@@ -125,13 +135,25 @@ impl Engine {
         }
         self.configuration = match &change.changes()[..] {
             [change] => self.configuration.apply(change)?,
-            changes => self.configuration.apply_all(changes)?.leave_joint(),
+            changes => self.check_joint(self.configuration.apply_all(changes)?)?.leave_joint(),
         };
         self.append();
         self.configuration_index = self.last.index;
         let result = if self.commits() { Ok(Some(self.last.index)) } else { Err(unknown) };
         self.leader.take_if(|id| !self.configuration.is_voter(id));
         result
+    }
+
+    /// Raft enters a joint configuration only if every remaining member has told this leader that it supports one: in a
+    /// response, or in its heartbeats as the previous leader.
+    fn check_joint(&self, next: Configuration) -> Result<Configuration, ClusterError> {
+        let has_told = |it: &Server| {
+            self.machines[&it.id].contact.is_some() || self.predecessor.as_ref() == Some(&it.id)
+        };
+        if next.is_joint() && !next.servers().iter().all(has_told) {
+            return Err(ClusterError::Unsupported { what: "change several members in one step" });
+        }
+        Ok(next)
     }
 
     pub(super) fn view(&self, id: &ServerId) -> ClusterView {

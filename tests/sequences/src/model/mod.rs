@@ -12,11 +12,11 @@ use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::plan::DryRunPlan;
 use autopilot::{RequestError, ServerAddress, ServerId, State, Time};
-use promoter_plugins::Policies;
 
 use self::engine::Engine;
 use self::task::{Task, World};
 use crate::cluster::{Cluster, Reply, Report, Shape, Statements};
+use crate::promoter::TestPromoter;
 
 /// Far from zero, so that a ledger's times can be represented.
 const START: Time = Time::from_millis(1 << 36);
@@ -41,16 +41,22 @@ impl Cluster for Model {
     /// The longest timer is the limit on transfers.
     const EXPIRY: Duration = Duration::from_secs(21 * 60);
     // The others concern the findings of the tokio driver.
-    const SHAPES: &[Shape] = &[Shape::Three, Shape::Standby, Shape::Five, Shape::Zones];
+    const SHAPES: &[Shape] = &[
+        Shape::Three,
+        Shape::Standby,
+        Shape::Five,
+        Shape::Zones,
+        Shape::Stable,
+        Shape::Four,
+        Shape::MinQuorum,
+    ];
 
-    fn new(shape: Shape) -> Self {
-        let (engine, policies) =
-            (Engine::new(&shape.members(), START), Arc::new(shape.policies(shape.voters())));
+    fn new(shape: Shape, promoter: TestPromoter) -> Self {
         Self {
             world: World {
-                engine,
+                engine: Engine::new(&shape.members(), START),
                 config: shape.config(),
-                policies,
+                promoter: Arc::new(promoter),
                 statements: None,
                 ledger: None,
                 ledger_readable_at: START,
@@ -98,9 +104,9 @@ impl Cluster for Model {
         self.follow_leadership();
     }
 
-    fn set_policies(&mut self, policies: Policies) {
-        self.world.policies = Arc::new(policies);
-        self.task.iter_mut().for_each(|task| task.rests_until = Time::ZERO);
+    fn set_promoter(&mut self, promoter: TestPromoter) {
+        self.world.promoter = Arc::new(promoter);
+        self.task.iter_mut().for_each(Task::wake);
     }
 
     fn state(&mut self, statements: Statements) {

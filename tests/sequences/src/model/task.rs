@@ -18,10 +18,10 @@ use autopilot::{
     Capabilities, ClusterError, Config, LogIndex, NodeStatus, Overrides, Promoter, Reason, RequestError,
     ServerId, ServerState, State, Time,
 };
-use promoter_plugins::Policies;
 
 use super::engine::Engine;
 use crate::cluster::{Report, Statements};
+use crate::promoter::TestPromoter;
 
 const UPDATE: Duration = Duration::from_secs(2);
 const RECONCILE: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ pub(super) struct World {
     pub(super) engine: Engine,
     pub(super) config: Config,
     pub(super) statements: Option<Statements>,
-    pub(super) policies: Arc<Policies>,
+    pub(super) promoter: Arc<TestPromoter>,
     pub(super) ledger: Option<(Arc<Ledger>, Time)>,
     pub(super) ledger_readable_at: Time,
 }
@@ -48,7 +48,9 @@ pub(super) struct Task {
     has_read_ledger: bool,
     next_tick: Time,
     /// Until when a reconciliation would repeat the last one, unless something happens.
-    pub(super) rests_until: Time,
+    rests_until: Time,
+    /// The same for an update that only watches.
+    watches_until: Time,
     observed: Option<Arc<(Inputs, Evidence)>>,
     state: Arc<State>,
     plan: Plan,
@@ -67,6 +69,7 @@ impl Task {
             has_read_ledger: false,
             next_tick: now + UPDATE,
             rests_until: now,
+            watches_until: now,
             observed: None,
             state: Arc::default(),
             plan: Plan::default(),
@@ -78,6 +81,11 @@ impl Task {
 
     pub(super) fn leads(&self, world: &World) -> bool {
         world.engine.leader.is_some() && world.engine.last.term == self.run.term()
+    }
+
+    /// Makes sure that the next update is not skipped.
+    pub(super) fn wake(&mut self) {
+        (self.rests_until, self.watches_until) = (Time::ZERO, Time::ZERO);
     }
 
     pub(super) fn next_update(&self, now: Time) -> (Time, Trigger) {
@@ -95,9 +103,11 @@ impl Task {
         let mut unexpired = self.overrides.clone();
         unexpired.expire(engine.now);
         // A round does not announce when a server becomes missing.
-        let rests = statements.is_none() && engine.now < self.rests_until && unexpired == self.overrides;
+        let rests = statements.is_none() && engine.now < self.rests_until;
+        let watches = self.run.mode(engine.now) == Mode::Watch && engine.now < self.watches_until;
         self.has_read_ledger
-            && (rests || self.run.mode(engine.now) == Mode::Watch)
+            && (rests || watches)
+            && unexpired == self.overrides
             && self.state.servers.values().all(is_known)
     }
 
@@ -163,7 +173,6 @@ impl Task {
     ) -> Result<Response, RequestError> {
         use requests::{Operation, Outcome};
         self.overrides.expire(world.engine.now);
-        self.rests_until = Time::ZERO;
         let mut sequence = RequestSequence::new(request, caller, world.engine.view(&self.id));
         let mut outcome = Outcome::Done;
         loop {
@@ -175,13 +184,16 @@ impl Task {
                 outcome,
             );
             outcome = match operation.filter(|_| self.leads(world)) {
-                None => return sequence.response(),
+                None => {
+                    self.wake();
+                    return sequence.response();
+                }
                 Some(Operation::Round(mode)) => {
                     self.round(world, mode, RequestSequence::prepare);
                     Outcome::Done
                 }
                 Some(Operation::Ask(question)) => {
-                    Outcome::Advised(question.ask(inputs, evidence, &self.state, Some(&*world.policies)))
+                    Outcome::Advised(question.ask(inputs, evidence, &self.state, Some(&*world.promoter)))
                 }
                 Some(Operation::Probe(purpose)) => Outcome::Probed(self.probe(world, purpose)),
                 Some(Operation::Perform(change, reason)) => self
@@ -199,7 +211,7 @@ impl Task {
 
     pub(super) fn dry_run(mut self, world: &World) -> Option<DryRunPlan> {
         let (inputs, evidence) = self.gather(world, Mode::Reconcile);
-        self.has_read_ledger.then(|| DryRunPlan::decide(&inputs, &evidence, &*world.policies))
+        self.has_read_ledger.then(|| DryRunPlan::decide(&inputs, &evidence, &*world.promoter))
     }
 
     pub(super) fn capacity(&self) -> Option<(Arc<Capacity>, Arc<State>)> {
@@ -252,17 +264,18 @@ impl Task {
     fn round(&mut self, world: &World, mode: Mode, prepare: fn(&mut Inputs)) {
         let (mut inputs, evidence) = self.gather(world, mode);
         prepare(&mut inputs);
-        let mut round = Round::decide(&inputs, &evidence, &*world.policies, &mut RoundBuffers::default());
+        let mut round = Round::decide(&inputs, &evidence, &*world.promoter, &mut RoundBuffers::default());
         self.capacity =
-            self.run.track(&inputs, &evidence, &round, &world.policies.requirements()).map(Arc::new);
+            self.run.track(&inputs, &evidence, &round, &world.promoter.requirements()).map(Arc::new);
         self.run.decided(&mut round);
+        self.watches_until = round.next_wake.unwrap_or(Time::NEVER);
         self.rests_until = match (mode, &round.plan.step) {
-            (Mode::Reconcile, None) => round.next_wake.unwrap_or(Time::NEVER).min(inputs.now + REST_MAX),
+            (Mode::Reconcile, None) => self.watches_until.min(inputs.now + REST_MAX),
             _ => Time::ZERO,
         };
         if !self.run.end_holds(&mut self.overrides, &round.state).is_empty() {
             self.run.reconcile_soon(inputs.now);
-            self.rests_until = Time::ZERO;
+            self.wake();
         }
         (self.state, self.plan) = (Arc::new(round.state), round.plan);
         self.observed = Some(Arc::new((inputs, evidence)));

@@ -1,0 +1,396 @@
+//! Checks the sixth promise: the cluster reaches its best failure tolerance in time, and never raises its quorum for
+//! nothing.
+//!
+//! It tries every set of voters. A set is due when the last obstacle between it and the current voters has expired. The
+//! obstacles follow from the documented settings and from what the sequence did, never from autopilot's own state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use autopilot::ServerId;
+use autopilot::core::requests::Request;
+use autopilot::membership::Configuration;
+use autopilot::overrides::OverrideRequest;
+
+use crate::cluster::{DEAD_AFTER, Shape};
+use crate::judge::{Bar, Judge, Outcome, Verdict};
+
+/// How late a set of voters may be. Autopilot polls, so it sees any cause up to one update interval late.
+const MARGIN: Duration = Duration::from_secs(2);
+/// After how much silence a voter is down.
+const DOWN_AFTER: Duration = Duration::from_secs(2);
+const STABILIZATION: Duration = Duration::from_secs(10);
+/// A server that runs again is healthy once two of three polls were good. The margin covers the first.
+const RECOVERY: Duration = Duration::from_secs(2);
+/// How old the ledger may be from which a new leader learns that a standby is stable.
+const LEDGER_AGE: Duration = Duration::from_secs(12);
+const HOLD: Duration = Duration::from_secs(60);
+/// How long a held voter keeps its vote while it is down.
+const RESTART: Duration = Duration::from_secs(15);
+const SUSPENSION: Duration = Duration::from_secs(10);
+const COOL_DOWN: Duration = Duration::from_secs(10);
+/// After this many stops, flap damping may delay a server's promotion for minutes.
+const FLAP_LIMIT: usize = 3;
+
+/// What has happened to a server.
+#[derive(Clone, Copy, Debug, Default)]
+struct Record {
+    stops: usize,
+    stopped_at: Duration,
+    held_until: Duration,
+    maintained_until: Duration,
+    /// Whether autopilot took its vote while it was down, under the current leader.
+    is_owed_vote: bool,
+}
+
+/// A promotion that raised the quorum beside a voter that is down.
+#[derive(Clone, Debug)]
+struct IdlePromotion {
+    seen_at: Duration,
+    voters_before: usize,
+    down: ServerId,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Healing {
+    shape: Shape,
+    records: BTreeMap<ServerId, Record>,
+    /// The last observation.
+    observed_at: Duration,
+    leader: Option<ServerId>,
+    configuration: Configuration,
+    elected_at: Duration,
+    /// No step is due before either of these.
+    busy_until: Duration,
+    paused_until: Duration,
+    /// No vote is taken before this.
+    suspended_until: Duration,
+    /// No vote is taken without a replacement before this.
+    cooling_until: Duration,
+    /// The most voters that ran together, less those that gave up their vote while they ran.
+    size: usize,
+    /// Whether the last change of the voters may be the work of a request.
+    was_requested: bool,
+    /// Whether `better` must be computed again.
+    is_outdated: bool,
+    /// The first set of voters to be due that tolerates more failures than the current one.
+    better: Option<(Duration, Vec<ServerId>)>,
+    idle_promotion: Option<IdlePromotion>,
+}
+
+/// A member, as the search for a better set of voters sees it.
+struct Member<'a> {
+    id: &'a ServerId,
+    runs: bool,
+    votes: bool,
+    /// From when it may vote, and from when it need not; `None` for never.
+    in_from: Option<Duration>,
+    out_from: Option<Duration>,
+    /// When the application reports it as dead.
+    dead_from: Duration,
+}
+
+impl Healing {
+    pub(crate) fn new(shape: Shape) -> Self {
+        Self {
+            shape,
+            records: BTreeMap::new(),
+            observed_at: Duration::ZERO,
+            leader: None,
+            configuration: Configuration::new(shape.members()),
+            elected_at: Duration::ZERO,
+            busy_until: Duration::ZERO,
+            paused_until: Duration::ZERO,
+            suspended_until: Duration::ZERO,
+            cooling_until: Duration::ZERO,
+            size: shape.voters(),
+            was_requested: false,
+            is_outdated: true,
+            better: None,
+            idle_promotion: None,
+        }
+    }
+
+    /// Returns when the promise is broken, unless the voters change.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.better.as_ref().map(|(due, _)| *due + MARGIN)
+    }
+
+    /// Records that autopilot cannot be expected to act before this time.
+    pub(crate) fn delay(&mut self, until: Duration) {
+        self.busy_until = self.busy_until.max(until);
+        self.is_outdated = true;
+    }
+
+    pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration) {
+        let record = self.records.entry(id.clone()).or_default();
+        record.stops += 1;
+        record.stopped_at = now;
+        // Until the server is known to be down, a step may count on it and fail its probe.
+        self.delay(now + DOWN_AFTER);
+    }
+
+    pub(crate) fn started(&mut self, id: &ServerId, now: Duration) {
+        let record = self.records.entry(id.clone()).or_default();
+        record.held_until = record.held_until.min(now + RECOVERY + MARGIN);
+        // A step may need this voter for its quorum.
+        self.delay(if self.configuration.is_voter(id) { now + RECOVERY } else { now });
+    }
+
+    /// Records a response. Autopilot takes no step of its own while it serves a request.
+    pub(crate) fn responded(&mut self, request: &Request, outcome: Outcome, now: Duration) {
+        use OverrideRequest::{Pause, Resume, Schedule, Unschedule};
+        self.delay(now);
+        if outcome == Outcome::Refused {
+            return;
+        }
+        self.was_requested = true;
+        match request {
+            Request::SafeToStop(id) | Request::PrepareStop(id) => {
+                self.records.entry(id.clone()).or_default().held_until = now + HOLD;
+            }
+            Request::ApplyOverride(Schedule { server: Some(id), lasts, .. }) => {
+                self.records.entry(id.clone()).or_default().maintained_until = now + *lasts;
+            }
+            Request::ApplyOverride(Unschedule { server: Some(id) }) if outcome == Outcome::Done => {
+                self.records.entry(id.clone()).or_default().maintained_until = now;
+            }
+            Request::RemoveServer(id) | Request::Leave(id) => {
+                self.records.entry(id.clone()).or_default().is_owed_vote = false;
+            }
+            Request::ApplyOverride(Pause { lasts, .. }) => self.paused_until = now + *lasts,
+            Request::ApplyOverride(Resume) if outcome == Outcome::Done => self.paused_until = now,
+            _ => {}
+        }
+    }
+
+    /// Checks the voters that the judge has just observed.
+    pub(crate) fn observe(&mut self, judge: &Judge, has_leader: bool) -> Verdict {
+        if !has_leader {
+            (self.leader, self.better, self.idle_promotion) = (None, None, None);
+            return Ok(());
+        }
+        if self.leader.as_ref() != Some(&judge.leader) {
+            self.record_election(judge);
+        }
+        if self.configuration != judge.configuration {
+            self.record_change(judge);
+        }
+        // A leader that has lacked a quorum distrusts its own view.
+        if judge.is_overwhelmed {
+            self.suspended_until = self.suspended_until.max(judge.now + MARGIN + RECOVERY + SUSPENSION);
+            self.delay(judge.now + MARGIN);
+        }
+        if std::mem::take(&mut self.is_outdated) {
+            self.record_suspension(judge);
+            if self.configuration.voters().all(|it| judge.running.contains_key(&it.id)) {
+                self.size = self.size.max(self.configuration.voters().count());
+            }
+            self.better = self.find_better(judge);
+        }
+        (self.observed_at, self.was_requested) = (judge.now, false);
+        self.check_promotion(judge)?;
+        match &self.better {
+            Some((due, voters)) if judge.now >= *due + MARGIN => Err(format!(
+                "the best tolerance is not reached: {:?} vote and {:?} run, but {voters:?} could since {due:.1?}",
+                judge.voters(),
+                judge.running.keys(),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn record(&self, id: &ServerId) -> Record {
+        self.records.get(id).copied().unwrap_or_default()
+    }
+
+    /// A new leader measures silence from its election.
+    fn silent_since(&self, id: &ServerId) -> Duration {
+        self.record(id).stopped_at.max(self.elected_at)
+    }
+
+    fn record_election(&mut self, judge: &Judge) {
+        (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
+        if self.shape == Shape::NoLedger {
+            self.records.values_mut().for_each(|it| it.is_owed_vote = false);
+        }
+        self.delay(judge.now);
+    }
+
+    fn record_change(&mut self, judge: &Judge) {
+        let (before, after) =
+            (std::mem::replace(&mut self.configuration, judge.configuration.clone()), &judge.configuration);
+        let (voters_before, voters) = (before.voters().count(), after.voters().count());
+        let mut missing = voters_before.saturating_sub(voters);
+        if missing > 0 {
+            self.cooling_until = judge.now + COOL_DOWN;
+        }
+        for id in before.voters().map(|it| &it.id).filter(|id| !after.is_voter(id)) {
+            let runs = judge.running.contains_key(id);
+            self.records.entry(id.clone()).or_default().is_owed_vote = !runs && !self.was_requested;
+            if runs && missing > 0 {
+                (self.size, missing) = (self.size.saturating_sub(1).max(voters), missing - 1);
+            }
+        }
+        if majority(voters) > majority(voters_before)
+            && tolerance(after, judge) <= tolerance(&before, judge)
+            && !self.was_requested
+        {
+            // The promotion came after the last observation, so the voter was down by then.
+            let is_down = |id: &&ServerId| {
+                !judge.running.contains_key(*id)
+                    && self.record(id).stopped_at + DOWN_AFTER + MARGIN <= self.observed_at
+            };
+            let down = after.voters().map(|it| &it.id).find(is_down).cloned();
+            self.idle_promotion = down.map(|down| IdlePromotion { seen_at: judge.now, voters_before, down });
+        }
+        self.is_outdated = true;
+    }
+
+    /// A leader suspends itself while most other members have failed within the period, and for one more period.
+    fn record_suspension(&mut self, judge: &Judge) {
+        let members = self.configuration.servers();
+        let mut failures = Vec::new();
+        for id in members.iter().map(|it| &it.id).filter(|id| !judge.running.contains_key(*id)) {
+            failures.push(self.silent_since(id) + DOWN_AFTER + MARGIN);
+        }
+        failures.sort_unstable_by(|a, b| b.cmp(a));
+        let most = majority(members.len() - 1);
+        if let Some(oldest) = failures.get(most - 1).filter(|at| **at + SUSPENSION + MARGIN > failures[0]) {
+            self.suspended_until = self.suspended_until.max(*oldest + SUSPENSION * 2);
+        }
+    }
+
+    /// Allows a promotion that only raises the quorum if a demotion follows at once.
+    fn check_promotion(&mut self, judge: &Judge) -> Verdict {
+        let Some(IdlePromotion { seen_at, voters_before, down }) = &self.idle_promotion else {
+            return Ok(());
+        };
+        let is_over = self.configuration.voters().count() != voters_before + 1
+            || judge.running.contains_key(down)
+            || !self.configuration.is_voter(down);
+        // An event between the two steps may delay the second.
+        if is_over || self.busy_until >= *seen_at {
+            self.idle_promotion = None;
+        } else if judge.now > *seen_at {
+            let voters = judge.voters();
+            return Err(format!("a promotion only raised the quorum: {voters:?} vote, and {down} is down"));
+        }
+        Ok(())
+    }
+
+    fn find_better(&self, judge: &Judge) -> Option<(Duration, Vec<ServerId>)> {
+        let members: Vec<Member<'_>> =
+            self.configuration.servers().iter().map(|it| self.member(&it.id, judge)).collect();
+        let running = set_of(&members, |it| it.runs);
+        let current = tolerance(&self.configuration, judge)?;
+        let mut first: Option<(Duration, u32)> = None;
+        for set in 1..1u32 << members.len() {
+            let (voters, up) = (set.count_ones() as usize, (set & running).count_ones() as usize);
+            if spare(voters, up) <= Some(current) || (self.shape.has_target() && voters > judge.target) {
+                continue;
+            }
+            if let Some(due) = self.due(&members, set, judge)
+                && first.is_none_or(|(earliest, _)| due < earliest)
+            {
+                first = Some((due, set));
+            }
+        }
+        let (due, set) = first?;
+        let chosen = members.iter().enumerate().filter(|(at, _)| set & 1 << at != 0);
+        Some((due, chosen.map(|(_, it)| it.id.clone()).collect()))
+    }
+
+    /// Returns when these members should be the voters, or `None` if they never may.
+    fn due(&self, members: &[Member<'_>], set: u32, judge: &Judge) -> Option<Duration> {
+        let (before, after) = (self.configuration.voters().count(), set.count_ones() as usize);
+        let mut due = self.busy_until.max(self.paused_until);
+        for (at, member) in members.iter().enumerate() {
+            if set & 1 << at != 0 {
+                due = due.max(member.in_from?);
+                // The way there leads through a promotion that only raises the quorum.
+                if !member.runs && majority(after) > majority(before) {
+                    return None;
+                }
+            } else if member.votes {
+                due = due.max(member.out_from?).max(self.suspended_until);
+                if after < before && !member.runs {
+                    due = due.max(member.dead_from).max(self.cooling_until);
+                }
+            }
+        }
+        (after >= before || after >= self.floor(judge)).then_some(due)
+    }
+
+    /// Returns how many voters must remain when dead ones have no replacement.
+    fn floor(&self, judge: &Judge) -> usize {
+        match self.shape {
+            Shape::Node | Shape::MinQuorum => 3,
+            _ if self.shape.has_target() => self.size.min(judge.target.max(3)),
+            // Nobody has asked for an even number.
+            _ if self.size.is_multiple_of(2) => self.size - 1,
+            _ => self.size,
+        }
+    }
+
+    fn member<'a>(&self, id: &'a ServerId, judge: &Judge) -> Member<'a> {
+        let (record, silent_since) = (self.record(id), self.silent_since(id));
+        let (runs, votes) = (judge.running.contains_key(id), self.configuration.is_voter(id));
+        let has = |bar| judge.bars.contains_key(&(id.clone(), bar));
+        let in_from = if has(Bar::Drain) {
+            None
+        } else if votes {
+            Some(Duration::ZERO)
+        } else if has(Bar::Cordon) || record.stops >= FLAP_LIMIT {
+            None
+        } else {
+            let since = judge.running.get(id);
+            since.map(|it| {
+                self.stable_from(record, *it, judge).max(record.held_until).max(record.maintained_until)
+            })
+        };
+        let out_from = if runs {
+            has(Bar::Drain).then_some(record.held_until)
+        } else {
+            let down_from = silent_since + DOWN_AFTER;
+            // The 15 s count from the poll that finds it unhealthy.
+            let restart_until = record.held_until.min(down_from + MARGIN + RESTART);
+            Some(down_from.max(restart_until).max(record.maintained_until))
+        };
+        Member { id, runs, votes, in_from, out_from, dead_from: silent_since + DEAD_AFTER }
+    }
+
+    /// Returns when a non-voter that has been a running member since this time may be promoted.
+    fn stable_from(&self, record: Record, since: Duration, judge: &Judge) -> Duration {
+        let healthy_from = if record.stops > 0 { since + RECOVERY } else { since };
+        let mut voters = self.configuration.voters();
+        let is_even = self.configuration.voters().count().is_multiple_of(2);
+        if record.is_owed_vote && is_even && voters.all(|it| judge.running.contains_key(&it.id)) {
+            return healthy_from;
+        }
+        // A sequence begins when the ledger confirms the first members.
+        let is_confirmed = since.is_zero() || healthy_from + STABILIZATION + LEDGER_AGE <= self.elected_at;
+        if is_confirmed && self.shape != Shape::NoLedger {
+            return healthy_from + STABILIZATION;
+        }
+        healthy_from.max(self.elected_at) + STABILIZATION
+    }
+}
+
+fn set_of(members: &[Member<'_>], is_in: impl Fn(&Member<'_>) -> bool) -> u32 {
+    members.iter().rev().fold(0, |set, it| set << 1 | u32::from(is_in(it)))
+}
+
+const fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// Returns how many of the running voters can stop before they are no majority, or `None` if they are none already.
+const fn spare(voters: usize, running: usize) -> Option<usize> {
+    running.checked_sub(majority(voters))
+}
+
+fn tolerance(configuration: &Configuration, judge: &Judge) -> Option<usize> {
+    let running = configuration.voters().filter(|it| judge.running.contains_key(&it.id));
+    spare(configuration.voters().count(), running.count())
+}
