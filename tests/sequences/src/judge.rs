@@ -37,7 +37,7 @@ pub(crate) struct Judge {
     /// Whether the next leader is not autopilot's choice.
     pub(crate) expects_election: bool,
     pub(crate) target: usize,
-    /// The running servers, each with the last time at which it was down or no member.
+    /// The running servers, each with the last time at which it started or became a member.
     pub(crate) running: BTreeMap<ServerId, Duration>,
     /// With the time until which each lasts.
     pub(crate) bars: BTreeMap<(ServerId, Bar), Duration>,
@@ -112,18 +112,13 @@ impl Judge {
                 }
                 self.expects_election = false;
             }
-            let is_promoted = |id: &ServerId| !self.configuration.is_voter(id);
-            if let Some(voter) =
-                configuration.voters().find(|it| is_promoted(&it.id) && self.bar(&it.id).is_some())
-            {
-                return Err(format!("a barred server was promoted: {}", voter.id));
-            }
             if let Some(id) = self.removed.iter().find(|id| configuration.server(id).is_some()) {
                 return Err(format!("a removal did not last: {id} is a member again"));
             }
-            let outside = self.running.iter_mut().filter(|(id, _)| self.configuration.server(id).is_none());
-            outside.for_each(|(_, since)| *since = now);
-            (self.leader, self.configuration) = (leader, configuration);
+            self.leader = leader;
+            if configuration != self.configuration {
+                self.change_to(configuration)?;
+            }
         }
         match (self.keeps_quorum(), self.is_overwhelmed) {
             (true, _) => self.is_overwhelmed = false,
@@ -135,6 +130,21 @@ impl Judge {
                 ));
             }
         }
+        Ok(())
+    }
+
+    fn change_to(&mut self, configuration: Configuration) -> Verdict {
+        for id in configuration.voters().map(|it| &it.id) {
+            if !self.configuration.is_voter(id) && self.bar(id).is_some() {
+                return Err(format!("a barred server was promoted: {id}"));
+            }
+        }
+        for (id, since) in &mut self.running {
+            if self.configuration.server(id).is_none() {
+                *since = self.now;
+            }
+        }
+        self.configuration = configuration;
         Ok(())
     }
 

@@ -105,7 +105,7 @@ impl<C: Cluster> Player<C> {
             let requests = match shape {
                 // These differ from another cluster only in what becomes of a server that fails, and of its replacement.
                 Shape::NoLedger | Shape::Forgetful => Vec::new(),
-                Shape::MinQuorum => vec![Event::Join],
+                Shape::Four | Shape::MinQuorum => vec![Event::Join, Event::SafeToStop(server)],
                 _ => Event::requests(server),
             };
             let scaling = [Event::LastCopy(server), Event::SlowStop(server), Event::Refresh(server)];
@@ -287,7 +287,7 @@ impl<C: Cluster> Player<C> {
         Ok(())
     }
 
-    /// Lets the cluster come to rest, and checks it before and after one more failover.
+    /// Lets the cluster come to rest, and checks it. What the ledger must keep is checked after one more failover.
     pub(crate) fn finish(&mut self) -> Verdict {
         self.stay_busy(Duration::ZERO);
         let ending = if self.script.scaler.is_some() { ENDING * 2 } else { ENDING };
@@ -301,8 +301,10 @@ impl<C: Cluster> Player<C> {
         if let Some(scaler) = &self.script.scaler {
             scaler.check_size(self.script.shape, &self.script.judge, &self.cluster.report())?;
         }
-        self.change_leader(Duration::ZERO)?;
-        self.script.judge.check_ledger(&self.cluster.report())?;
+        if !self.script.judge.bars.is_empty() || !self.script.judge.removed.is_empty() {
+            self.change_leader(Duration::ZERO)?;
+            self.script.judge.check_ledger(&self.cluster.report())?;
+        }
         for id in self.script.judge.removed.clone() {
             self.play(Event::Admit(NAMES[number(&id)]))?;
         }

@@ -73,7 +73,8 @@ impl Engine {
     }
 
     pub(super) fn responds(&self, id: &ServerId, address: &ServerAddress) -> bool {
-        self.machines[id].is_running && self.machines[id].known.address == *address
+        let machine = &self.machines[id];
+        machine.is_running && machine.known.address == *address
     }
 
     fn live_voters(&self) -> impl Iterator<Item = &Server> {
@@ -86,13 +87,12 @@ impl Engine {
 
     pub(super) fn advance(&mut self, time: Duration) {
         self.now = self.now + time;
-        if !self.commits() && self.now.since(self.led_at) >= ELECTION {
+        if self.commits() {
+            self.led_at = self.now;
+        } else if self.now.since(self.led_at) >= ELECTION {
             self.leader = None;
             let first = self.live_voters().next().map(|it| it.id.clone());
             first.iter().for_each(|id| self.elect(id));
-        }
-        if self.commits() {
-            self.led_at = self.now;
         }
         for (id, machine) in &mut self.machines {
             match self.configuration.server(id) {
