@@ -12,7 +12,8 @@ Programs = dict[str, Path]
 
 SOURCES = PROJECT / "tests/bench"
 RELEASE = BENCH_DIR / "cargo/release"
-GO_PROGRAMS = {"etcd", "hashicorp"}
+# The Go programs, with their directories.
+GO_PROGRAMS = {"etcd": "etcd", "hashicorp": "hashicorp", "hashicorp-cluster": "hashicorp/cluster"}
 # The binaries of the package `memory`, one per library.
 MEMORY_PROGRAMS = {"ours", "openraft09", "openraft10"}
 # The programs of other workspaces, with their packages.
@@ -48,12 +49,13 @@ def protoc() -> str:
 
 
 def build(names: set[str]) -> Programs:
-    for name in sorted(names & GO_PROGRAMS):
+    for name in sorted(names & GO_PROGRAMS.keys()):
         print(f"building {name}", file=sys.stderr)
-        compile_in(SOURCES / name, [find_tool("go"), "build", "-o", BENCH_DIR / name, "."])
+        compile_in(SOURCES / GO_PROGRAMS[name], [find_tool("go"), "build", "-o", BENCH_DIR / name, "."])
     for name in sorted(names & ELSEWHERE.keys()):
         cargo(*ELSEWHERE[name])
-    packages = {"memory" if name in MEMORY_PROGRAMS else name for name in names - GO_PROGRAMS - ELSEWHERE.keys()}
+    here = names - GO_PROGRAMS.keys() - ELSEWHERE.keys()
+    packages = {"memory" if name in MEMORY_PROGRAMS else name for name in here}
     environment = {"PROTOC": os.environ.get("PROTOC") or protoc()} if "kvload" in packages else {}
     if packages:
         # One command, so that shared dependencies are compiled once.
@@ -68,6 +70,6 @@ def programs(names: set[str], agent: Path | None) -> Programs:
         if not (agent.is_file() and os.access(agent, os.X_OK)):
             raise BenchError(f"--agent: {agent} is not an executable file")
         found["autopilot"] = agent.resolve()
-    if names & GO_PROGRAMS:
+    if names & GO_PROGRAMS.keys():
         find_tool("go")
     return found | build(names - found.keys())

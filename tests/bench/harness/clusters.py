@@ -23,18 +23,18 @@ def request(address: str, method: str, path: str, body: str | None = None, timeo
 
 
 class Agents:
-    """The first three servers bootstrap the cluster. Later servers join it."""
+    """The first `voters` servers bootstrap the cluster. Later servers join it."""
 
     kind = "agent"
 
-    def __init__(self, servers: Servers, program: Path, size: int = 3) -> None:
-        self.servers, self.program = servers, program
+    def __init__(self, servers: Servers, program: Path, size: int = 3, voters: int = 3) -> None:
+        self.servers, self.program, self.voters = servers, program, voters
         self.addresses = [free_address() for _ in range(size)]
         self.raft = [free_address() for _ in range(size)]
         self.gossip = [free_address() for _ in range(size)]
 
     def start(self, server: int, *options: str) -> None:
-        initial_voters = self.gossip[:3]
+        initial_voters = self.gossip[: self.voters]
         seeds = [address for address in initial_voters if address != self.gossip[server]]
         command = [
             self.program,
