@@ -25,7 +25,7 @@ const RECOVERY: Duration = Duration::from_secs(2);
 /// How old the ledger may be from which a new leader learns that a standby is stable.
 const LEDGER_AGE: Duration = Duration::from_secs(12);
 const HOLD: Duration = Duration::from_secs(60);
-/// How long a held voter keeps its vote while it is down.
+/// How long autopilot waits for a held voter that is down.
 const RESTART: Duration = Duration::from_secs(15);
 const SUSPENSION: Duration = Duration::from_secs(10);
 const COOL_DOWN: Duration = Duration::from_secs(10);
@@ -88,6 +88,8 @@ struct Member<'a> {
     out_from: Option<Duration>,
     /// When the application reports it as dead.
     dead_from: Duration,
+    /// Until when every step waits for the approved restart of this voter.
+    awaited_until: Duration,
 }
 
 impl Healing {
@@ -306,6 +308,7 @@ impl Healing {
         let (before, after) = (self.configuration.voters().count(), set.count_ones() as usize);
         let mut due = self.busy_until.max(self.paused_until);
         for (at, member) in members.iter().enumerate() {
+            due = due.max(member.awaited_until);
             if set & 1 << at != 0 {
                 due = due.max(member.in_from?);
                 // The way there leads through a promotion that only raises the quorum.
@@ -352,12 +355,12 @@ impl Healing {
         let out_from = if runs {
             has(Bar::Drain).then_some(record.held_until)
         } else {
-            let down_from = silent_since + DOWN_AFTER;
-            // The 15 s count from the poll that finds it unhealthy.
-            let restart_until = record.held_until.min(down_from + MARGIN + RESTART);
-            Some(down_from.max(restart_until).max(record.maintained_until))
+            Some((silent_since + DOWN_AFTER).max(record.maintained_until))
         };
-        Member { id, runs, votes, in_from, out_from, dead_from: silent_since + DEAD_AFTER }
+        // The 15 s count from the poll that finds it unhealthy.
+        let restart_until = record.held_until.min(silent_since + DOWN_AFTER + MARGIN + RESTART);
+        let awaited_until = if votes && !runs { restart_until } else { Duration::ZERO };
+        Member { id, runs, votes, in_from, out_from, dead_from: silent_since + DEAD_AFTER, awaited_until }
     }
 
     /// Returns when a non-voter that has been a running member since this time may be promoted.

@@ -98,7 +98,7 @@ impl Task {
     fn is_idle(&self, World { engine, statements, .. }: &World) -> bool {
         let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
             true => it.health.healthy && it.health.doubts.is_empty(),
-            false => it.node_status == NodeStatus::Failed && !self.overrides.leaving.contains_key(&it.id),
+            false => it.node_status == NodeStatus::Failed,
         };
         let mut unexpired = self.overrides.clone();
         unexpired.expire(engine.now);
