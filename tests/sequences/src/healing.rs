@@ -15,8 +15,10 @@ use autopilot::overrides::OverrideRequest;
 use crate::cluster::{DEAD_AFTER, Shape};
 use crate::judge::{Bar, Judge, Outcome, Verdict};
 
-/// How late a set of voters may be. Autopilot polls, so it sees any cause up to one update interval late.
-const MARGIN: Duration = Duration::from_secs(2);
+/// Autopilot polls, so it sees a cause up to this late.
+const UPDATE: Duration = Duration::from_secs(2);
+/// How late a set of voters may be: one update interval, and time for the steps.
+const MARGIN: Duration = Duration::from_millis(2_500);
 /// After how much silence a voter is down.
 const DOWN_AFTER: Duration = Duration::from_secs(2);
 const STABILIZATION: Duration = Duration::from_secs(10);
@@ -27,6 +29,8 @@ const LEDGER_AGE: Duration = Duration::from_secs(12);
 const HOLD: Duration = Duration::from_secs(60);
 /// How long autopilot waits for a held voter that is down.
 const RESTART: Duration = Duration::from_secs(15);
+/// A held voter without a replacement keeps its vote until it could be removed.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SUSPENSION: Duration = Duration::from_secs(10);
 const COOL_DOWN: Duration = Duration::from_secs(10);
 /// After this many stops, flap damping may delay a server's promotion for minutes.
@@ -60,6 +64,10 @@ pub(crate) struct Healing {
     leader: Option<ServerId>,
     configuration: Configuration,
     elected_at: Duration,
+    /// Whether a quorum has been missing since the last election. No ledger could be stored then.
+    had_outage: bool,
+    /// Whether the leader found a ledger that is recent enough to say which standbys are stable.
+    has_ledger: bool,
     /// No step is due before either of these.
     busy_until: Duration,
     paused_until: Duration,
@@ -86,7 +94,7 @@ struct Member<'a> {
     /// From when it may vote, and from when it need not; `None` for never.
     in_from: Option<Duration>,
     out_from: Option<Duration>,
-    /// When the application reports it as dead.
+    /// From when it may lose its vote without a replacement, if it is down.
     dead_from: Duration,
     /// Until when every step waits for the approved restart of this voter.
     awaited_until: Duration,
@@ -101,6 +109,8 @@ impl Healing {
             leader: None,
             configuration: Configuration::new(shape.members()),
             elected_at: Duration::ZERO,
+            had_outage: false,
+            has_ledger: false,
             busy_until: Duration::ZERO,
             paused_until: Duration::ZERO,
             suspended_until: Duration::ZERO,
@@ -134,7 +144,7 @@ impl Healing {
 
     pub(crate) fn started(&mut self, id: &ServerId, now: Duration) {
         let record = self.records.entry(id.clone()).or_default();
-        record.held_until = record.held_until.min(now + RECOVERY + MARGIN);
+        record.held_until = record.held_until.min(now + RECOVERY + UPDATE);
         // A step may need this voter for its quorum.
         self.delay(if self.configuration.is_voter(id) { now + RECOVERY } else { now });
     }
@@ -168,6 +178,7 @@ impl Healing {
 
     /// Checks the voters that the judge has just observed.
     pub(crate) fn observe(&mut self, judge: &Judge, has_leader: bool) -> Verdict {
+        self.had_outage |= judge.is_overwhelmed;
         if !has_leader {
             (self.leader, self.better, self.idle_promotion) = (None, None, None);
             return Ok(());
@@ -180,8 +191,8 @@ impl Healing {
         }
         // A leader that has lacked a quorum distrusts its own view.
         if judge.is_overwhelmed {
-            self.suspended_until = self.suspended_until.max(judge.now + MARGIN + RECOVERY + SUSPENSION);
-            self.delay(judge.now + MARGIN);
+            self.suspended_until = self.suspended_until.max(judge.now + UPDATE + RECOVERY + SUSPENSION);
+            self.delay(judge.now + UPDATE);
         }
         if std::mem::take(&mut self.is_outdated) {
             self.record_suspension(judge);
@@ -213,6 +224,7 @@ impl Healing {
 
     fn record_election(&mut self, judge: &Judge) {
         (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
+        self.has_ledger = !std::mem::take(&mut self.had_outage) && self.shape != Shape::NoLedger;
         if self.shape == Shape::NoLedger {
             self.records.values_mut().for_each(|it| it.is_owed_vote = false);
         }
@@ -234,6 +246,10 @@ impl Healing {
                 (self.size, missing) = (self.size.saturating_sub(1).max(voters), missing - 1);
             }
         }
+        // A drain may take a vote before the next step gives one. The time to heal then counts from here.
+        if tolerance(after, judge) < tolerance(&before, judge) {
+            self.delay(judge.now);
+        }
         if majority(voters) > majority(voters_before)
             && tolerance(after, judge) <= tolerance(&before, judge)
             && !self.was_requested
@@ -241,7 +257,7 @@ impl Healing {
             // The promotion came after the last observation, so the voter was down by then.
             let is_down = |id: &&ServerId| {
                 !judge.running.contains_key(*id)
-                    && self.record(id).stopped_at + DOWN_AFTER + MARGIN <= self.observed_at
+                    && self.record(id).stopped_at + DOWN_AFTER + UPDATE <= self.observed_at
             };
             let down = after.voters().map(|it| &it.id).find(is_down).cloned();
             self.idle_promotion = down.map(|down| IdlePromotion { seen_at: judge.now, voters_before, down });
@@ -254,11 +270,11 @@ impl Healing {
         let members = self.configuration.servers();
         let mut failures = Vec::new();
         for id in members.iter().map(|it| &it.id).filter(|id| !judge.running.contains_key(*id)) {
-            failures.push(self.silent_since(id) + DOWN_AFTER + MARGIN);
+            failures.push(self.silent_since(id) + DOWN_AFTER + UPDATE);
         }
         failures.sort_unstable_by(|a, b| b.cmp(a));
         let most = majority(members.len() - 1);
-        if let Some(oldest) = failures.get(most - 1).filter(|at| **at + SUSPENSION + MARGIN > failures[0]) {
+        if let Some(oldest) = failures.get(most - 1).filter(|at| **at + SUSPENSION + UPDATE > failures[0]) {
             self.suspended_until = self.suspended_until.max(*oldest + SUSPENSION * 2);
         }
     }
@@ -358,9 +374,11 @@ impl Healing {
             Some((silent_since + DOWN_AFTER).max(record.maintained_until))
         };
         // The 15 s count from the poll that finds it unhealthy.
-        let restart_until = record.held_until.min(silent_since + DOWN_AFTER + MARGIN + RESTART);
+        let restart_until = record.held_until.min(silent_since + DOWN_AFTER + UPDATE + RESTART);
         let awaited_until = if votes && !runs { restart_until } else { Duration::ZERO };
-        Member { id, runs, votes, in_from, out_from, dead_from: silent_since + DEAD_AFTER, awaited_until }
+        let reported_at = silent_since + DEAD_AFTER;
+        let dead_from = reported_at.max(record.held_until.min(reported_at + GRACE_PERIOD));
+        Member { id, runs, votes, in_from, out_from, dead_from, awaited_until }
     }
 
     /// Returns when a non-voter that has been a running member since this time may be promoted.
@@ -373,7 +391,7 @@ impl Healing {
         }
         // A sequence begins when the ledger confirms the first members.
         let is_confirmed = since.is_zero() || healthy_from + STABILIZATION + LEDGER_AGE <= self.elected_at;
-        if is_confirmed && self.shape != Shape::NoLedger {
+        if is_confirmed && self.has_ledger {
             return healthy_from + STABILIZATION;
         }
         healthy_from.max(self.elected_at) + STABILIZATION
