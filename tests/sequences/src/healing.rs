@@ -43,7 +43,7 @@ struct Record {
     stopped_at: Duration,
     held_until: Duration,
     maintained_until: Duration,
-    /// Whether autopilot took its vote while it was down, under the current leader.
+    /// Whether autopilot took its vote since it last stopped.
     is_owed_vote: bool,
 }
 
@@ -137,7 +137,7 @@ impl Healing {
     pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration) {
         let record = self.records.entry(id.clone()).or_default();
         record.stops += 1;
-        record.stopped_at = now;
+        (record.stopped_at, record.is_owed_vote) = (now, false);
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
     }

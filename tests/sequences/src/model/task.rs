@@ -98,7 +98,11 @@ impl Task {
     fn is_idle(&self, World { engine, statements, .. }: &World) -> bool {
         let is_known = |it: &ServerState| match engine.responds(&it.id, &it.address) {
             true => it.health.healthy && it.health.doubts.is_empty(),
-            false => it.node_status == NodeStatus::Failed,
+            // A round does not announce the end of a held voter's grace period.
+            false => {
+                it.node_status == NodeStatus::Failed
+                    && !(it.is_voter() && self.overrides.leaving.contains_key(&it.id))
+            }
         };
         let mut unexpired = self.overrides.clone();
         unexpired.expire(engine.now);
