@@ -24,7 +24,7 @@ const DOWN_AFTER: Duration = Duration::from_secs(2);
 const STABILIZATION: Duration = Duration::from_secs(10);
 /// A server that runs again is healthy once two of three polls were good. The margin covers the first.
 const RECOVERY: Duration = Duration::from_secs(2);
-/// How old the ledger may be from which a new leader learns that a standby is stable.
+/// How old the ledger may be when its leader fails: it is stored at each reconciliation.
 const LEDGER_AGE: Duration = Duration::from_secs(12);
 const HOLD: Duration = Duration::from_secs(60);
 /// How long autopilot waits for a held voter that is down.
@@ -165,13 +165,13 @@ impl Healing {
                 self.records.entry(id.clone()).or_default().maintained_until = now + *lasts;
             }
             Request::ApplyOverride(Unschedule { server: Some(id) }) if outcome == Outcome::Done => {
-                self.records.entry(id.clone()).or_default().maintained_until = now;
+                self.records.entry(id.clone()).or_default().maintained_until = Duration::ZERO;
             }
             Request::RemoveServer(id) | Request::Leave(id) => {
                 self.records.entry(id.clone()).or_default().is_owed_vote = false;
             }
             Request::ApplyOverride(Pause { lasts, .. }) => self.paused_until = now + *lasts,
-            Request::ApplyOverride(Resume) if outcome == Outcome::Done => self.paused_until = now,
+            Request::ApplyOverride(Resume) if outcome == Outcome::Done => self.paused_until = Duration::ZERO,
             _ => {}
         }
     }
@@ -225,10 +225,18 @@ impl Healing {
     fn record_election(&mut self, judge: &Judge) {
         (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
         self.has_ledger = !std::mem::take(&mut self.had_outage) && self.shape != Shape::NoLedger;
-        if self.shape == Shape::NoLedger {
-            self.records.values_mut().for_each(|it| it.is_owed_vote = false);
-        }
         self.delay(judge.now);
+        // A new leader that cannot tell the ledger's age lets an override last for as long as was left when it was stored.
+        let (stored_at, read_at) = (self.observed_at.saturating_sub(LEDGER_AGE), self.busy_until);
+        let extend = |until: Duration| {
+            if until > stored_at { read_at + until.saturating_sub(stored_at) } else { until }
+        };
+        self.paused_until = extend(self.paused_until);
+        for record in self.records.values_mut() {
+            record.held_until = extend(record.held_until);
+            record.maintained_until = extend(record.maintained_until);
+            record.is_owed_vote &= self.shape != Shape::NoLedger;
+        }
     }
 
     fn record_change(&mut self, judge: &Judge) {
