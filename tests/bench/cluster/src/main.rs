@@ -18,7 +18,6 @@ use raft::core::Entry;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Configuration, Raft, Role, Server, SnapshotWriter, StateMachine};
-use tokio::io::{AsyncBufReadExt, BufReader};
 
 /// After how much silence the application reports a server as failed.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
@@ -140,12 +139,11 @@ impl StateMachine for NoOp {
     }
 }
 
-#[tokio::main]
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let mut cluster = Cluster::bootstrap(&Options::from_args()).await?;
-    let mut commands = BufReader::new(tokio::io::stdin()).lines();
-    while let Some(command) = commands.next_line().await? {
-        println!("{}", cluster.obey(&command).await?);
+    while let Some(command) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+        println!("{}", cluster.obey(&command?).await?);
     }
     Ok(())
 }
