@@ -26,6 +26,8 @@ const STABILIZATION: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(2);
 /// How old the ledger may be when its leader fails: it is stored at each reconciliation.
 const LEDGER_AGE: Duration = Duration::from_secs(12);
+/// How long a probe waits for a server that does not respond.
+const PROBE: Duration = Duration::from_millis(3_500);
 const HOLD: Duration = Duration::from_secs(60);
 /// How long autopilot waits for a held voter that is down.
 const RESTART: Duration = Duration::from_secs(15);
@@ -68,7 +70,8 @@ pub(crate) struct Healing {
     had_outage: bool,
     /// Whether the leader found a ledger that is recent enough to say which standbys are stable.
     has_ledger: bool,
-    /// No step is due before either of these.
+    /// No step is due before any of these.
+    possible_from: Duration,
     busy_until: Duration,
     paused_until: Duration,
     /// No vote is taken before this.
@@ -111,6 +114,7 @@ impl Healing {
             elected_at: Duration::ZERO,
             had_outage: false,
             has_ledger: false,
+            possible_from: Duration::ZERO,
             busy_until: Duration::ZERO,
             paused_until: Duration::ZERO,
             suspended_until: Duration::ZERO,
@@ -134,12 +138,16 @@ impl Healing {
         self.is_outdated = true;
     }
 
-    pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration) {
+    pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration, judge: &Judge) {
         let record = self.records.entry(id.clone()).or_default();
         record.stops += 1;
         (record.stopped_at, record.is_owed_vote) = (now, false);
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
+        // The step of a drain is under way, and no update runs while its probe waits for the server.
+        if judge.configuration.voters().any(|it| judge.bars.contains_key(&(it.id.clone(), Bar::Drain))) {
+            self.delay(now + PROBE + DOWN_AFTER);
+        }
     }
 
     pub(crate) fn started(&mut self, id: &ServerId, now: Duration) {
@@ -166,9 +174,6 @@ impl Healing {
             }
             Request::ApplyOverride(Unschedule { server: Some(id) }) if outcome == Outcome::Done => {
                 self.records.entry(id.clone()).or_default().maintained_until = Duration::ZERO;
-            }
-            Request::RemoveServer(id) | Request::Leave(id) => {
-                self.records.entry(id.clone()).or_default().is_owed_vote = false;
             }
             Request::ApplyOverride(Pause { lasts, .. }) => self.paused_until = now + *lasts,
             Request::ApplyOverride(Resume) if outcome == Outcome::Done => self.paused_until = Duration::ZERO,
@@ -254,9 +259,11 @@ impl Healing {
                 (self.size, missing) = (self.size.saturating_sub(1).max(voters), missing - 1);
             }
         }
-        // A drain may take a vote before the next step gives one. The time to heal then counts from here.
-        if tolerance(after, judge) < tolerance(&before, judge) {
-            self.delay(judge.now);
+        // A step can make a better set possible, but does not restart the time for one that was due already.
+        self.possible_from = self.better.as_ref().map_or(judge.now, |(due, _)| judge.now.min(*due));
+        // Only a server that autopilot removed by itself returns as a voter at once.
+        for id in before.servers().iter().map(|it| &it.id).filter(|id| after.server(id).is_none()) {
+            self.records.entry(id.clone()).or_default().is_owed_vote &= !self.was_requested;
         }
         if majority(voters) > majority(voters_before)
             && tolerance(after, judge) <= tolerance(&before, judge)
@@ -330,7 +337,7 @@ impl Healing {
     /// Returns when these members should be the voters, or `None` if they never may.
     fn due(&self, members: &[Member<'_>], set: u32, judge: &Judge) -> Option<Duration> {
         let (before, after) = (self.configuration.voters().count(), set.count_ones() as usize);
-        let mut due = self.busy_until.max(self.paused_until);
+        let mut due = self.possible_from.max(self.busy_until).max(self.paused_until);
         for (at, member) in members.iter().enumerate() {
             due = due.max(member.awaited_until);
             if set & 1 << at != 0 {

@@ -394,7 +394,7 @@ impl<C: Cluster> Player<C> {
         if self.script.judge.running.contains_key(&id) {
             self.trace(|| format!("{id} stops"));
             self.script.judge.stopped(&id, self.cluster.report().tolerance);
-            self.script.healing.stopped(&id, self.cluster.now());
+            self.script.healing.stopped(&id, self.cluster.now(), &self.script.judge);
             self.cluster.stop(&id);
         }
     }
