@@ -166,7 +166,7 @@ impl Judge {
             (_, Outcome::Refused) => return,
             (Request::AddServer { id, .. }, _) if self.configuration.server(id).is_none() => {
                 self.told.remove(id);
-                (&[Bar::Hold], id)
+                (&[Bar::Hold, Bar::Drain, Bar::Cordon], id)
             }
             (Request::RemoveServer(id) | Request::Leave(id), _) => {
                 // A server that was never let in gets no tombstone.
