@@ -43,7 +43,10 @@ const FLAP_LIMIT: usize = 3;
 struct Record {
     stops: usize,
     stopped_at: Duration,
+    is_stopped: bool,
     held_until: Duration,
+    /// Whether it was down when its stop was approved. No restart then ends the hold.
+    is_held_to_the_end: bool,
     maintained_until: Duration,
     /// Whether autopilot took its vote since it last stopped.
     is_owed_vote: bool,
@@ -141,7 +144,7 @@ impl Healing {
     pub(crate) fn stopped(&mut self, id: &ServerId, now: Duration, judge: &Judge) {
         let record = self.records.entry(id.clone()).or_default();
         record.stops += 1;
-        (record.stopped_at, record.is_owed_vote) = (now, false);
+        (record.stopped_at, record.is_stopped, record.is_owed_vote) = (now, true, false);
         // Until the server is known to be down, a step may count on it and fail its probe.
         self.delay(now + DOWN_AFTER);
         // The step of a drain is under way, and no update runs while its probe waits for the server.
@@ -152,7 +155,10 @@ impl Healing {
 
     pub(crate) fn started(&mut self, id: &ServerId, now: Duration) {
         let record = self.records.entry(id.clone()).or_default();
-        record.held_until = record.held_until.min(now + RECOVERY + UPDATE);
+        record.is_stopped = false;
+        if !record.is_held_to_the_end {
+            record.held_until = record.held_until.min(now + RECOVERY + UPDATE);
+        }
         // A step may need this voter for its quorum.
         self.delay(if self.configuration.is_voter(id) { now + RECOVERY } else { now });
     }
@@ -167,7 +173,8 @@ impl Healing {
         self.was_requested = true;
         match request {
             Request::SafeToStop(id) | Request::PrepareStop(id) => {
-                self.records.entry(id.clone()).or_default().held_until = now + HOLD;
+                let record = self.records.entry(id.clone()).or_default();
+                (record.held_until, record.is_held_to_the_end) = (now + HOLD, record.is_stopped);
             }
             Request::ApplyOverride(Schedule { server: Some(id), lasts, .. }) => {
                 self.records.entry(id.clone()).or_default().maintained_until = now + *lasts;

@@ -41,6 +41,8 @@ pub(crate) struct Judge {
     pub(crate) running: BTreeMap<ServerId, Duration>,
     /// With the time until which each lasts.
     pub(crate) bars: BTreeMap<(ServerId, Bar), Duration>,
+    /// The cordon and the drain that each removed server had. `add_server` may lift those, but no later ones.
+    bars_at_removal: BTreeMap<ServerId, Vec<Bar>>,
     /// The servers whose removal was acknowledged.
     pub(crate) removed: BTreeSet<ServerId>,
     /// The servers whose owners know that they may not be members.
@@ -61,6 +63,7 @@ impl Judge {
             running: members.iter().map(|it| (it.id.clone(), Duration::ZERO)).collect(),
             configuration: Configuration::new(members),
             bars: BTreeMap::new(),
+            bars_at_removal: BTreeMap::new(),
             removed: BTreeSet::new(),
             told: BTreeSet::new(),
             stops: Vec::new(),
@@ -144,6 +147,13 @@ impl Judge {
                 *since = self.now;
             }
         }
+        for id in self.configuration.servers().iter().map(|it| &it.id) {
+            if configuration.server(id).is_none() {
+                let has = |bar: &Bar| self.bars.contains_key(&(id.clone(), *bar));
+                self.bars_at_removal
+                    .insert(id.clone(), [Bar::Cordon, Bar::Drain].into_iter().filter(has).collect());
+            }
+        }
         self.configuration = configuration;
         Ok(())
     }
@@ -166,7 +176,9 @@ impl Judge {
             (_, Outcome::Refused) => return,
             (Request::AddServer { id, .. }, _) if self.configuration.server(id).is_none() => {
                 self.told.remove(id);
-                (&[Bar::Hold, Bar::Drain, Bar::Cordon], id)
+                let earlier = self.bars_at_removal.remove(id).unwrap_or_default();
+                self.bars.retain(|(barred, bar), _| barred != id || !earlier.contains(bar));
+                (&[Bar::Hold], id)
             }
             (Request::RemoveServer(id) | Request::Leave(id), _) => {
                 // A server that was never let in gets no tombstone.

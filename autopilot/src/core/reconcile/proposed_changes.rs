@@ -29,19 +29,17 @@ pub(crate) fn candidates(
 ) -> Vec<Candidate> {
     let wanted = WantedVoters::new(input, safety, promoter, inputs.capabilities.demotion);
     let Changes { promotions, demotions, leader } = &wanted.changes;
-    let promotions = check_changes(input.state, promoter, Action::Promote, promotions, |promoter, server| {
-        wanted.check_consistent(safety, promoter, server)?;
-        if !promoter.may_vote(server) {
-            return Err(promoter.never_votes(server));
-        }
-        check_overrides(inputs, server)?;
-        safety.check_promotion(server)?;
-        Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
-    });
-    let promotions: Vec<_> = promotions
-        .into_iter()
-        .map(|candidate| with_return_reason(inputs, input, safety, candidate))
-        .collect();
+    let mut promotions =
+        check_changes(input.state, promoter, Action::Promote, promotions, |promoter, server| {
+            wanted.check_consistent(safety, promoter, server)?;
+            if !promoter.may_vote(server) {
+                return Err(promoter.never_votes(server));
+            }
+            check_overrides(inputs, server)?;
+            safety.check_promotion(server)?;
+            Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
+        });
+    explain_returns(inputs, input, safety, &mut promotions);
     let mut demotions =
         check_changes(input.state, promoter, Action::Demote, demotions, |promoter, server| {
             wanted.check_consistent(safety, promoter, server)?;
@@ -213,20 +211,21 @@ pub(super) fn defer_promotions(
     defer_paired_demotions(inputs, input, &deferred, proposed);
 }
 
-/// Replaces the reason for the promotion of a returning server, to explain why it is early.
-fn with_return_reason(
+/// Replaces the reason for the promotion of each returning server, to explain why it is early.
+fn explain_returns(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
-    mut candidate: Candidate,
-) -> Candidate {
-    let server = input.state.server(&candidate.server);
-    if let (Ok((_, why)), Some(server)) = (&mut candidate.result, server)
-        && let Some(reason) = returning::reason(inputs, safety.evidence, input.config, input.state, server)
-    {
-        *why = reason;
+    promotions: &mut [Candidate],
+) {
+    for promotion in promotions {
+        if let (Ok((_, why)), Some(server)) = (&mut promotion.result, input.state.server(&promotion.server))
+            && let Some(reason) =
+                returning::reason(inputs, safety.evidence, input.config, input.state, server)
+        {
+            *why = reason;
+        }
     }
-    candidate
 }
 
 /// Refuses a server that an operator override bars from promotion and leadership.

@@ -188,8 +188,8 @@ impl Decision<'_> {
             || (is_drain && matches!(self.planned.reason, Reason::Drained { .. }));
         let demotes_leader = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
         let is_voter = self.before().is_voter(subject);
-        let is_down =
-            !healthy && matches!(self.planned.reason, Reason::Down { .. }) && self.is_silent(subject);
+        // The library may count it as unhealthy one check earlier than this checker does.
+        let is_down = matches!(self.planned.reason, Reason::Down { .. }) && self.is_silent(subject);
         let violated = demotes_leader
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
