@@ -108,7 +108,8 @@ async fn promotion_waits_while_the_failed_voter_must_keep_its_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_voters_are_demoted_if_that_helps_and_their_removal_would_be_allowed() {
-    let cases: [(usize, usize, fn(&mut Config), usize); 10] = [
+    type Edit = fn(&mut Config);
+    let cases: [(usize, usize, Edit, usize); 10] = [
         (4, 1, |_| {}, 3),
         (4, 1, |it| it.min_quorum = 4, 4),
         (4, 1, |it| it.removal.only_when_replaced = true, 4),
