@@ -77,8 +77,9 @@ impl Fleet {
         self.with(|it| it.required.voters = Some(voters)).update()
     }
 
+    /// Adds a server, and lets the others respond once more.
     fn join(self, id: &str) -> Self {
-        self.round(|it| it.nonvoter(id))
+        self.round(|it| it.nonvoter(id)).round(|it| it.with(|it| it.now = it.now + MS * 10))
     }
 
     /// Adds a server that is not healthy yet.
