@@ -47,6 +47,7 @@ struct Record {
     held_until: Duration,
     /// Whether it was down when its stop was approved. No restart then ends the hold.
     is_held_to_the_end: bool,
+    left_until: Duration,
     maintained_until: Duration,
     /// Whether autopilot took its vote since it last stopped.
     is_owed_vote: bool,
@@ -166,6 +167,7 @@ impl Healing {
     /// Records a response. Autopilot takes no step of its own while it serves a request.
     pub(crate) fn responded(&mut self, request: &Request, outcome: Outcome, now: Duration) {
         use OverrideRequest::{Pause, Resume, Schedule, Unschedule};
+        let has_read_ledger = self.busy_until <= now;
         self.delay(now);
         if outcome == Outcome::Refused {
             return;
@@ -175,6 +177,12 @@ impl Healing {
             Request::SafeToStop(id) | Request::PrepareStop(id) => {
                 let record = self.records.entry(id.clone()).or_default();
                 (record.held_until, record.is_held_to_the_end) = (now + HOLD, record.is_stopped);
+            }
+            // A server that leaves is held too. Only a leader that knows of that hold ends it when the server is added.
+            Request::Leave(id) => self.records.entry(id.clone()).or_default().left_until = now + HOLD,
+            Request::AddServer { id, .. } if !has_read_ledger => {
+                let record = self.records.entry(id.clone()).or_default();
+                record.held_until = record.held_until.max(record.left_until);
             }
             Request::ApplyOverride(Schedule { server: Some(id), lasts, .. }) => {
                 self.records.entry(id.clone()).or_default().maintained_until = now + *lasts;
@@ -246,6 +254,7 @@ impl Healing {
         self.paused_until = extend(self.paused_until);
         for record in self.records.values_mut() {
             record.held_until = extend(record.held_until);
+            record.left_until = extend(record.left_until);
             record.maintained_until = extend(record.maintained_until);
             record.is_owed_vote &= self.shape != Shape::NoLedger;
         }
@@ -382,7 +391,7 @@ impl Healing {
             None
         } else if votes {
             Some(Duration::ZERO)
-        } else if has(Bar::Cordon) || record.stops >= FLAP_LIMIT {
+        } else if has(Bar::Cordon) || judge.may_be_barred.contains(id) || record.stops >= FLAP_LIMIT {
             None
         } else {
             let since = judge.running.get(id);
@@ -397,7 +406,14 @@ impl Healing {
         };
         // The 15 s count from the poll that finds it unhealthy.
         let restart_until = record.held_until.min(silent_since + DOWN_AFTER + UPDATE + RESTART);
-        let awaited_until = if votes && !runs { restart_until } else { Duration::ZERO };
+        // Raft then refuses a swap, and the demotion that follows a promotion cannot count on a held voter.
+        let needs_two_steps =
+            self.records.values().any(|it| it.is_stopped && it.stopped_at <= self.elected_at);
+        let awaited_until = match (votes, runs) {
+            (true, false) => restart_until,
+            (true, true) if needs_two_steps => record.held_until,
+            _ => Duration::ZERO,
+        };
         let reported_at = silent_since + DEAD_AFTER;
         let dead_from = reported_at.max(record.held_until.min(reported_at + GRACE_PERIOD));
         Member { id, runs, votes, in_from, out_from, dead_from, awaited_until }

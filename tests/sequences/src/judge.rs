@@ -41,8 +41,8 @@ pub(crate) struct Judge {
     pub(crate) running: BTreeMap<ServerId, Duration>,
     /// With the time until which each lasts.
     pub(crate) bars: BTreeMap<(ServerId, Bar), Duration>,
-    /// The cordon and the drain that each removed server had. `add_server` may lift those, but no later ones.
-    bars_at_removal: BTreeMap<ServerId, Vec<Bar>>,
+    /// The servers that may be cordoned or drained, although no response promises it.
+    pub(crate) may_be_barred: BTreeSet<ServerId>,
     /// The servers whose removal was acknowledged.
     pub(crate) removed: BTreeSet<ServerId>,
     /// The servers whose owners know that they may not be members.
@@ -63,7 +63,7 @@ impl Judge {
             running: members.iter().map(|it| (it.id.clone(), Duration::ZERO)).collect(),
             configuration: Configuration::new(members),
             bars: BTreeMap::new(),
-            bars_at_removal: BTreeMap::new(),
+            may_be_barred: BTreeSet::new(),
             removed: BTreeSet::new(),
             told: BTreeSet::new(),
             stops: Vec::new(),
@@ -147,13 +147,6 @@ impl Judge {
                 *since = self.now;
             }
         }
-        for id in self.configuration.servers().iter().map(|it| &it.id) {
-            if configuration.server(id).is_none() {
-                let has = |bar: &Bar| self.bars.contains_key(&(id.clone(), *bar));
-                self.bars_at_removal
-                    .insert(id.clone(), [Bar::Cordon, Bar::Drain].into_iter().filter(has).collect());
-            }
-        }
         self.configuration = configuration;
         Ok(())
     }
@@ -176,9 +169,11 @@ impl Judge {
             (_, Outcome::Refused) => return,
             (Request::AddServer { id, .. }, _) if self.configuration.server(id).is_none() => {
                 self.told.remove(id);
-                let earlier = self.bars_at_removal.remove(id).unwrap_or_default();
-                self.bars.retain(|(barred, bar), _| barred != id || !earlier.contains(bar));
-                (&[Bar::Hold], id)
+                // It lifts only the overrides from before a final removal, and the model's events share their times.
+                if [Bar::Cordon, Bar::Drain].iter().any(|bar| self.bars.contains_key(&(id.clone(), *bar))) {
+                    self.may_be_barred.insert(id.clone());
+                }
+                (&[Bar::Hold, Bar::Cordon, Bar::Drain], id)
             }
             (Request::RemoveServer(id) | Request::Leave(id), _) => {
                 // A server that was never let in gets no tombstone.
@@ -191,6 +186,10 @@ impl Judge {
             (Request::ApplyOverride(Uncordon { server }), _) => (&[Bar::Hold, Bar::Cordon], server),
             (Request::ApplyOverride(Undrain { server }), _) => (&[Bar::Hold, Bar::Drain], server),
             (Request::ApplyOverride(Unschedule { server: Some(server) }), _) => (&[Bar::Window], server),
+            (Request::ApplyOverride(Cordon { server, .. } | Drain { server, .. }), Outcome::Partial) => {
+                self.may_be_barred.insert(server.clone());
+                return;
+            }
             (_, Outcome::Partial) => return,
             (Request::SafeToStop(id) | Request::PrepareStop(id), _) if self.running.contains_key(id) => {
                 return self.add_bar(id, Bar::Hold, Overrides::LEAVING);

@@ -129,12 +129,21 @@ fn restart_on_new_version_keeps_voters() {
         policies.target = target;
         let mut cluster = SimCluster::new(policies, &all_vote[..servers]);
         let mut rng = Rng(seed as u64);
+        let run = |cluster: &mut SimCluster, rounds| {
+            for _ in 0..rounds {
+                // A dead voter of four or six loses its vote for a while, because that raises the failure tolerance.
+                assert!(!cluster.round() || servers % 2 == 0, "{:#?}", cluster.messages());
+                assert!(cluster.voters().len() >= (servers - 1) | 1, "{:#?}", cluster.messages());
+            }
+        };
         for number in (1..=servers).rev() {
             let id = ServerId::from(format!("n{number}"));
             cluster.fail(&id);
-            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages()));
+            run(&mut cluster, rng.below(10) + 1);
             cluster.start_server(&id, "version=1.4.0");
-            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages()));
+            run(&mut cluster, rng.below(10) + 1);
         }
+        run(&mut cluster, RECOVERY_ROUNDS);
+        assert_eq!(cluster.voters().len(), servers, "{:#?}", cluster.messages());
     }
 }
