@@ -127,5 +127,9 @@ fn failure_costs_no_healthy_voter_below_three() {
     decides(&cluster.voter("n5"), "-n5 -n3", "demote n5 policy, demote n3 one-step-at-a-time");
     let hung = healthy(3, 1).hung("n3").with(|it| it.capabilities.atomic = false);
     decides(&hung, "-n3", "demote n3 policy");
-    decides(&hung, "+n4 -n3 -n2", "promote n4 policy, demote n3 one-step-at-a-time, demote n2 awaits-repair");
+    decides(
+        &hung,
+        "+n4 -n3 -n2",
+        "promote n4 replaces, demote n3 one-step-at-a-time, demote n2 awaits-repair",
+    );
 }

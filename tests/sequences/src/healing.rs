@@ -45,7 +45,7 @@ struct Record {
     stopped_at: Duration,
     is_stopped: bool,
     held_until: Duration,
-    /// Whether it was down when its stop was approved. No restart then ends the hold.
+    /// Whether it was down or no member when its stop was approved. No restart then ends the hold.
     is_held_to_the_end: bool,
     left_until: Duration,
     maintained_until: Duration,
@@ -72,6 +72,8 @@ pub(crate) struct Healing {
     elected_at: Duration,
     /// Whether a quorum has been missing since the last election. No ledger could be stored then.
     had_outage: bool,
+    /// The first election after the last outage, at which every stabilization time began again.
+    recovered_at: Duration,
     /// Whether the leader found a ledger that is recent enough to say which standbys are stable.
     has_ledger: bool,
     /// No step is due before any of these.
@@ -117,6 +119,7 @@ impl Healing {
             configuration: Configuration::new(shape.members()),
             elected_at: Duration::ZERO,
             had_outage: false,
+            recovered_at: Duration::ZERO,
             has_ledger: false,
             possible_from: Duration::ZERO,
             busy_until: Duration::ZERO,
@@ -176,7 +179,8 @@ impl Healing {
         match request {
             Request::SafeToStop(id) | Request::PrepareStop(id) => {
                 let record = self.records.entry(id.clone()).or_default();
-                (record.held_until, record.is_held_to_the_end) = (now + HOLD, record.is_stopped);
+                record.held_until = now + HOLD;
+                record.is_held_to_the_end = record.is_stopped || self.configuration.server(id).is_none();
             }
             // A server that leaves is held too. Only a leader that knows of that hold ends it when the server is added.
             Request::Leave(id) => self.records.entry(id.clone()).or_default().left_until = now + HOLD,
@@ -244,6 +248,9 @@ impl Healing {
 
     fn record_election(&mut self, judge: &Judge) {
         (self.leader, self.elected_at) = (Some(judge.leader.clone()), judge.now);
+        if self.had_outage {
+            self.recovered_at = judge.now;
+        }
         self.has_ledger = !std::mem::take(&mut self.had_outage) && self.shape != Shape::NoLedger;
         self.delay(judge.now);
         // A new leader that cannot tell the ledger's age lets an override last for as long as was left when it was stored.
@@ -428,7 +435,8 @@ impl Healing {
             return healthy_from;
         }
         // A sequence begins when the ledger confirms the first members.
-        let is_confirmed = since.is_zero() || healthy_from + STABILIZATION + LEDGER_AGE <= self.elected_at;
+        let is_confirmed = since.max(self.recovered_at).is_zero()
+            || healthy_from.max(self.recovered_at) + STABILIZATION + LEDGER_AGE <= self.elected_at;
         if is_confirmed && self.has_ledger {
             return healthy_from + STABILIZATION;
         }

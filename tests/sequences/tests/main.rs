@@ -100,3 +100,8 @@ fn scaler_keeps_the_last_copy_across_a_failover() {
 fn machine_in_another_zone_counts() {
     play::<Servers>(Zones, &[(AtOnce, Scale(Stated, WrongZone)), (AtOnce, LongReboot("n3"))]);
 }
+
+#[test]
+fn second_step_follows_even_if_the_promoter_no_longer_asks_for_it() {
+    play::<Model>(Five, &[(AtOnce, Crash("n5")), (AtOnce, LongReboot("n4")), (Settled, Leave("n1"))]);
+}

@@ -419,8 +419,6 @@ impl Run {
     pub fn decided(&mut self, round: &mut Round) {
         self.memory = round.take_history();
         self.promoter_memory = round.state.promoter_memory().entries;
-        self.superseded
-            .take_if(|id| round.state.server(id).is_none_or(|it| it.health.healthy || !it.is_voter()));
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -478,6 +476,8 @@ impl Run {
             capabilities.demotion && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
+        let is_unhealthy = |id: &ServerId| self.memory.servers.get(id).is_some_and(|it| !it.healthy);
+        self.superseded.take_if(|id| !(view.configuration.is_voter(id) && is_unhealthy(id)));
         let known = self.known.clone();
         let config = self.settings();
         let evidence = self.measurements.evidence(requested_at, &config, &view, &known);

@@ -187,11 +187,14 @@ pub(super) fn demotion_of<'c>(proposed: &'c [Candidate], voter: &ServerState) ->
     proposed.iter().find(|it| it.action == Action::Demote && it.server == voter.id)
 }
 
-/// Gives the allowed promotions the reason that they replace this voter.
-pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerId, why: &str) {
+/// Gives the allowed promotions the reason that they replace this voter. If the promoter has asked for that, its own
+/// words stay.
+pub(super) fn mark_as_replacing(proposed: &mut [Candidate], voter: &ServerState, why: &str) {
+    let is_promoters_choice = demotion_of(proposed, voter).is_some();
     for candidate in proposed {
         if let Ok((Step::Promote { .. }, reason)) = &mut candidate.result {
-            *reason = Reason::Replaces { server: voter.clone(), why: why.to_owned() };
+            let why = if is_promoters_choice { reason.to_string() } else { why.to_owned() };
+            *reason = Reason::Replaces { server: voter.id.clone(), why };
         }
     }
 }

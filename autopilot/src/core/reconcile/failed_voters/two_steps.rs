@@ -25,9 +25,7 @@ impl FailedVoters<'_> {
         let mut obstacle = None;
         for voter in voters.iter().filter(|it| self.has_failed(it)) {
             match self.check_two_steps(voter, proposed, promoter) {
-                // The promoter has asked for both steps itself.
-                Ok(_) if demotion_of(proposed, voter).is_some() => return,
-                Ok(why) => return proposed_changes::mark_as_replacing(proposed, &voter.id, &why),
+                Ok(why) => return proposed_changes::mark_as_replacing(proposed, voter, &why),
                 Err(reason) => obstacle = obstacle.or(Some((&voter.id, reason.to_string()))),
             }
         }
