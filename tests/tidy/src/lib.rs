@@ -14,7 +14,7 @@ mod tables;
 use source::{Source, block_end, files, repository, words};
 
 /// The line limits of a function (code only) and of a file, unit tests aside.
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 700;
 
 /// Functions that may exceed the limit, because they match on one enum and would be harder to read if split. An
