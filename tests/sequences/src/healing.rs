@@ -372,11 +372,20 @@ impl Healing {
             } else if member.votes {
                 due = due.max(member.out_from?).max(self.suspended_until);
                 if after < before && !member.runs {
-                    due = due.max(member.dead_from).max(self.cooling_until);
+                    due =
+                        due.max(member.dead_from).max(self.cooling_until).max(self.unheld_quorum_from(judge));
                 }
             }
         }
         (after >= before || after >= self.floor(judge)).then_some(due)
+    }
+
+    /// Returns from when a quorum of the voters runs without a hold. A demotion must commit even if the held ones stop.
+    fn unheld_quorum_from(&self, judge: &Judge) -> Duration {
+        let running = self.configuration.voters().filter(|it| judge.running.contains_key(&it.id));
+        let mut holds: Vec<Duration> = running.map(|it| self.record(&it.id).held_until).collect();
+        holds.sort_unstable();
+        holds.get(self.configuration.quorum() - 1).copied().unwrap_or_default()
     }
 
     /// Returns how many voters must remain when dead ones have no replacement.

@@ -16,8 +16,10 @@ use crate::player::Player;
 use crate::promoter::Defect;
 use crate::scaler::{Boot, Size};
 
-/// How many failures of each kind are shown.
+/// How many failures of each kind are shown as tests.
 const SHOWN_MAX: usize = 8;
+/// How many failures of each kind get a line as soon as they are found.
+const LISTED_MAX: usize = 1_000;
 /// A cluster that cannot be copied is used again after events without effect, until they have taken this long.
 const REUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -204,7 +206,7 @@ impl Branch<'_> {
         let (count, tests) = summary.failures.entry(promise.to_owned()).or_default();
         *count += 1;
         // A long search should not keep its first results to itself.
-        if count.is_power_of_two() {
+        if *count <= LISTED_MAX {
             eprintln!("{promise}: {shape:?}, {path:?}");
         }
         tests.push(test);

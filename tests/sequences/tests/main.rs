@@ -105,3 +105,8 @@ fn machine_in_another_zone_counts() {
 fn second_step_follows_even_if_the_promoter_no_longer_asks_for_it() {
     play::<Model>(Five, &[(AtOnce, Crash("n5")), (AtOnce, LongReboot("n4")), (Settled, Leave("n1"))]);
 }
+
+#[test]
+fn dead_voter_of_four_is_demoted_once_the_hold_of_another_has_ended() {
+    play::<Model>(Four, &[(AtOnce, ShortReboot("n1")), (AtOnce, SafeToStop("n1")), (Settled, Crash("n4"))]);
+}
