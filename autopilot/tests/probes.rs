@@ -27,6 +27,8 @@ struct Engine {
     latency: Mutex<BTreeMap<ServerId, Duration>>,
     appended: Mutex<Vec<(LogIndex, Instant)>>,
     alarms: Mutex<Vec<Finding>>,
+    /// How many views succeed before one fails. Meanwhile a client writes, and then the disk of n2 hangs.
+    views_until_failure: Mutex<Option<usize>>,
 }
 
 impl Engine {
@@ -40,6 +42,13 @@ type ChangeResult = Result<LogIndex, ClusterError>;
 #[async_trait]
 impl Cluster for Engine {
     async fn view(&self) -> Result<ClusterView, ClusterError> {
+        let left = self.views_until_failure.lock().take();
+        if left == Some(0) {
+            self.inner.edit(|view| view.last.index = view.last.index.next());
+            self.set_disk_latency("n2", HUNG);
+            return Err(ClusterError::Unavailable { reason: "busy".to_owned() });
+        }
+        *self.views_until_failure.lock() = left.map(|left| left - 1);
         self.inner.edit(|view| {
             for (id, stats) in &mut view.stats {
                 let latency = self.latency.lock().get(id).copied().unwrap_or_default();
@@ -111,6 +120,7 @@ async fn start(nonvoters: usize) -> (Arc<Engine>, FakeApplication, Autopilot) {
         latency: Mutex::default(),
         appended: Mutex::default(),
         alarms: Mutex::default(),
+        views_until_failure: Mutex::default(),
     });
     (engine.clone(), application.clone(), autopilot_for(engine, application).start(TERM).await)
 }
@@ -136,6 +146,18 @@ async fn idle_cluster_detects_hung_disk_and_recovery() {
     engine.set_disk_latency("n3", Duration::ZERO);
     sleep_secs(4).await;
     assert!(autopilot.state().healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn entry_from_before_the_probe_proves_nothing() {
+    // A request takes one view when it arrives, one for its round, and one for its probe.
+    for views in 0..3 {
+        let (engine, _, autopilot) = start(0).await;
+        *engine.views_until_failure.lock() = Some(views);
+        let error = autopilot.safe_to_stop("n3").await.unwrap_err();
+        assert!(error.to_string().contains("busy"), "{error}");
+        assert!(!autopilot.safe_to_stop("n3").await.unwrap().safe);
+    }
 }
 
 #[tokio::test(start_paused = true)]

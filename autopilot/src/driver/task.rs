@@ -19,7 +19,7 @@ use crate::core::{
     Evidence, Gathered, Inputs, Mode, Operation, Outcome, Published, Round, RoundBuffers, RoundEvent, Run,
     Sequence, Trigger, UnresponsivePromoter,
 };
-use crate::model::{Actor, Change, ClusterError, EventKind, Modes, PlannedStep, Reason};
+use crate::model::{Actor, ClusterError, EventKind, Modes, PlannedStep};
 use crate::promoter::StablePromoter;
 
 /// Everything that one run of autopilot owns.
@@ -60,10 +60,13 @@ impl Task {
         while let Some(operation) = self.with_latest(|run, latest| sequence.next(run, latest, &outcome)) {
             outcome = Outcome::Done;
             match operation {
-                Operation::Round(mode) => outcome = outcome_of(self.run_round(mode, |_| ()).await),
+                Operation::Round(mode) => outcome = self.run_round(mode, |_| ()).await.into(),
                 Operation::Notify => self.cx.notify_application().await,
                 Operation::Probe(purpose) => {
-                    outcome = self.prober.run(&mut self.cx, purpose).await.map_or(outcome, Outcome::Probed);
+                    outcome = match self.prober.run(&mut self.cx, purpose).await {
+                        Ok(Some(probe)) => Outcome::Probed(probe),
+                        other => other.into(),
+                    };
                 }
                 Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
                     self.cx.publisher.defer_step(&reason);
@@ -73,10 +76,9 @@ impl Task {
                         tracing::info!(%step, %reason, "step deferred");
                     }
                 }
-                Operation::Perform(PlannedStep { step, reason }) => {
-                    let result =
-                        self.submitter.submit(&mut self.cx, Change::Step(step), reason, &Actor::AUTOPILOT);
-                    outcome = outcome_of(result.await);
+                Operation::Perform(_) => {
+                    let permit = sequence.take_permit();
+                    outcome = self.submitter.submit(&mut self.cx, permit, &Actor::AUTOPILOT).await.into();
                 }
                 Operation::StoreLedger => {
                     if let Some(PlannedStep { step, reason }) = sequence.next_transfer() {
@@ -84,7 +86,9 @@ impl Task {
                     }
                     self.ledger.try_store(&mut self.cx).await;
                 }
-                Operation::FinishJointChange => finish_joint_change(&mut self.cx).await,
+                Operation::FinishJointChange => {
+                    finish_joint_change(&mut self.cx, sequence.take_joint_permit()).await;
+                }
                 Operation::BeginPeriodicProbe => self.prober.begin_periodic(&mut self.cx).await,
             }
         }
@@ -92,10 +96,10 @@ impl Task {
 
     fn with_latest<T>(&mut self, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
         let cx = &mut self.cx;
-        let state = cx.state();
-        let plan = cx.plan();
+        let (state, plan) = (cx.state(), cx.plan());
+        let round = cx.recent_rounds.newest_round().map(|it| (&it.record.inputs, &*it.evidence));
         let latest = Published::new(cx.now(), &state, &plan, &cx.overrides, &cx.conditions);
-        decide(&mut cx.run, latest)
+        decide(&mut cx.run, latest.with_round(round))
     }
 
     /// Gathers inputs, runs a round and publishes it. The caller notifies the application after executing the step, so
@@ -167,9 +171,14 @@ impl Task {
     }
 
     fn publish(&mut self, inputs: Inputs, evidence: Arc<Evidence>, mut round: Round) {
-        let capacity = self.cx.run.track(&inputs, &evidence, &round, &self.promoter.requirements);
+        let Context { run, overrides, .. } = &mut self.cx;
+        let (capacity, returned) =
+            run.conclude((&inputs, &evidence), &mut round, &self.promoter.requirements, overrides);
+        for server in returned {
+            tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
+            self.cx.publish_overrides();
+        }
         self.cx.publisher.published.set_capacity(capacity);
-        self.cx.run.decided(&mut round);
         for RoundEvent { what, server, reason } in round.events {
             self.cx.publisher.emit(what, server, reason);
         }
@@ -190,7 +199,6 @@ impl Task {
         findings.extend(self.readmission.findings(&self.cx.run, round.state.at));
         self.cx.publisher.cluster_findings = findings;
         self.cx.publish_findings();
-        self.cx.end_stop_holds(&round.state);
         let previous_state = self.cx.publisher.publish_round(round.state, Arc::new(round.plan));
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
     }
@@ -233,12 +241,5 @@ impl Task {
         self.prober.cancel_periodic();
         // If this fails, the next update tries again.
         let _ = self.first_round().await;
-    }
-}
-
-fn outcome_of<T>(result: Result<T, ClusterError>) -> Outcome {
-    match result {
-        Ok(_) => Outcome::Done,
-        Err(error) => Outcome::Failed(Reason::EngineRefused { error: error.to_string() }),
     }
 }

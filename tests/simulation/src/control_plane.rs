@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot::core::Inputs;
-use autopilot::core::requests::{self, Change, Request, RequestSequence};
+use autopilot::core::requests::{self, Permit, Request, RequestSequence};
 use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::plan::{Action, Plan};
-use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, Reason, ServerId, State, Step};
+use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
 use raft::Time;
 use raft::core::RequestId;
 use rand::RngExt;
@@ -279,8 +279,8 @@ pub struct AutopilotTask {
     pub inputs: Option<Inputs>,
     /// The request in progress.
     pub request: Option<RequestSequence>,
-    /// The change that it has submitted.
-    pub requested_change: Option<(Change, Reason)>,
+    /// The permit of the change that is under way.
+    pub permit: Option<Permit>,
     /// The remaining operations of the update in progress.
     pub operations: Option<Sequence>,
     /// The storage alarms and slow disks that autopilot knows of.

@@ -265,3 +265,32 @@ fn module_paths_are_parsed_from_groups_and_super() {
     assert_eq!(depth("raft/src/core/election.rs"), 2);
     assert_eq!(depth("raft/src/core/mod.rs"), 1);
 }
+
+/// The design page names these files. In any other, such a call would bypass the gate.
+#[test]
+fn only_known_files_change_the_members_or_the_leader() {
+    let changes =
+        ["add_voter", "add_nonvoter", "demote_voter", "remove_server", "change_members", "change_membership"];
+    let mut callers = Vec::new();
+    for source in ["src/driver", "node/src", "agent/src", "operator/src"]
+        .iter()
+        .flat_map(|dir| files(&format!("autopilot/{dir}"), ".rs"))
+    {
+        let code: String = source.code().split_whitespace().collect();
+        let calls = |method: &str| {
+            ["cluster", "raft", "raft()"].iter().any(|it| code.contains(&format!("{it}.{method}(")))
+        };
+        if !source.is_test()
+            && changes.into_iter().chain(["transfer_leadership", "finish_joint_change"]).any(calls)
+        {
+            callers.push(source.path);
+        }
+    }
+    callers.sort();
+    let expected = [
+        "autopilot/node/src/cluster/membership/leader.rs",
+        "autopilot/node/src/cluster/membership/transfer.rs",
+        "autopilot/src/driver/calls/changes.rs",
+    ];
+    assert_eq!(callers, expected);
+}

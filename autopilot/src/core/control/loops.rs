@@ -8,15 +8,16 @@
 //! Each loop is a list of stages that return operations. The tokio driver and the simulator only carry those out, so
 //! both run the same logic.
 
-use raft_types::{LogIndex, Time};
+use raft_types::Time;
 
 use super::run::{Run, Trigger};
 use crate::core::explain::conditions::Conditions;
-use crate::core::input::inputs::Mode;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::safety::checklist::{Check, Origin};
-use crate::core::safety::gate::Purpose;
+use crate::core::safety::gate::{Gate, JointPermit, Permit, Purpose};
 use crate::core::safety::probe::Probe;
-use crate::model::{Overrides, Plan, PlannedStep, Reason, State, Step};
+use crate::model::{Change, ClusterError, Overrides, Plan, PlannedStep, Reason, State, Step};
 
 /// What the caller of [`Sequence::next`] must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,10 +54,19 @@ pub enum Operation {
 pub enum Outcome {
     /// It completed, or there was none.
     Done,
-    /// A round or a step failed.
+    /// A round or a step failed, or a probe could not begin.
     Failed(Reason),
     /// A probe ended.
     Probed(Probe),
+}
+
+impl<T> From<Result<T, ClusterError>> for Outcome {
+    fn from(result: Result<T, ClusterError>) -> Self {
+        match result {
+            Ok(_) => Self::Done,
+            Err(error) => Self::Failed(Reason::EngineRefused { error: error.to_string() }),
+        }
+    }
 }
 
 /// What the latest round published, and the current time.
@@ -67,6 +77,7 @@ pub struct Published<'a> {
     plan: &'a Plan,
     overrides: &'a Overrides,
     conditions: &'a Conditions,
+    round: Option<(&'a Inputs, &'a Evidence)>,
 }
 
 impl<'a> Published<'a> {
@@ -79,7 +90,18 @@ impl<'a> Published<'a> {
         overrides: &'a Overrides,
         conditions: &'a Conditions,
     ) -> Self {
-        Self { now, state, plan, overrides, conditions }
+        Self { now, state, plan, overrides, conditions, round: None }
+    }
+
+    /// Adds what the round was given, so that the gate can assert the guarantee.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_round(self, round: Option<(&'a Inputs, &'a Evidence)>) -> Self {
+        Self { round, ..self }
+    }
+
+    const fn gate(self) -> Gate<'a> {
+        Gate { now: self.now, state: self.state, overrides: self.overrides, round: self.round }
     }
 }
 
@@ -94,6 +116,8 @@ pub struct Sequence {
     mode: Mode,
     /// Whether a step was performed, or why it was not.
     result: Option<Result<(), Reason>>,
+    permit: Option<Permit>,
+    joint_permit: Option<JointPermit>,
 }
 
 /// The next stage of the update loop.
@@ -122,11 +146,10 @@ enum Reconcile {
     Choose,
     /// Check that the plan is recent and that there is no alarm, and request a probe.
     Check(PlannedStep),
-    /// Evaluate the probe.
+    /// Ask the gate for a permit.
     Confirm(PlannedStep),
-    /// Check that a new round has chosen the same step. The index is that of the configuration on which the step was
-    /// confirmed.
-    Compare(PlannedStep, LogIndex),
+    /// Check that a new round has chosen the same step.
+    Compare(PlannedStep, Permit),
     Perform(PlannedStep),
     /// Record the outcome of the step.
     Record,
@@ -151,13 +174,23 @@ impl Sequence {
             trigger: Some(trigger),
             mode,
             result: None,
+            permit: None,
+            joint_permit: None,
         }
     }
 
     /// Begins the execution of a step that the latest round chose in this mode.
     #[must_use]
     pub const fn step(planned: PlannedStep, mode: Mode) -> Self {
-        Self { update: Update::End, reconcile: Reconcile::Check(planned), trigger: None, mode, result: None }
+        Self {
+            update: Update::End,
+            reconcile: Reconcile::Check(planned),
+            trigger: None,
+            mode,
+            result: None,
+            permit: None,
+            joint_permit: None,
+        }
     }
 
     /// Returns why the step was deferred or failed, if it was.
@@ -171,6 +204,21 @@ impl Sequence {
     pub fn next_transfer(&self) -> Option<&PlannedStep> {
         let Reconcile::Perform(planned) = &self.reconcile else { return None };
         matches!(planned.step, Step::Transfer { .. }).then_some(planned)
+    }
+
+    /// Returns the permit for the [`Operation::Perform`] that [`Sequence::next`] has just returned.
+    ///
+    /// # Panics
+    /// After any other operation.
+    #[doc(hidden)]
+    pub fn take_permit(&mut self) -> Permit {
+        self.permit.take().expect("a step is performed only after the gate")
+    }
+
+    /// The same for [`Operation::FinishJointChange`].
+    #[doc(hidden)]
+    pub fn take_joint_permit(&mut self) -> JointPermit {
+        self.joint_permit.take().expect("a joint configuration is finished only after the gate")
     }
 
     /// Returns the next operation, given the outcome of the previous one.
@@ -216,8 +264,10 @@ impl Sequence {
             }
             Update::FinishJointChange => {
                 let abandoned = conditions.joint_for(state.at) > run.update_interval() / 2;
-                let due = abandoned && state.configuration_committed && run.may_write();
-                (Update::PeriodicProbe, due.then_some(Operation::FinishJointChange))
+                if abandoned && run.may_write() {
+                    self.joint_permit = latest.gate().joint_permit();
+                }
+                (Update::PeriodicProbe, self.joint_permit.is_some().then_some(Operation::FinishJointChange))
             }
             Update::PeriodicProbe => (Update::End, run.may_write().then_some(Operation::BeginPeriodicProbe)),
             Update::End => (Update::End, None),
@@ -245,10 +295,13 @@ impl Sequence {
             }
             Reconcile::Check(planned) => self.check(planned, run, latest),
             Reconcile::Confirm(planned) => self.confirm(planned, run, latest, outcome),
-            Reconcile::Compare(planned, index) => self.compare(planned, index, run, latest, outcome),
+            Reconcile::Compare(planned, permit) => self.compare(planned, permit, run, latest, outcome),
             Reconcile::Perform(planned) => (Reconcile::Record, Some(Operation::Perform(planned))),
             Reconcile::Record => {
-                self.result = Some(failure(outcome).map_or(Ok(()), Err));
+                self.result = Some(match outcome {
+                    Outcome::Failed(reason) => Err(reason.clone()),
+                    _ => Ok(()),
+                });
                 (Reconcile::Idle, None)
             }
             Reconcile::Idle => (Reconcile::Idle, None),
@@ -264,7 +317,7 @@ impl Sequence {
     }
 
     fn check(&mut self, planned: PlannedStep, run: &Run, latest: Published<'_>) -> Transition {
-        if let Err(reason) = check_plan(run, latest) {
+        if let Err(reason) = self.check_plan(&planned, run, latest) {
             return self.defer(planned, reason, false);
         }
         let purpose = Purpose::Step(planned.step.clone());
@@ -279,45 +332,77 @@ impl Sequence {
         latest: Published<'_>,
         outcome: &Outcome,
     ) -> Transition {
-        let Published { now, state, plan, overrides, .. } = latest;
-        if let Outcome::Probed(probe) = outcome
-            && let Err(reason) = Purpose::Step(planned.step.clone()).check(state, overrides, Some(probe), now)
-        {
-            if matches!(reason, Reason::StillAnswers { .. }) {
-                run.record_found_alive(&planned.step);
-            }
-            // Another non-voter may be able to take over.
-            if state.healthy_voters_count() < state.voters.len() {
-                run.reconcile_at_next_update(now);
-            }
-            return self.defer(planned, reason, true);
-        }
-        if run.is_outdated(plan, now) {
+        let Published { now, state, plan, .. } = latest;
+        let probe = match outcome {
+            Outcome::Failed(reason) => return self.defer(planned, reason.clone(), false),
+            Outcome::Probed(probe) => Some(probe),
+            Outcome::Done => None,
+        };
+        let (origin, change) = (self.origin(&planned, run, state), Change::Step(planned.step.clone()));
+        match latest.gate().permit(origin, change, planned.reason.clone(), probe) {
             // A slow disk held the probe up, so a new round must choose the same step.
-            return (
-                Reconcile::Compare(planned, plan.configuration_index),
-                Some(Operation::Round(self.mode)),
-            );
+            Ok(permit) if run.is_outdated(plan, now) => {
+                (Reconcile::Compare(planned, permit), Some(Operation::Round(self.mode)))
+            }
+            Ok(permit) => self.proceed(planned, permit, run, now),
+            Err(reason) => {
+                if matches!(reason, Reason::StillAnswers { .. }) {
+                    run.record_found_alive(&planned.step);
+                }
+                // Another non-voter may be able to take over.
+                if state.healthy_voters_count() < state.voters.len() {
+                    run.reconcile_at_next_update(now);
+                }
+                self.defer(planned, reason, true)
+            }
         }
-        proceed(planned, run, latest)
     }
 
     fn compare(
         &mut self,
         planned: PlannedStep,
-        confirmed_on: LogIndex,
+        permit: Permit,
         run: &mut Run,
         latest: Published<'_>,
         outcome: &Outcome,
     ) -> Transition {
-        let index = latest.plan.configuration_index;
-        let step = latest.plan.step.as_ref();
-        let same = index == confirmed_on && step.is_some_and(|replanned| replanned.step == planned.step);
-        let overtaken = (!same).then_some(Reason::Overtaken { index });
-        match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
-            Some(reason) => self.defer(planned, reason, false),
-            None => proceed(planned, run, latest),
+        if let Outcome::Failed(reason) = outcome {
+            return self.defer(planned, reason.clone(), false);
         }
+        let index = latest.plan.configuration_index;
+        if index != permit.index() || latest.plan.step.as_ref().is_none_or(|it| it.step != planned.step) {
+            return self.defer(planned, Reason::Overtaken { index }, false);
+        }
+        match self.check_plan(&planned, run, latest) {
+            Ok(()) => self.proceed(planned, permit, run, latest.now),
+            Err(reason) => self.defer(planned, reason, false),
+        }
+    }
+
+    /// Checks that the plan is recent and that there is no alarm.
+    fn check_plan(&self, planned: &PlannedStep, run: &Run, latest: Published<'_>) -> Result<(), Reason> {
+        let Published { now, state, plan, conditions, .. } = latest;
+        if run.is_outdated(plan, now) {
+            return Err(Reason::Outdated { age: now.since(plan.at) });
+        }
+        match conditions.alarm() {
+            Some(alarm) if self.origin(planned, run, state).requires(Check::Alarm) => Err(alarm),
+            _ => Ok(()),
+        }
+    }
+
+    fn origin(&self, planned: &PlannedStep, run: &Run, state: &State) -> Origin {
+        Origin::of_step(planned, self.mode, state, run.superseded.as_ref())
+    }
+
+    /// Continues with a step that has passed every check.
+    fn proceed(&mut self, planned: PlannedStep, permit: Permit, run: &mut Run, now: Time) -> Transition {
+        run.count_optional_transfer(&planned, now);
+        // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
+        // audit log, and of this server's health, or a promoter may move leadership straight back.
+        let store = permit.change().is_transfer().then_some(Operation::StoreLedger);
+        self.permit = Some(permit);
+        (Reconcile::Perform(planned), store)
     }
 
     fn defer(&mut self, planned: PlannedStep, reason: Reason, refused: bool) -> Transition {
@@ -328,27 +413,3 @@ impl Sequence {
 
 /// The next stage of the reconcile loop, and the operation that precedes it.
 type Transition = (Reconcile, Option<Operation>);
-
-/// Continues with a step that has passed every check.
-fn proceed(planned: PlannedStep, run: &mut Run, latest: Published<'_>) -> Transition {
-    let is_transfer = matches!(planned.step, Step::Transfer { .. });
-    run.count_optional_transfer(&planned, latest.now);
-    // This server cannot write after a transfer. The next leader must know of the transfer, for its rate limit and
-    // audit log, and of this server's health, or a promoter may move leadership straight back.
-    (Reconcile::Perform(planned), is_transfer.then_some(Operation::StoreLedger))
-}
-
-/// Checks that the plan is recent and that there is no alarm.
-fn check_plan(run: &Run, Published { now, plan, conditions, .. }: Published<'_>) -> Result<(), Reason> {
-    if run.is_outdated(plan, now) {
-        return Err(Reason::Outdated { age: now.since(plan.at) });
-    }
-    Origin::Automatic.check(Check::Alarm, || conditions.alarm().map_or(Ok(()), Err))
-}
-
-fn failure(outcome: &Outcome) -> Option<Reason> {
-    match outcome {
-        Outcome::Failed(reason) => Some(reason.clone()),
-        Outcome::Done | Outcome::Probed(_) => None,
-    }
-}

@@ -89,7 +89,7 @@ pub struct Run {
     /// Whether the engine and the configuration of the last round let a failed voter's vote move before its removal.
     moves_votes: bool,
     /// See [`Evidence::superseded`].
-    superseded: Option<ServerId>,
+    pub(super) superseded: Option<ServerId>,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
     ledger_stored_at: Time,

@@ -6,9 +6,10 @@ use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::{CoolDown, Inputs, Mode};
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checklist::{Check, Origin};
-use crate::core::safety::{guarantee, limits};
+use crate::core::safety::gate::Gate;
+use crate::core::safety::limits;
 use crate::model::{
-    Action, Config, DeadClass, Decision, Plan, PlannedStep, Reason, ServerState, State, Step, Verdict,
+    Action, Change, Config, DeadClass, Decision, Plan, PlannedStep, Reason, ServerState, State, Step, Verdict,
 };
 
 /// One considered step.
@@ -66,65 +67,94 @@ impl Candidate {
 
 /// Chooses the first permitted candidate.
 ///
-/// `suspended` is set while the leader may itself be faulty, and defers removals and demotions.
+/// `suspension` is set while the leader may itself be faulty, and defers removals and demotions.
 pub(crate) fn plan(
     inputs: &Inputs,
     evidence: &Evidence,
     config: &Config,
     state: &State,
     candidates: Vec<Candidate>,
-    suspended: Option<&Reason>,
+    suspension: Option<&Reason>,
     promoter: &GuardedPromoter<'_>,
 ) -> Plan {
-    let blockers = Blockers::new(inputs, evidence, config, suspended);
-    let assess =
-        |Candidate { server, action, result }| (server, action, blockers.assess(state, action, result));
-    let assessed: Vec<_> = candidates.into_iter().map(assess).collect();
-    let statuses = || assessed.iter().map(|(_, _, status)| status).enumerate();
-
-    let first_ready = statuses().find_map(|(at, status)| Some((at, status.ready()?.clone())));
-    // A cool-down only serves to give other steps a turn. If there is none, it must not delay a replacement.
-    let is_degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
-    let retry = || {
-        let mut waiting = statuses().filter_map(|(at, status)| Some((at, status.cooling_down()?.clone())));
-        waiting.rfind(|(_, planned)| is_degraded && limits::is_replacement(state, &planned.step))
-    };
-    let (first, chosen) = (first_ready.clone(), first_ready.or_else(retry));
-
-    let decide = |(at, (server, action, status)): (usize, (ServerId, Action, Status))| {
-        let (verdict, reason) = match (status, &first, &chosen) {
-            (_, _, Some((chosen, planned))) if at == *chosen => (Verdict::Chosen, planned.reason.clone()),
-            (Status::Refused(reason), ..) => (Verdict::Refused, reason),
-            (Status::Blocked(reason), ..) => (Verdict::Deferred, reason),
-            (_, Some((first, planned)), _) if at > *first => {
-                (Verdict::Deferred, Reason::OneStepAtATime { first: planned.step.id().clone() })
-            }
-            (Status::CoolingDown(_, reason), ..) => (Verdict::Deferred, reason),
-            (Status::Ready(_), ..) => unreachable!("the first step that is ready is chosen"),
-        };
-        Decision { server, action, verdict, reason }
-    };
-    // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
-    let fault = promoter.fault().zip(state.leader.clone());
-    let fault = fault.map(|(reason, server)| Decision {
-        server,
-        action: Action::Promote,
-        verdict: Verdict::Refused,
-        reason,
-    });
-    let decisions = fault.into_iter().chain(assessed.into_iter().enumerate().map(decide)).collect();
-
-    let step = chosen.map(|(_, planned)| planned);
-    if let Some(planned) = &step {
-        guarantee::assert_kept(origin(inputs, evidence, state, planned), &planned.step, inputs, state);
+    let blockers = Blockers { inputs, evidence, config, state, suspension };
+    let mut assessed = Vec::with_capacity(candidates.len());
+    for Candidate { server, action, result } in candidates {
+        assessed.push(Assessed { server, action, status: blockers.assess(action, result) });
+    }
+    let chosen = choose(inputs, state, &assessed);
+    // The gate asserts this again with a probe, but a dry run or a replay never gets there.
+    if let Some((_, planned)) = &chosen {
+        let gate =
+            Gate { now: inputs.now, state, overrides: inputs.overrides(), round: Some((inputs, evidence)) };
+        gate.assert_kept(blockers.origin(planned), &Change::Step(planned.step.clone()), None);
     }
     Plan {
         at: inputs.now,
         term: inputs.term,
         configuration_index: state.configuration_index,
-        step,
-        decisions,
+        decisions: record(state, assessed, chosen.as_ref().map(|(at, _)| *at), promoter),
+        step: chosen.map(|(_, planned)| planned),
     }
+}
+
+/// Returns the step to take, and its position.
+fn choose(inputs: &Inputs, state: &State, assessed: &[Assessed]) -> Option<(usize, PlannedStep)> {
+    let is_degraded = state.healthy_voters_count() < state.voters.len() && inputs.mode == Mode::Reconcile;
+    let mut retry = None;
+    for (at, candidate) in assessed.iter().enumerate() {
+        match &candidate.status {
+            Status::Ready(planned) => return Some((at, planned.clone())),
+            // A cool-down only serves to give other steps a turn. If there is none, it must not delay a replacement.
+            Status::CoolingDown(planned, _)
+                if is_degraded && limits::is_replacement(state, &planned.step) =>
+            {
+                retry = Some((at, planned.clone()));
+            }
+            _ => {}
+        }
+    }
+    retry
+}
+
+/// Returns a verdict and a reason for each candidate.
+fn record(
+    state: &State,
+    assessed: Vec<Assessed>,
+    chosen: Option<usize>,
+    promoter: &GuardedPromoter<'_>,
+) -> Vec<Decision> {
+    let mut decisions = Vec::with_capacity(assessed.len());
+    // A fault concerns no particular server, so attribute it to the leader, which runs the promoter.
+    if let (Some(reason), Some(leader)) = (promoter.fault(), &state.leader) {
+        let server = leader.clone();
+        decisions.push(Decision { server, action: Action::Promote, verdict: Verdict::Refused, reason });
+    }
+    // The server of the first step that is ready. Later steps wait for it.
+    let mut first: Option<ServerId> = None;
+    for (at, Assessed { server, action, status }) in assessed.into_iter().enumerate() {
+        let (verdict, reason) = match (status, &first) {
+            (Status::Refused(reason), _) => (Verdict::Refused, reason),
+            (Status::Blocked(reason), _) => (Verdict::Deferred, reason),
+            (_, Some(first)) => (Verdict::Deferred, Reason::OneStepAtATime { first: first.clone() }),
+            (Status::Ready(planned), None) => {
+                first = Some(planned.step.id().clone());
+                (Verdict::Chosen, planned.reason)
+            }
+            (Status::CoolingDown(planned, _), None) if chosen == Some(at) => {
+                (Verdict::Chosen, planned.reason)
+            }
+            (Status::CoolingDown(_, reason), None) => (Verdict::Deferred, reason),
+        };
+        decisions.push(Decision { server, action, verdict, reason });
+    }
+    decisions
+}
+
+struct Assessed {
+    server: ServerId,
+    action: Action,
+    status: Status,
 }
 
 /// Where a candidate stands, whatever the others do.
@@ -137,56 +167,21 @@ enum Status {
     Ready(PlannedStep),
 }
 
-impl Status {
-    const fn ready(&self) -> Option<&PlannedStep> {
-        if let Self::Ready(planned) = self { Some(planned) } else { None }
-    }
-
-    const fn cooling_down(&self) -> Option<&PlannedStep> {
-        if let Self::CoolingDown(planned, _) = self { Some(planned) } else { None }
-    }
-}
-
-/// Returns the row of the checklist that applies to the step.
-fn origin(
-    inputs: &Inputs,
-    evidence: &Evidence,
-    state: &State,
-    PlannedStep { step, reason }: &PlannedStep,
-) -> Origin {
-    match (step, reason) {
-        (Step::Remove { .. }, _) if inputs.mode == Mode::Prune => Origin::Cleanup,
-        (_, Reason::LeaderUnhealthy { .. }) => Origin::FaultyLeader,
-        (Step::Demote { id }, _) if evidence.superseded.as_ref() == Some(id) => Origin::Replacement,
-        _ if limits::is_replacement(state, step) => Origin::Replacement,
-        _ => Origin::Automatic,
-    }
-}
-
 /// What holds back steps that their own rules allow.
 struct Blockers<'a> {
     inputs: &'a Inputs,
     evidence: &'a Evidence,
-    /// A pause, or a maintenance window of the whole cluster.
-    pause: Option<Reason>,
-    rate_limit: Option<Reason>,
+    config: &'a Config,
+    state: &'a State,
     suspension: Option<&'a Reason>,
 }
 
-impl<'a> Blockers<'a> {
-    fn new(
-        inputs: &'a Inputs,
-        evidence: &'a Evidence,
-        config: &Config,
-        suspension: Option<&'a Reason>,
-    ) -> Self {
-        let overrides = inputs.overrides();
-        let pause =
-            overrides.pause_reason(inputs.now).or_else(|| overrides.maintenance_reason(None, inputs.now));
-        Self { inputs, evidence, pause, rate_limit: limits::rate_limit_reason(inputs, config), suspension }
+impl Blockers<'_> {
+    fn origin(&self, planned: &PlannedStep) -> Origin {
+        Origin::of_step(planned, self.inputs.mode, self.state, self.evidence.superseded.as_ref())
     }
 
-    fn assess(&self, state: &State, action: Action, result: Result<(Step, Reason), Reason>) -> Status {
+    fn assess(&self, action: Action, result: Result<(Step, Reason), Reason>) -> Status {
         let Inputs { now, cool_downs, .. } = self.inputs;
         let planned = match result {
             Ok((step, reason)) => PlannedStep { step, reason },
@@ -200,7 +195,7 @@ impl<'a> Blockers<'a> {
             }
             Err(reason) => return Status::Refused(reason),
         };
-        let origin = origin(self.inputs, self.evidence, state, &planned);
+        let origin = self.origin(&planned);
         if let Err(reason) = self.check(origin, &planned.step) {
             return Status::Blocked(reason);
         }
@@ -219,12 +214,13 @@ impl<'a> Blockers<'a> {
 
     /// Returns the first blocker: the state of the leader, then what operators have set, then timing.
     fn check(&self, origin: Origin, step: &Step) -> Result<(), Reason> {
-        let (inputs, view) = (self.inputs, &self.inputs.view);
-        let is_requested = origin == Origin::Cleanup;
+        let (inputs, view, overrides) = (self.inputs, &self.inputs.view, self.inputs.overrides());
         if !view.is_leader || view.term != inputs.term {
             return Err(Reason::NotLeader);
         }
-        if let Some(error) = inputs.overrides_load_error().filter(|_| origin.requires(Check::Ledger)) {
+        if origin.requires(Check::Ledger)
+            && let Some(error) = inputs.overrides_load_error()
+        {
             return Err(Reason::OrdersUnread { error: error.clone() });
         }
         if inputs.config.is_none() {
@@ -236,13 +232,26 @@ impl<'a> Blockers<'a> {
         if !view.configuration_committed || view.configuration.is_joint() {
             return Err(Reason::ChangeInProgress { index: view.configuration_index });
         }
-        if !is_requested && !inputs.reconciliation_enabled {
+        if origin != Origin::Cleanup && !inputs.reconciliation_enabled {
             return Err(Reason::ReconciliationDisabled);
         }
-        origin.check(Check::Pause, || self.pause.clone().map_or(Ok(()), Err))?;
-        origin.check(Check::RateLimits, || self.rate_limit.clone().map_or(Ok(()), Err))?;
+        // A maintenance window of the whole cluster is a pause too.
+        if origin.requires(Check::Pause)
+            && let Some(reason) =
+                overrides.pause_reason(inputs.now).or_else(|| overrides.maintenance_reason(None, inputs.now))
+        {
+            return Err(reason);
+        }
+        if origin.requires(Check::RateLimits)
+            && let Some(reason) = limits::rate_limit_reason(inputs, self.config)
+        {
+            return Err(reason);
+        }
         // A leader that may itself be faulty cannot tell who has failed, even on request.
-        self.suspension.filter(|_| step.demoted_or_removed().is_some()).cloned().map_or(Ok(()), Err)
+        match self.suspension {
+            Some(reason) if step.demoted_or_removed().is_some() => Err(reason.clone()),
+            _ => Ok(()),
+        }
     }
 }
 

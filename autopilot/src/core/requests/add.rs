@@ -7,8 +7,9 @@ use super::request::Response;
 use crate::core::reconcile::add::{AddPlan, AddRefusal, check_evictions, plan_add};
 use crate::core::reconcile::departure::Departure;
 use crate::core::safety::checklist::Origin;
-use crate::core::safety::gate::Purpose;
-use crate::model::{AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Phase, Reason};
+use crate::model::{
+    AddServerError, AddServerOutcome, Change, Machine, NodeStatus, Phase, Reason, ServerState,
+};
 
 impl Handler<'_, '_> {
     pub(super) fn admit(
@@ -57,32 +58,33 @@ impl Handler<'_, '_> {
             return Ok(AddServerOutcome::Unchanged);
         }
         self.observe()?;
-        self.check(origin, None)?;
+        self.check(origin)?;
         self.check_committed()?;
         let holder = state.servers.values().find(|it| it.address == *address);
         let evicted = self.next_eviction(origin, id, address);
         if let Some(holder) = holder {
-            self.check(Origin::Eviction, None)?;
+            self.check(Origin::Eviction)?;
             // Votes are moved to make an eviction possible only if that member is down.
             if !holder.is_down() {
                 evicted.clone().map_err(refuse)?;
             }
         }
-        let permit = self.gate(&Purpose::Move(id.clone()))?.map_err(|reason| {
-            let address = member.map_or(address, |it| &it.address).clone();
-            refuse(AddServerError::StillAtAddress { id: id.clone(), address, reason })
-        })?;
-        if let Some(holder) = holder {
-            self.make_room(Origin::Eviction, &holder.id, Departure::Removal)?;
-        }
-        if let Some(other) = evicted.map_err(refuse)? {
-            return self.evict(origin, other, id);
-        }
         let as_voter = state.voters.contains(id);
         let change =
             Change::Add { id: id.clone(), address: address.clone(), as_voter, is_member: member.is_some() };
         let reason = if origin == Origin::Readmission { Reason::RespondsAgain } else { self.reason() };
-        self.perform(&permit, change, reason)
+        // No member is evicted for an addition that the gate would refuse.
+        let permit = self.permit(origin, change, reason)?.map_err(|reason| {
+            let address = member.map_or(address, |it| &it.address).clone();
+            refuse(AddServerError::StillAtAddress { id: id.clone(), address, reason })
+        })?;
+        if let Some(holder) = holder {
+            self.make_room(&holder.id, Departure::Removal)?;
+        }
+        if let Some(other) = evicted.map_err(refuse)? {
+            return self.evict(origin, &state.servers[&other], id);
+        }
+        self.perform(permit)
     }
 
     /// Returns whether a committed configuration had this member already. The roster follows only those, but may not have
@@ -122,18 +124,22 @@ impl Handler<'_, '_> {
         Ok(removals.into_iter().next())
     }
 
-    fn evict<T>(&mut self, origin: Origin, member: ServerId, newcomer: &ServerId) -> Flow<T> {
-        let permit = self.gate(&Purpose::Removal(member.clone()))?.map_err(|reason| {
-            refuse(AddServerError::AddressTaken { id: newcomer.clone(), server: member.clone(), reason })
-        })?;
+    fn evict<T>(&mut self, origin: Origin, member: &ServerState, newcomer: &ServerId) -> Flow<T> {
         // An automatic join evicts only a silent member, which may return at another address.
         let reason = if origin == Origin::AddServer {
             self.reason()
         } else {
             Reason::Failed { status: NodeStatus::Failed }
         };
-        let was_voter = self.leader.state.voters.contains(&member);
-        self.perform(&permit, Change::Remove { id: member, was_voter }, reason)
+        let change = Change::Remove { id: member.id.clone(), was_voter: member.is_voter() };
+        match self.permit(Origin::of_eviction(member), change, reason)? {
+            Ok(permit) => self.perform(permit),
+            Err(reason) => Err(refuse(AddServerError::AddressTaken {
+                id: newcomer.clone(),
+                server: member.id.clone(),
+                reason,
+            })),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use raft_types::ServerId;
 
-use super::handler::{Flow, Handler, Interrupt, Leader, Permit};
+use super::handler::{Flow, Handler, Interrupt, Leader};
 use super::operation::{Operation, Question};
 use crate::compat::codes::refusal;
 use crate::core::input::contact::Contact;
@@ -10,17 +10,17 @@ use crate::core::input::inputs::Mode;
 use crate::core::reconcile::departure::{self, Departure};
 use crate::core::reconcile::leave;
 use crate::core::safety::checklist::Origin;
-use crate::core::safety::gate::Purpose;
+use crate::core::safety::gate::{Permit, Purpose};
 use crate::core::safety::safe_to_stop::safe_to_stop;
 use crate::model::{
-    Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, Step, StopResponse,
+    Change, EventKind, LeaveResponse, Overrides, Reason, RemoveServerError, ServerState, Step, StopResponse,
 };
 
 impl Handler<'_, '_> {
     pub(super) fn remove_server(&mut self, id: &ServerId) -> Flow<Result<(), RemoveServerError>> {
         self.observe()?;
         let Leader { now, state, .. } = *self.leader;
-        self.check(Origin::RemoveServer, state.server(id))?;
+        self.check(Origin::RemoveServer)?;
         let Some(server) = state.server(id) else {
             return Ok(if self.make_removal_final(id)? {
                 Ok(())
@@ -33,14 +33,10 @@ impl Handler<'_, '_> {
         let is_spare = state.voters.len() > 1
             && Purpose::Removal(id.clone()).check(state, self.leader.overrides, None, now).is_ok();
         if is_spare && self.leader.run.may_write() && !self.caller.is_forced {
-            self.make_room(Origin::RemoveServer, id, Departure::Removal)?;
+            self.make_room(id, Departure::Removal)?;
         }
-        match self.removal_gate(id)? {
-            Ok(permit) => self.perform(
-                &permit,
-                Change::Remove { id: id.clone(), was_voter: server.is_voter() },
-                self.reason(),
-            ),
+        match self.removal_permit(server)? {
+            Ok(permit) => self.perform(permit),
             Err(refusal) => Ok(Err(refusal)),
         }
     }
@@ -51,14 +47,15 @@ impl Handler<'_, '_> {
         let Some(server) = self.leader.state.server(id) else {
             return Ok(Err(RemoveServerError::NotMember { id: id.clone() }));
         };
-        self.check(Origin::RemoveServer, Some(server))?;
-        Ok(self.removal_gate(id)?.map(drop))
+        self.check(Origin::RemoveServer)?;
+        Ok(self.removal_permit(server)?.map(drop))
     }
 
-    fn removal_gate(&mut self, id: &ServerId) -> Flow<Result<Permit, RemoveServerError>> {
-        Ok(self.gate(&Purpose::Removal(id.clone()))?.map_err(|reason| {
-            self.report(EventKind::Refused, id, reason.clone());
-            RemoveServerError::Refused { id: id.clone(), reason }
+    fn removal_permit(&mut self, server: &ServerState) -> Flow<Result<Permit, RemoveServerError>> {
+        let change = Change::Remove { id: server.id.clone(), was_voter: server.is_voter() };
+        Ok(self.permit(Origin::RemoveServer, change, self.reason())?.map_err(|reason| {
+            self.report(EventKind::Refused, &server.id, reason.clone());
+            RemoveServerError::Refused { id: server.id.clone(), reason }
         }))
     }
 
@@ -88,45 +85,36 @@ impl Handler<'_, '_> {
     pub(super) fn leave(&mut self, id: &ServerId) -> Flow<LeaveResponse> {
         self.observe()?;
         let Leader { inputs, state, .. } = *self.leader;
-        self.check(Origin::Leave, state.server(id))?;
+        self.check(Origin::Leave)?;
         let Some(server) = state.server(id) else {
             self.make_removal_final(id)?;
             self.check_known(id)?;
             return Ok(LeaveResponse::Left);
         };
-        self.make_room(Origin::Leave, id, Departure::Removal)?;
+        self.make_room(id, Departure::Removal)?;
         if let Some(response) = leave::obstacle(inputs, state, &self.safety(), server) {
             if response == LeaveResponse::Last {
                 self.check_committed()?;
             }
             return Ok(response);
         }
-        // For the quorum, a voter that leaves is the same as one that is demoted.
-        let purpose = match server.is_voter() {
-            true => Purpose::Step(Step::Demote { id: id.clone() }),
-            false => Purpose::Removal(id.clone()),
-        };
-        match self.gate(&purpose)? {
+        let change = Change::Remove { id: id.clone(), was_voter: server.is_voter() };
+        match self.permit(Origin::Leave, change, self.reason())? {
             Err(reason) => Ok(LeaveResponse::Needed { reason, soon: true }),
             Ok(_) if server.is_leader() => {
-                self.check_committed()?;
                 // The hold keeps the next leader from transferring leadership back.
                 self.place_hold(id);
                 Ok(LeaveResponse::Leads)
             }
-            Ok(permit) => self.perform(
-                &permit,
-                Change::Remove { id: id.clone(), was_voter: server.is_voter() },
-                self.reason(),
-            ),
+            Ok(permit) => self.perform(permit),
         }
     }
 
     pub(super) fn prepare_stop(&mut self, id: &ServerId) -> Flow<StopResponse> {
         self.observe()?;
         self.check_ledger(Origin::Stop)?;
-        if self.check_limits(Origin::Stop, None).is_ok() {
-            self.make_room(Origin::Stop, id, Departure::Stop)?;
+        if self.check_pause_and_alarm(Origin::Stop).is_ok() {
+            self.make_room(id, Departure::Stop)?;
         }
         self.safe_to_stop(id)
     }
@@ -152,7 +140,7 @@ impl Handler<'_, '_> {
                     is_unheard = !probe.replicates(id);
                 }
             }
-            if let Err(reason) = self.check_limits(Origin::Stop, None) {
+            if let Err(reason) = self.check_pause_and_alarm(Origin::Stop) {
                 response.reasons.push(reason);
                 response.safe = false;
                 response.failure_tolerance = 0;
@@ -191,7 +179,7 @@ impl Handler<'_, '_> {
     }
 
     /// Takes the steps that a departure needs, as far as the gate allows.
-    pub(super) fn make_room(&mut self, origin: Origin, id: &ServerId, departure: Departure) -> Flow<()> {
+    pub(super) fn make_room(&mut self, id: &ServerId, departure: Departure) -> Flow<()> {
         let Leader { inputs, state, .. } = *self.leader;
         let is_exhausted =
             self.progress.stopped.is_some() || self.progress.changes.len() >= state.servers.len();
@@ -209,7 +197,7 @@ impl Handler<'_, '_> {
             return Ok(());
         };
         let standby = matches!(planned.step, Step::Promote { .. }).then(|| planned.step.id().clone());
-        match self.take_step(origin, planned)? {
+        match self.take_step(Origin::MakesRoom, &planned)? {
             // Only this standby has failed the probe, so another may do.
             Reason::Unproven { servers } if standby.is_some() && servers == standby.as_slice() => {
                 self.progress.passed_over.extend(servers);

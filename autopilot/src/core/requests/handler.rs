@@ -14,13 +14,11 @@ use crate::core::input::inputs::{Inputs, Mode};
 use crate::core::input::settings::Settings;
 use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
-use crate::core::safety::gate::Purpose;
+use crate::core::safety::gate::{Gate, Permit, Purpose};
 use crate::core::safety::probe::Probe;
-use crate::core::safety::voter_count::VoterCount;
-use crate::core::safety::{guarantee, limits};
 use crate::model::{
     Actor, Change, ClusterError, ClusterView, EventKind, Overrides, Plan, PlannedStep, Reason, RequestError,
-    ServerState, State,
+    State,
 };
 
 /// What the leader keeps between rounds, and its latest round.
@@ -77,9 +75,6 @@ impl<E: Into<RequestError>> From<E> for Interrupt {
     }
 }
 
-/// Proof that the gate has let a change pass.
-pub(super) struct Permit(());
-
 pub(super) struct Handler<'a, 'b> {
     pub(super) caller: &'a Caller,
     /// The engine's view when the request arrived.
@@ -123,40 +118,27 @@ impl<'a> Handler<'a, '_> {
         if is_current { self.check_leads(self.view) } else { self.observe() }
     }
 
-    /// Runs the whole checklist. `removed` is the member that the request names for removal.
-    pub(super) fn check(&self, origin: Origin, removed: Option<&ServerState>) -> Flow<()> {
+    /// Runs the checks of the checklist that concern the whole cluster. The rules that choose a server run the others.
+    pub(super) fn check(&self, origin: Origin) -> Flow<()> {
         self.check_ledger(origin)?;
-        Ok(self.check_limits(origin, removed).map_err(|reason| codes::refusal(&reason, &reason))?)
+        Ok(self.check_pause_and_alarm(origin).map_err(|reason| codes::refusal(&reason, &reason))?)
     }
 
     /// The caller waits for the ledger by repeating the request, so this must precede every change.
     pub(super) fn check_ledger(&self, origin: Origin) -> Flow<()> {
-        // These need it only for the gate. The others read or change what it holds.
-        let can_be_forced = matches!(origin, Origin::RemoveServer | Origin::Eviction | Origin::Transfer);
-        if !origin.requires(Check::Ledger) || (can_be_forced && self.caller.is_forced) {
+        let origin = if self.caller.is_forced { origin.forced() } else { origin };
+        if !origin.requires(Check::Ledger) {
             return Ok(());
         }
         Ok(check_ledger(self.leader.inputs.overrides_load_error(), self.leader.state)?)
     }
 
-    pub(super) fn check_limits(&self, origin: Origin, removed: Option<&ServerState>) -> Result<(), Reason> {
-        let Leader { now, inputs, state, conditions, .. } = *self.leader;
-        origin.check(Check::Pause, || self.leader.overrides.pause_reason(now).map_or(Ok(()), Err))?;
-        origin.check(Check::Alarm, || conditions.alarm().map_or(Ok(()), Err))?;
-        let Some(server) = removed else { return Ok(()) };
-        if server.is_voter() {
-            origin.check(Check::MinQuorum, || limits::min_quorum(self.config, state.voters.len() - 1))?;
-            // Only planned steps have a floor, and their round has checked the promoter's number.
-            origin.check(Check::Floor, || {
-                VoterCount::Observed.check_floor(
-                    self.leader.inputs,
-                    self.config,
-                    state,
-                    state.voters.len() - 1,
-                )
-            })?;
+    pub(super) fn check_pause_and_alarm(&self, origin: Origin) -> Result<(), Reason> {
+        match (self.leader.overrides.pause_reason(self.leader.now), self.leader.conditions.alarm()) {
+            (Some(pause), _) if origin.requires(Check::Pause) => Err(pause),
+            (_, Some(alarm)) if origin.requires(Check::Alarm) => Err(alarm),
+            _ => Ok(()),
         }
-        origin.check(Check::RateLimits, || limits::check_removal_rate(inputs, self.config, state, server))
     }
 
     /// Must precede every change, and every response that says who is a member. An uncommitted configuration may be lost,
@@ -188,22 +170,38 @@ impl<'a> Handler<'a, '_> {
         }
     }
 
-    pub(super) fn gate(&mut self, purpose: &Purpose) -> Flow<Result<Permit, Reason>> {
-        if self.caller.is_forced {
-            return Ok(Ok(Permit(())));
+    /// Asks the gate for a permit, after the probe that it needs.
+    pub(super) fn permit(
+        &mut self,
+        origin: Origin,
+        change: Change,
+        reason: Reason,
+    ) -> Flow<Result<Permit, Reason>> {
+        if !change.is_transfer() {
+            self.check_committed()?;
         }
-        let Leader { now, state, .. } = *self.leader;
-        let was_probed = self.progress.probes.iter().any(|(asked, ..)| asked == purpose);
-        let probe = if was_probed || purpose.needs_probe(state) { self.probe(purpose)? } else { None };
-        match purpose.check(state, self.leader.overrides, probe.as_ref(), now) {
+        if self.caller.is_forced {
+            return Ok(Ok(self.gate().forced_permit(change, reason)));
+        }
+        let purpose = Purpose::of(origin, &change);
+        let was_probed = self.progress.probes.iter().any(|(asked, ..)| *asked == purpose);
+        let probe =
+            if was_probed || purpose.needs_probe(self.leader.state) { self.probe(&purpose)? } else { None };
+        match self.gate().permit(origin, change, reason, probe.as_ref()) {
             Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
-            verdict => Ok(verdict.map(Permit)),
+            verdict => Ok(verdict),
         }
     }
 
-    pub(super) fn perform<T>(&mut self, _: &Permit, change: Change, reason: Reason) -> Flow<T> {
+    const fn gate(&self) -> Gate<'_> {
+        let Leader { now, inputs, evidence, state, .. } = *self.leader;
+        Gate { now, state, overrides: self.leader.overrides, round: Some((inputs, evidence)) }
+    }
+
+    pub(super) fn perform<T>(&mut self, permit: Permit) -> Flow<T> {
+        let (change, reason) = (permit.change(), permit.reason());
         // An engine that reports success without showing the change would cause an endless loop.
-        if let Some((_, index)) = self.progress.changes.last().filter(|(done, _)| *done == change) {
+        if let Some((_, index)) = self.progress.changes.last().filter(|(done, _)| done == change) {
             return Err(ClusterError::ChangeInProgress { index: *index }.into());
         }
         if change.is_transfer() {
@@ -212,13 +210,11 @@ impl<'a> Handler<'a, '_> {
             if self.leader.inputs.reconciliation_enabled || self.leader.run.has_unstored_promise {
                 self.progress.queue.push_back(Operation::StoreLedger { is_required: false });
             }
-            return self.wait(Operation::Perform(change, reason));
         }
-        self.check_committed()?;
-        if let (Change::Remove { id, .. }, Reason::Requested | Reason::Forced) = (&change, &reason) {
-            self.store_tombstone_first(id, &reason)?;
+        if let (Change::Remove { id, .. }, Reason::Requested | Reason::Forced) = (change, reason) {
+            self.store_tombstone_first(id, reason)?;
         }
-        self.wait(Operation::Perform(change, reason))
+        self.wait(Operation::Perform(permit))
     }
 
     /// Stores the tombstone of a removal, so that no failover can separate the two. Otherwise it is stored afterwards, which
@@ -239,13 +235,11 @@ impl<'a> Handler<'a, '_> {
     }
 
     /// Takes a step that a rule has chosen, or returns why the gate refuses it.
-    pub(super) fn take_step(&mut self, origin: Origin, planned: PlannedStep) -> Flow<Reason> {
-        self.check_committed()?;
-        guarantee::assert_kept(origin, &planned.step, self.leader.inputs, self.leader.state);
-        match self.gate(&Purpose::Step(planned.step.clone()))? {
+    pub(super) fn take_step(&mut self, origin: Origin, planned: &PlannedStep) -> Flow<Reason> {
+        match self.permit(origin, Change::Step(planned.step.clone()), planned.reason.clone())? {
             Ok(permit) => {
-                self.leader.run.count_optional_transfer(&planned, self.leader.now);
-                self.perform(&permit, Change::Step(planned.step), planned.reason)
+                self.leader.run.count_optional_transfer(planned, self.leader.now);
+                self.perform(permit)
             }
             Err(reason) => {
                 self.report(EventKind::Refused, planned.step.id(), reason.clone());

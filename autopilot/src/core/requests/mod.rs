@@ -19,6 +19,7 @@ pub use operation::{Advice, Operation, Outcome, Question};
 pub use request::{Caller, Request, Response};
 pub use sequence::RequestSequence;
 
+pub use crate::core::safety::gate::{JointPermit, Permit};
 pub use crate::model::Change;
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ use crate::core::input::settings::Settings;
 use crate::core::reconcile::standbys::wanted_without;
 use crate::core::reconcile::successor::successors;
 use crate::core::safety::checks::Safety;
-use crate::core::safety::gate::Purpose;
+use crate::core::safety::gate::{Permit, Purpose};
 use crate::core::safety::probe::Probe;
-use crate::model::{Actor, Change, ClusterError, EventKind, Reason, State};
+use crate::model::{Actor, ClusterError, EventKind, Reason, State};
 use crate::promoter::{Promoter, StablePromoter};
 
 #[derive(Clone, Debug)]
@@ -24,8 +24,8 @@ pub enum Operation {
     Ask(Question),
     /// Run a probe to its end.
     Probe(Purpose),
-    /// Submit the change on the configuration of the latest round, and tell the run its outcome.
-    Perform(Change, Reason),
+    /// Submit the change, and pass its outcome to [`Run::record_outcome`](crate::core::Run::record_outcome).
+    Perform(Permit),
     /// Have the application store the ledger. Unless that is required, wait only briefly.
     StoreLedger { is_required: bool },
     /// Emit an event.
@@ -41,7 +41,7 @@ pub enum Operation {
 pub enum Outcome {
     /// It completed, and has no result. That includes a probe that could show nothing.
     Done,
-    /// A round or a change failed.
+    /// A round or a change failed, or a probe could not begin.
     Failed(ClusterError),
     Advised(Advice),
     Probed(Probe),

@@ -12,7 +12,7 @@ impl Handler<'_, '_> {
         request: &OverrideRequest,
     ) -> Flow<Result<Overrides, InvalidOverride>> {
         self.observe_members()?;
-        self.check(Origin::Override, None)?;
+        self.check(Origin::Override)?;
         let Leader { now, inputs, state, .. } = *self.leader;
         // The engine could never complete these drains.
         if let OverrideRequest::Drain { server, .. } = request {
@@ -40,7 +40,7 @@ impl Handler<'_, '_> {
 
     pub(super) fn cancel_leave(&mut self, id: &ServerId) -> Flow<Overrides> {
         self.observe_members()?;
-        self.check(Origin::Override, None)?;
+        self.check(Origin::Override)?;
         let was_held = self.leader.overrides.release_stop_hold(id);
         self.promise(was_held);
         Ok(self.leader.overrides.clone())

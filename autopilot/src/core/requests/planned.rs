@@ -105,12 +105,12 @@ impl Handler<'_, '_> {
         if let Some(failure) = &self.progress.stopped {
             return Ok(failure.clone());
         }
-        let reason = match self.check_limits(origin, None) {
+        let reason = match self.check_pause_and_alarm(origin) {
             _ if !self.progress.is_refuted && self.leader.run.is_outdated(plan, now) => {
                 Reason::Outdated { age: now.since(plan.at) }
             }
             Err(reason) => reason,
-            Ok(()) => self.take_step(origin, planned.clone())?,
+            Ok(()) => self.take_step(origin, planned)?,
         };
         if matches!(reason, Reason::StillAnswers { .. }) {
             self.leader.run.record_found_alive(&planned.step);

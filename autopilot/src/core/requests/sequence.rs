@@ -128,14 +128,16 @@ impl RequestSequence {
                 };
                 self.progress.probes.push((purpose, index, probe));
             }
-            (Operation::Perform(change, reason), Outcome::Performed(new)) => {
+            (Operation::Perform(permit), Outcome::Performed(new)) => {
                 let is_stored = self.progress.is_tombstone_stored.take() == Some(true);
                 // A forced removal must succeed even if the ledger is broken.
-                if matches!((&change, reason), (Change::Remove { .. }, Reason::Requested)) && !is_stored {
+                if matches!((permit.change(), permit.reason()), (Change::Remove { .. }, Reason::Requested))
+                    && !is_stored
+                {
                     leader.run.has_unstored_promise = true;
                     self.progress.must_store = true;
                 }
-                self.on_performed(leader, change, new.unwrap_or(index));
+                self.on_performed(leader, permit.change().clone(), new.unwrap_or(index));
             }
             _ => {}
         }
@@ -169,8 +171,10 @@ impl RequestSequence {
             (Request::Apply(_), _) | (Request::RemoveDeadServers, Operation::Perform(..)) => {
                 self.progress.stopped = Some(Reason::EngineRefused { error: error.to_string() });
             }
-            (_, Operation::Perform(Change::Step(Step::Promote { id, .. }), _)) if is_declined => {
-                self.progress.passed_over.insert(id);
+            (_, Operation::Perform(permit))
+                if is_declined && matches!(permit.change(), Change::Step(Step::Promote { .. })) =>
+            {
+                self.progress.passed_over.insert(permit.change().server().clone());
                 self.progress.advice = None;
                 self.progress.is_observed = false;
             }

@@ -2,10 +2,8 @@
 
 use raft_types::{Configuration, LogIndex, Server, Term};
 
-use super::handler::{Handler, Progress};
 use super::*;
 use crate::core::control::tests::{NOW, SECOND, cluster, id, run_in};
-use crate::core::safety::checklist::Origin;
 use crate::core::{Conditions, DryRunPlan, Evidence, Inputs, Mode, Probe, Round, Run};
 use crate::model::{Actor, ClusterError, LeaveResponse, Machine, OverrideRequest, Phase, RequestError};
 use crate::promoter::{Requirements, StablePromoter};
@@ -103,7 +101,7 @@ impl Driver {
                 probe.observe(NOW, &view);
                 Outcome::Probed(probe)
             }
-            Operation::Perform(change, _) => match view.configuration.apply_all(&change.changes()) {
+            Operation::Perform(permit) => match view.configuration.apply_all(&permit.change().changes()) {
                 Ok(configuration) => {
                     view.configuration = configuration;
                     view.configuration_index.0 += 1;
@@ -123,9 +121,12 @@ fn name(operation: &Operation) -> String {
         Operation::Probe(_) => "probe".into(),
         Operation::StoreLedger { .. } => "store".into(),
         Operation::Report { kind, .. } => kind.to_string(),
-        Operation::Perform(Change::Step(step), _) => format!("{}({})", step.action(), step.id()),
-        Operation::Perform(Change::Remove { id, .. }, reason) => format!("remove({id}, {})", reason.code()),
-        Operation::Perform(Change::Add { id, .. }, _) => format!("add({id})"),
+        Operation::Perform(permit) => match permit.change() {
+            Change::Step(step) => format!("{}({})", step.action(), step.id()),
+            Change::Remove { id, .. } => format!("remove({id}, {})", permit.reason().code()),
+            Change::Add { id, .. } => format!("add({id})"),
+            Change::Transfer(id) => format!("transfer({id})"),
+        },
         other => format!("{other:?}"),
     }
 }
@@ -329,26 +330,5 @@ fn only_an_approved_plan_enables_reconciliation() {
         let mut inputs = Inputs { mode, reconciliation_enabled: false, ..cluster(1, 0).inputs };
         RequestSequence::prepare(&mut inputs);
         assert_eq!(inputs.reconciliation_enabled, is_enabled);
-    }
-}
-
-/// Each request is exempt from these limits or has met them earlier, but a change of the checklist must take effect.
-#[test]
-fn limits_apply_to_an_origin_that_is_not_exempt() {
-    let mut paused = cluster(4, 0);
-    paused.apply_override(OverrideRequest::Pause { lasts: SECOND, why: String::new() });
-    for (situation, expected) in [
-        (paused, Err("paused")),
-        (cluster(4, 0).config(|it| it.min_quorum = 4), Err("min-quorum")),
-        (cluster(4, 0).config(|it| it.min_quorum = 3), Ok(())),
-        (cluster(3, 0), Err("floor")),
-    ] {
-        let result = on(situation).lead(|leader| {
-            let (view, config, removed) =
-                (&leader.inputs.view, &leader.run.settings(), leader.state.server(&id("n3")));
-            let (caller, progress) = (&Caller::new(Actor::AUTOPILOT), &mut Progress::default());
-            Handler { caller, view, config, leader, progress }.check_limits(Origin::Automatic, removed)
-        });
-        assert_eq!(result.map_err(|it| it.code()), expected);
     }
 }

@@ -7,8 +7,7 @@ use super::operation::Question;
 use crate::compat::codes::refusal;
 use crate::core::reconcile::faulty_leader;
 use crate::core::safety::checklist::Origin;
-use crate::core::safety::gate::Purpose;
-use crate::model::{Change, ClusterError, Reason, Step};
+use crate::model::{Change, ClusterError, Reason};
 
 impl Handler<'_, '_> {
     pub(super) fn transfer<T>(&mut self, to: Option<&ServerId>) -> Flow<T> {
@@ -19,9 +18,8 @@ impl Handler<'_, '_> {
         }
         // A leader that has failed to read the ledger in time cannot serve either, and any successor is better.
         let cannot_serve = faulty_leader::cause(state).is_some() || (self.caller.has_waited && to.is_none());
-        if !cannot_serve {
-            self.check(Origin::Transfer, None)?;
-        }
+        let origin = if cannot_serve { Origin::Handover } else { Origin::Transfer };
+        self.check(origin)?;
         let refuse = |reason: Reason| match to {
             Some(id) => {
                 Err(refusal(&reason, format!("leadership was not transferred to {id}: {reason}")).into())
@@ -37,8 +35,8 @@ impl Handler<'_, '_> {
         };
         let mut last = Reason::NoSuccessor;
         for id in targets {
-            last = match self.gate(&Purpose::Step(Step::Transfer { id: id.clone() }))? {
-                Ok(permit) => return self.perform(&permit, Change::Transfer(id), self.reason()),
+            last = match self.permit(origin, Change::Transfer(id.clone()), self.reason())? {
+                Ok(permit) => return self.perform(permit),
                 Err(reason) => reason,
             };
             // If only the target has failed the probe, the next best may do.

@@ -1,18 +1,25 @@
-//! Which check applies to which change, and why the others do not. The design page shows this table.
+//! Which check applies to which change, and why the others do not. Only this table exempts a change from one of these
+//! checks.
 //!
-//! The quorum is not in it: every change passes [the gate](super::gate), which counts held servers as down, unless it is
-//! forced.
+//! The quorum is not in it, because [the gate](super::gate) checks that for every change that is not forced.
 
-use crate::model::Reason;
+use raft_types::ServerId;
 
-/// Why a change is made, or a promise given.
+use super::limits;
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Mode;
+use crate::model::{Config, PlannedStep, Reason, ServerState, State, Step};
+
+/// Why a change is made, or a promise given: a row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// Any other step of the reconcile loop.
     Automatic,
     /// An automatic step that replaces an unhealthy or lost voter.
     Replacement,
-    /// A transfer away from a leader that cannot persist or serve.
+    /// The last step for a voter whose replacement already votes. This row applies in addition to the step's own.
+    Replaced,
+    /// An automatic transfer away from a leader that cannot persist or serve.
     FaultyLeader,
     /// The automatic removal of a server that the application reports as having left.
     ReportedLeft,
@@ -24,16 +31,25 @@ pub(crate) enum Origin {
     Cleanup,
     AddServer,
     Admit,
-    /// The removal of a member whose address a new server has.
+    /// The removal of a running member whose address a new server has.
     Eviction,
+    /// The same for a member that is down.
+    SilentEviction,
     RemoveServer,
     Leave,
-    /// The approval of a stop, and the steps that prepare it.
+    /// The approval of a stop.
     Stop,
+    /// A step that prepares an eviction, a removal, a leave or a stop.
+    MakesRoom,
     Transfer,
+    /// A requested transfer away from a leader that cannot serve.
+    Handover,
+    /// A forced eviction, removal or transfer.
+    Forced,
     Override,
 }
 
+/// A column of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     /// The previous leader's holds, overrides and tombstones have been read.
@@ -50,90 +66,113 @@ pub(crate) enum Check {
     GracePeriod,
 }
 
-impl Origin {
-    /// Returns why the check does not apply, or `None` if it does.
-    pub(crate) const fn exemption(self, check: Check) -> Option<&'static str> {
-        use Check::*;
-        use Origin::*;
-        Some(match (check, self) {
-            (_, Automatic)
-            | (Ledger, Replacement | ReportedLeft | Readmission | Apply | Cleanup | Admit | Eviction)
-            | (Ledger, RemoveServer | Leave | Stop | Transfer | Override)
-            | (Pause, Replacement | ReportedLeft | Readmission)
-            | (Alarm, Replacement | FaultyLeader | ReportedLeft | Apply | Cleanup | Stop)
-            | (MinQuorum, Replacement | ReportedLeft | Apply | Cleanup | Eviction)
-            | (Floor | GracePeriod, Replacement | Apply)
-            | (RateLimits, ReportedLeft | Apply) => return None,
+/// Whether a check applies, or why it does not.
+#[derive(Clone, Copy)]
+enum Applies {
+    Yes,
+    /// A delay would prolong the lower failure tolerance.
+    Urgent,
+    /// As many voters remain as before the replacement.
+    SameSize,
+    /// This leader may never be able to read it.
+    Unreadable,
+    /// A crashed leader would be replaced too.
+    LikeACrash,
+    /// It takes no vote and removes no server.
+    NoLoss,
+    /// The limit guards against wrong failure detection, and this departure is certain.
+    Certain,
+    /// A pause stops only what autopilot does unasked.
+    Asked,
+    /// The caller has chosen not to wait.
+    NoWait,
+    /// It moves no vote, and overrides a tombstone.
+    OnlyAdds,
+    /// It may be the remedy.
+    Remedy,
+    /// It cannot return at its address, so keeping it would protect nothing.
+    NoAddress,
+    /// It demotes only voters that have stopped, and keeps three.
+    Stopped,
+    /// The caller has chosen to skip the checks.
+    Forced,
+}
 
-            (Ledger, FaultyLeader) => "This leader may never be able to read it.",
-            (Ledger, AddServer) => "It moves no vote, and overrides a tombstone.",
-            (Pause, FaultyLeader) => "A crashed leader would be replaced too.",
-            (
-                Pause,
-                Apply | Cleanup | AddServer | Admit | Eviction | RemoveServer | Leave | Stop | Transfer
-                | Override,
-            ) => "A pause stops only what autopilot does unasked.",
-            (Alarm, Eviction | RemoveServer | Leave | Transfer) => "It may be the remedy.",
-            (Alarm, Readmission | AddServer | Admit | Override)
-            | (
-                MinQuorum | Floor | RateLimits | GracePeriod,
-                FaultyLeader | Readmission | AddServer | Admit | Transfer | Override,
-            ) => "It takes no vote and removes no server.",
-            (MinQuorum, RemoveServer | Leave | Stop)
-            | (Floor | GracePeriod, ReportedLeft)
-            | (Floor | RateLimits | GracePeriod, Eviction | RemoveServer | Leave | Stop) => {
-                "The limit guards against wrong failure detection, and this departure is certain."
-            }
-            (Floor | RateLimits | GracePeriod, Cleanup) => "The caller has chosen not to wait.",
-            (RateLimits, Replacement) => "A delay would prolong the lower failure tolerance.",
-        })
+impl Origin {
+    #[rustfmt::skip]
+    const fn row(self) -> [Applies; 7] {
+        use Applies::*;
+        match self {
+            //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod
+            Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes],
+            Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes],
+            Self::Replaced       => [Yes,        Yes,        Yes,    SameSize,  Yes,     Urgent,    Yes],
+            Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain],
+            Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::Apply          => [Yes,        Asked,      Yes,    Yes,       Yes,     Yes,       Yes],
+            Self::Cleanup        => [Yes,        Asked,      Yes,    Yes,       NoWait,  NoWait,    NoWait],
+            Self::AddServer      => [OnlyAdds,   Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::Admit          => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::Eviction       => [Yes,        Asked,      Remedy, Yes,       Certain, Certain,   Certain],
+            Self::SilentEviction => [Yes,        Asked,      Remedy, NoAddress, Certain, Certain,   Certain],
+            Self::RemoveServer   => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain],
+            Self::Leave          => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain],
+            Self::Stop           => [Yes,        Asked,      Yes,    Certain,   Certain, Certain,   Certain],
+            Self::MakesRoom      => [Yes,        Asked,      Remedy, Stopped,   Stopped, Stopped,   Stopped],
+            Self::Transfer       => [Yes,        Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::Handover       => [Unreadable, Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            Self::Forced         => [Forced,     Forced,     Forced, Forced,    Forced,  Forced,    Forced],
+            Self::Override       => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+        }
     }
 
     pub(crate) const fn requires(self, check: Check) -> bool {
-        self.exemption(check).is_none()
+        matches!(self.row()[check as usize], Applies::Yes)
     }
 
     /// Runs the check if it applies.
     pub(crate) fn check(self, check: Check, run: impl FnOnce() -> Result<(), Reason>) -> Result<(), Reason> {
         if self.requires(check) { run() } else { Ok(()) }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::Check::*;
-    use super::Origin::*;
-
-    #[test]
-    fn docs_show_the_table() {
-        let rows = [
-            (Automatic, "an automatic step"),
-            (Replacement, "one that replaces a voter"),
-            (FaultyLeader, "a transfer from a faulty leader"),
-            (ReportedLeft, "a removal after `Left`"),
-            (Readmission, "a readmission"),
-            (Apply, "`apply`"),
-            (Cleanup, "`remove_dead_servers`"),
-            (AddServer, "`add_server`"),
-            (Admit, "`admit`"),
-            (Eviction, "an eviction by either"),
-            (RemoveServer, "`remove_server`"),
-            (Leave, "`leave`"),
-            (Stop, "`safe_to_stop`, `prepare_stop`"),
-            (Transfer, "`transfer_leadership`"),
-            (Override, "an override, `cancel_leave`"),
-        ];
-        let (mut table, mut notes) = (String::new(), Vec::new());
-        for (origin, name) in rows {
-            let cells = [Ledger, Pause, Alarm, MinQuorum, Floor, RateLimits, GracePeriod].map(|check| {
-                let Some(why) = origin.exemption(check) else { return "yes".to_owned() };
-                notes.extend((!notes.contains(&why)).then_some(why));
-                format!("no ({})", notes.iter().position(|it| *it == why).unwrap() + 1)
-            });
-            table += &format!("| {name} | {} |\n", cells.join(" | "));
+    /// Returns the row of a step that a round has chosen. For `superseded`, see [`Evidence::superseded`].
+    pub(crate) fn of_step(
+        planned: &PlannedStep,
+        mode: Mode,
+        state: &State,
+        superseded: Option<&ServerId>,
+    ) -> Self {
+        match (&planned.step, &planned.reason) {
+            (Step::Remove { .. }, _) if mode == Mode::Prune => Self::Cleanup,
+            (_, Reason::LeaderUnhealthy { .. }) => Self::FaultyLeader,
+            (Step::Demote { id }, _) if superseded == Some(id) => Self::Replacement,
+            (step, _) if limits::is_replacement(state, step) => Self::Replacement,
+            _ => Self::Automatic,
         }
-        table.extend(notes.iter().enumerate().map(|(at, why)| format!("\n{}. {why}", at + 1)));
-        let page = include_str!("../../../../docs/design/autopilot.md");
-        assert!(page.replace('\r', "").contains(&table), "docs/design/autopilot.md must contain:\n{table}");
+    }
+
+    /// Returns the row that applies to the loss of this vote, whatever causes it.
+    pub(crate) fn of_vote_loss(
+        voter: &ServerState,
+        config: &Config,
+        state: &State,
+        evidence: &Evidence,
+    ) -> Self {
+        let is_replaced =
+            limits::is_replaced(state, voter) || evidence.superseded.as_ref() == Some(&voter.id);
+        if is_replaced && config.removal.swap { Self::Replaced } else { Self::Automatic }
+    }
+
+    pub(crate) fn of_eviction(member: &ServerState) -> Self {
+        if member.is_down() { Self::SilentEviction } else { Self::Eviction }
+    }
+
+    /// Returns the row of a forced request. The others keep theirs, because they read or change what the ledger holds.
+    pub(crate) const fn forced(self) -> Self {
+        match self {
+            Self::Eviction | Self::RemoveServer | Self::Transfer => Self::Forced,
+            other => other,
+        }
     }
 }

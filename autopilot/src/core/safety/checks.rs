@@ -8,8 +8,7 @@
 //!   Otherwise they could not be replaced;
 //! * broken links neither make a new vote lower the failure tolerance, nor the loss of a vote end the quorum;
 //! * the leader is never demoted, and the module `removal` ensures that it is never removed;
-//! * no demotion or removal leaves fewer than `min_quorum` voters, unless the voter is down, and is replaced or makes
-//!   room for a departure;
+//! * no demotion or removal leaves fewer than `min_quorum` voters, unless the `checklist` exempts it;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
 //!   or is needed after rejoining (see `returning`);
 //! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
@@ -130,18 +129,15 @@ impl<'a> Safety<'a> {
         if !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("demote voters") });
         }
-        self.check_vote_loss(server)
+        self.check_vote_loss(Origin::Automatic, server)
     }
 
     /// Checks whether the dead member, which is not the leader, may be removed.
     pub(crate) fn check_removal(&self, server: &ServerState) -> Result<(), Reason> {
-        match server.is_voter() {
-            true if self.config.removal.swap && limits::is_replaced(self.state, server) => {
-                self.check_quorum_without(server)
-            }
-            true => self.check_vote_loss(server),
-            false => self.quorum_before(),
+        if !server.is_voter() {
+            return self.quorum_before();
         }
+        self.check_vote_loss(Origin::of_vote_loss(server, self.config, self.state, self.evidence), server)
     }
 
     /// Checks whether `incoming` may replace the voter `outgoing` in a single step.
@@ -190,11 +186,7 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        self.check_quorum_without(server)?;
-        // A voter that is down cannot return at its address, so keeping it would protect nothing.
-        if !server.is_down() {
-            Origin::Eviction.check(Check::MinQuorum, || limits::min_quorum(self.config, self.voters - 1))?;
-        }
+        self.check_vote_loss(Origin::of_eviction(server), server)?;
         self.voters = self.voters.saturating_sub(1);
         self.replicating_voters -= usize::from(server.health.healthy || server.is_unready_voter());
         self.unready_voters = self.unready_voters.saturating_sub(usize::from(server.is_unready_voter()));
@@ -218,9 +210,9 @@ impl<'a> Safety<'a> {
         self.counted(outgoing).1
     }
 
-    fn check_vote_loss(&self, server: &ServerState) -> Result<(), Reason> {
+    fn check_vote_loss(&self, origin: Origin, server: &ServerState) -> Result<(), Reason> {
         self.check_quorum_without(server)?;
-        limits::min_quorum(self.config, self.voters.saturating_sub(1))
+        origin.check(Check::MinQuorum, || limits::min_quorum(self.config, self.voters.saturating_sub(1)))
     }
 
     /// Checks that there is a connected quorum both with this voter and without it.

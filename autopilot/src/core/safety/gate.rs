@@ -1,17 +1,86 @@
-//! The gate: the last safety check of every membership change, automatic or requested.
+//! The gate: the last safety check of every membership change and leadership transfer, automatic or requested.
 //!
-//! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. It checks that a quorum of the
-//! resulting configuration persists the probe's entry, that a server that still replicates is not removed as dead, and
-//! that a member that still responds keeps its address. No override or hold may bar a server that gains a vote or
-//! leadership, and the next leader must be able to serve.
+//! The engine is called only with a [`Permit`] or a [`JointPermit`], and only this file makes them.
 //!
-//! If the Raft implementation cannot write a no-op, the checks for a live server trust the application's reports instead.
+//! The application's liveness reports may be wrong, so the gate relies on a [`Probe`]. If the engine cannot write a no-op,
+//! the checks for a live server trust those reports instead.
 
-use raft_types::{ServerId, Time};
+use raft_types::{LogIndex, ServerId, Time};
 
+use super::checklist::Origin;
 use super::probe::Probe;
 use crate::core::input::contact::{Contact, may_be_running};
-use crate::model::{NodeStatus, Overrides, Reason, ServerState, State, Step};
+use crate::core::input::evidence::Evidence;
+use crate::core::input::inputs::Inputs;
+use crate::model::{Change, NodeStatus, Overrides, Reason, ServerState, State, Step};
+
+/// The permission to submit one change, on one configuration.
+#[derive(Clone, Debug)]
+pub struct Permit {
+    change: Change,
+    reason: Reason,
+    index: LogIndex,
+}
+
+impl Permit {
+    /// Returns the change.
+    #[must_use]
+    pub const fn change(&self) -> &Change {
+        &self.change
+    }
+
+    /// Returns why the change is made.
+    #[must_use]
+    pub const fn reason(&self) -> &Reason {
+        &self.reason
+    }
+
+    /// Returns the index of the configuration on which the change was decided.
+    #[must_use]
+    pub const fn index(&self) -> LogIndex {
+        self.index
+    }
+}
+
+/// The permission to end a joint configuration.
+#[derive(Clone, Debug)]
+pub struct JointPermit(());
+
+/// What the gate decides on.
+#[derive(Clone, Copy)]
+pub(crate) struct Gate<'a> {
+    pub(crate) now: Time,
+    pub(crate) state: &'a State,
+    pub(crate) overrides: &'a Overrides,
+    /// What the state was computed from. Only the assertions need it, and a user's own driver does not pass it.
+    pub(crate) round: Option<(&'a Inputs, &'a Evidence)>,
+}
+
+impl Gate<'_> {
+    /// Permits the change, or returns why not. `probe` is the one for [`Purpose::of`] this change, if that needs one.
+    pub(crate) fn permit(
+        &self,
+        origin: Origin,
+        change: Change,
+        reason: Reason,
+        probe: Option<&Probe>,
+    ) -> Result<Permit, Reason> {
+        Purpose::of(origin, &change).check(self.state, self.overrides, probe, self.now)?;
+        self.assert_kept(origin, &change, probe);
+        Ok(Permit { change, reason, index: self.state.configuration_index })
+    }
+
+    /// Permits a change without any check, because its caller has forced it.
+    pub(crate) const fn forced_permit(&self, change: Change, reason: Reason) -> Permit {
+        Permit { change, reason, index: self.state.configuration_index }
+    }
+
+    /// Permits the end of an abandoned joint configuration once that is committed. This needs no probe: a joint
+    /// configuration needs a quorum of the new voters already, so its end only drops a requirement.
+    pub(crate) fn joint_permit(&self) -> Option<JointPermit> {
+        self.state.configuration_committed.then_some(JointPermit(()))
+    }
+}
 
 /// The question that a probe answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +99,20 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// Returns the question that decides whether the change is safe.
+    pub(crate) fn of(origin: Origin, change: &Change) -> Self {
+        match change.clone() {
+            Change::Step(step) => Self::Step(step),
+            Change::Transfer(id) => Self::Step(Step::Transfer { id }),
+            // For the quorum, a voter that leaves is the same as one that is demoted.
+            Change::Remove { id, was_voter: true } if origin == Origin::Leave => {
+                Self::Step(Step::Demote { id })
+            }
+            Change::Remove { id, .. } => Self::Removal(id),
+            Change::Add { id, .. } => Self::Move(id),
+        }
+    }
+
     /// Returns whether the answer depends on a probe.
     #[must_use]
     pub fn needs_probe(&self, state: &State) -> bool {
@@ -57,6 +140,7 @@ impl Purpose {
         if probe.is_some_and(Probe::has_lost_leadership) {
             return Err(Reason::NotLeader);
         }
+        // A server that still replicates is not removed as dead, and a member that still responds keeps its address.
         if let (Some(id), Some(probe)) = (self.presumed_absent(state), probe) {
             let responds = matches!(self, Self::Move(_)) && probe.wrote_noop() && probe.contact(id).is_some();
             let has_left = probe.trusts_leaves && state.server(id).is_some_and(ServerState::has_left);
@@ -64,21 +148,24 @@ impl Purpose {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
         }
+        // No override or hold may bar a server that gains a vote or leadership.
         if let Self::Step(Step::Promote { id, .. } | Step::Swap { id, .. } | Step::Transfer { id }) = self
             && let Some(reason) = overrides.blocked_by(id, now)
         {
             return Err(reason);
         }
+        // The next leader must be able to serve.
         if let Self::Step(Step::Transfer { id }) = self
             && let Some(server) = state.server(id)
             && let Some(reason) = server.health.reasons.iter().find(|reason| reason.is_unready())
         {
             return Err(Reason::Health(reason.clone()));
         }
-        match self {
-            Self::Step(step) => probe.map_or(Ok(()), |probe| probe.confirm_step(state, overrides, step)),
-            Self::Removal(id) => quorum_without(id, state, overrides, probe, now),
-            Self::Periodic | Self::Stop(_) | Self::Move(_) => Ok(()),
+        // A quorum of the resulting configuration must have persisted the probe's entry.
+        match (self, probe) {
+            (Self::Step(step), Some(probe)) => probe.confirm_step(state, overrides, step),
+            (Self::Removal(id), _) => quorum_without(id, state, overrides, probe, now),
+            _ => Ok(()),
         }
     }
 
@@ -105,24 +192,32 @@ fn quorum_without(
     let Some(server) = state.server(id).filter(|it| it.is_voter() && state.voters.len() > 1) else {
         return Ok(());
     };
-    let is_working = |voter: &ServerState| match probe {
-        Some(probe) if probe.wrote_noop() => probe.has_persisted(&voter.id),
-        _ => appears_alive(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
-    };
+    let mut working = Vec::new();
+    for voter in state.servers.values().filter(|it| it.is_voter() && it.id != *id) {
+        let is_working = match probe {
+            Some(probe) if probe.wrote_noop() => probe.has_persisted(&voter.id),
+            // Without a no-op, a dead server may have the whole log too.
+            Some(probe) => probe.has_persisted(&voter.id) && appears_alive(voter),
+            None => appears_alive(voter),
+        };
+        if is_working {
+            working.push(&voter.id);
+        }
+    }
     // Voters that were approved to stop do not count, unless the server to remove is dead anyway.
-    let remains = |voter: &ServerState| {
-        !appears_alive(server) || overrides.stop_hold_remaining(&voter.id, now).is_none()
-    };
-    let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
-    let working = || others.clone().filter(|it| is_working(it));
-    let healthy = working().filter(|it| remains(it)).count();
-    let quorum = (state.voters.len() - 1) / 2 + 1;
+    let mut holds: Vec<_> = overrides.stop_holds(working.iter().copied(), now).collect();
+    let healthy = if appears_alive(server) { working.len() - holds.len() } else { working.len() };
+    let remaining = state.voters.len() - 1;
+    let quorum = remaining / 2 + 1;
     if healthy >= quorum {
         return Ok(());
     }
-    let is_complete = working().count() == state.voters.len() - 1;
-    let hold = overrides.stop_holds(working().map(|it| &it.id), now).next().filter(|_| is_complete);
-    Err(hold.unwrap_or(Reason::QuorumAfter { healthy, quorum }))
+    // If all the others work, only their holds are in the way.
+    Err(if working.len() == remaining {
+        holds.swap_remove(0)
+    } else {
+        Reason::QuorumAfter { healthy, quorum }
+    })
 }
 
 /// Returns whether the server responds, and the application does not report it as failed.

@@ -1,48 +1,83 @@
-//! The guarantee, as debug assertions on every chosen step. They share no arithmetic with the checks that ensure it.
+//! The guarantee, as debug assertions on every permit. They share no arithmetic with the checks that ensure it.
 
 use raft_types::ServerId;
 
 use super::checklist::{Check, Origin};
-use crate::core::input::inputs::Inputs;
-use crate::model::{State, Step};
+use super::gate::Gate;
+use super::probe::Probe;
+use crate::core::input::contact::Contact;
+use crate::model::{Change, NodeStatus};
 
-pub(crate) fn assert_kept(origin: Origin, step: &Step, inputs: &Inputs, state: &State) {
-    if !cfg!(debug_assertions) {
-        return;
-    }
-    let (view, overrides, now) = (&inputs.view, inputs.overrides(), inputs.now);
-    assert!(view.is_leader && view.term == inputs.term, "{step}: only this term's leader decides");
-    assert!(view.configuration_committed && !view.configuration.is_joint(), "{step}: a change is under way");
-    assert!(
-        !origin.requires(Check::Ledger) || inputs.overrides_load_error().is_none(),
-        "{step}: the ledger is unread"
-    );
-    assert!(
-        !origin.requires(Check::Pause) || overrides.pause_reason(now).is_none(),
-        "{step}: autopilot is paused"
-    );
+impl Gate<'_> {
+    /// Panics if the change would break the guarantee or its row of the checklist.
+    pub(crate) fn assert_kept(&self, origin: Origin, change: &Change, probe: Option<&Probe>) {
+        let (true, Some((inputs, evidence))) = (cfg!(debug_assertions), self.round) else { return };
+        let (Self { now, state, overrides, .. }, view) = (*self, &inputs.view);
+        assert!(view.is_leader && view.term == inputs.term, "{change}: only this term's leader decides");
+        let is_settled = view.configuration_committed && !view.configuration.is_joint();
+        assert!(is_settled || change.is_transfer(), "{change}: a change is under way");
+        assert!(
+            !origin.requires(Check::Ledger) || inputs.overrides_load_error().is_none(),
+            "{change}: the ledger is unread"
+        );
+        assert!(
+            !origin.requires(Check::Pause) || overrides.pause_reason(now).is_none(),
+            "{change}: autopilot is paused"
+        );
 
-    let outgoing = step.demoted_or_removed();
-    let incoming = Some(step.id()).filter(|id| Some(*id) != outgoing);
-    assert!(outgoing != Some(&view.id), "{step}: the leader keeps its vote");
-    if let Some(id) = incoming {
-        assert!(state.servers[id].health.failed_checks().next().is_none(), "{step}: it fails a health check");
-        assert!(!overrides.is_blocked(id, now), "{step}: an override or a hold bars it");
-    }
+        let before: Vec<_> = state.voters.iter().collect();
+        if let Change::Add { id, as_voter, .. } = change {
+            return assert!(*as_voter == before.contains(&id), "{change}: an addition moves no vote");
+        }
+        let outgoing = change.demoted_or_removed();
+        let incoming = Some(change.server()).filter(|id| Some(*id) != outgoing);
+        let promoted = incoming.filter(|id| !before.contains(id));
+        let lost = outgoing.filter(|id| before.contains(id));
+        let after: Vec<_> = state.voters.iter().filter(|id| Some(*id) != outgoing).chain(promoted).collect();
+        let is_held = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
+        // A leader that leaves asks for a permit only to learn that the others can spare it.
+        let may_remove_leader = matches!(origin, Origin::RemoveServer | Origin::Leave);
+        assert!(outgoing != Some(&view.id) || may_remove_leader, "{change}: the leader keeps its vote");
+        assert!(incoming.is_none_or(|id| !overrides.is_blocked(id, now)), "{change}: an override bars it");
 
-    let before: Vec<_> = state.voters.iter().collect();
-    let promoted = incoming.filter(|id| !before.contains(id));
-    let after: Vec<_> = state.voters.iter().filter(|id| Some(*id) != outgoing).chain(promoted).collect();
-    let replicates = |id: &ServerId| state.servers[id].health.healthy || state.servers[id].is_unready_voter();
-    assert!(is_majority(&before, replicates), "{step}: the old voters cannot commit it");
-    assert!(is_majority(&after, replicates), "{step}: the new voters cannot commit");
+        // The engine refuses to remove the last voter.
+        if let Some(probe) = probe.filter(|_| incoming.or(lost).is_some() && !after.is_empty()) {
+            assert!(incoming.is_none_or(|id| probe.has_persisted(id)), "{change}: it lacks the probe");
+            assert!(is_majority(&after, |id| probe.has_persisted(id)), "{change}: a quorum lacks the probe");
+            let loses_running_voter = lost.map(|id| &state.servers[id]).is_some_and(|it| {
+                it.contact() == Contact::Responding && it.node_status != NodeStatus::Failed
+            });
+            assert!(
+                !loses_running_voter || is_majority(&after, |id| probe.has_persisted(id) && !is_held(id)),
+                "{change}: an approved stop would end the quorum"
+            );
+        }
 
-    let Some(voter) = outgoing.filter(|id| before.contains(id)) else { return };
-    let stays = |id: &ServerId| replicates(id) && overrides.stop_hold_remaining(id, now).is_none();
-    assert!(is_majority(&after, stays), "{step}: an approved stop would end the quorum");
-    if origin.requires(Check::MinQuorum) && promoted.is_none() && state.servers[voter].health.healthy {
-        let min_quorum = inputs.config.as_ref().map_or(0, |config| config.min_quorum);
-        assert!(after.len() >= min_quorum, "{step}: it leaves fewer voters than min_quorum");
+        // An operator may know better than the health checks, but a rule may not.
+        if let Change::Step(_) = change {
+            let replicates =
+                |id: &ServerId| state.servers[id].health.healthy || state.servers[id].is_unready_voter();
+            assert!(
+                incoming.is_none_or(|id| state.servers[id].health.failed_checks().next().is_none()),
+                "{change}: it fails a health check"
+            );
+            assert!(is_majority(&before, replicates), "{change}: the old voters cannot commit it");
+            assert!(is_majority(&after, replicates), "{change}: the new voters cannot commit");
+            assert!(
+                lost.is_none() || is_majority(&after, |id| replicates(id) && !is_held(id)),
+                "{change}: an approved stop would end the quorum"
+            );
+        }
+
+        if let (Some(voter), None, Some(config)) = (lost, promoted, &inputs.config) {
+            let is_limited = origin.requires(Check::MinQuorum)
+                && Origin::of_vote_loss(&state.servers[voter], config, state, evidence)
+                    .requires(Check::MinQuorum);
+            assert!(
+                !is_limited || after.len() >= config.min_quorum,
+                "{change}: it leaves fewer voters than min_quorum"
+            );
+        }
     }
 }
 

@@ -164,29 +164,36 @@ impl Probe {
         if !Self::is_required(step) {
             return Ok(());
         }
-        let transfer = matches!(step, Step::Transfer { .. });
-        if self.lost_leadership || !transfer {
+        let is_transfer = matches!(step, Step::Transfer { .. });
+        if self.lost_leadership || !is_transfer {
             self.still_applies(state)?;
         }
         let outgoing = step.demoted_or_removed();
-        let incoming = Some(step.id()).filter(|id| Some(*id) != step.demoted_or_removed());
-        if let Some(id) = incoming.filter(|id| !self.has_persisted(id)) {
-            return Err(Reason::Unproven { servers: vec![id.clone()] });
-        }
-        if matches!(step, Step::Swap { .. }) {
-            self.quorum_of(state.voters.iter(), |_| true)?;
-        }
-        let after =
-            state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
-        let is_counted =
-            |id: &ServerId| outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none();
-        // If others may still persist the entry, the probe goes on.
-        self.quorum_of(after.clone(), is_counted).map_err(|reason| match reason {
-            Reason::Unproven { ref servers } if servers.is_empty() => {
-                overrides.stop_holds(after, self.began).next().unwrap_or(reason)
+        let mut after: Vec<_> = state.voters.iter().filter(|id| Some(*id) != outgoing).collect();
+        if outgoing != Some(step.id()) {
+            if !self.has_persisted(step.id()) {
+                return Err(Reason::Unproven { servers: vec![step.id().clone()] });
             }
-            reason => reason,
-        })
+            if !is_transfer {
+                after.push(step.id());
+            }
+        }
+        let lacking_now = self.lacking(state.voters.iter());
+        if matches!(step, Step::Swap { .. }) && lacking_now.len() * 2 >= state.voters.len() {
+            return Err(Reason::Unproven { servers: lacking_now });
+        }
+        // If a vote is lost, the rest must also commit without the voters that were approved to stop.
+        let persisted = after.iter().copied().filter(|id| outgoing.is_some() && self.has_persisted(id));
+        let holds: Vec<_> = overrides.stop_holds(persisted, self.began).collect();
+        let lacking = self.lacking(after.iter().copied());
+        if (lacking.len() + holds.len()) * 2 < after.len() {
+            return Ok(());
+        }
+        // While others may still persist the entry, the probe goes on.
+        match holds.into_iter().next() {
+            Some(hold) if lacking.is_empty() => Err(hold),
+            _ => Err(Reason::Unproven { servers: lacking }),
+        }
     }
 
     /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if the stop would make
@@ -201,21 +208,30 @@ impl Probe {
     ) -> StopResponse {
         let mut response = safe_to_stop(state, overrides, server, now);
         let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
-        let remains = |id: &ServerId| id != server && overrides.stop_hold_remaining(id, now).is_none();
-        let remaining = dependable_voters(state, server).filter(|it| remains(&it.id));
-        let (confirmed, unproven): (Vec<_>, Vec<_>) =
-            remaining.map(|it| it.id.clone()).partition(|id| self.has_persisted(id));
-        let slow: Vec<_> = confirmed.iter().filter(|id| self.late.contains(*id)).cloned().collect();
-        let fast = |id: &&ServerId| self.has_persisted(id) && !self.late.contains(*id);
-        let has_fast_quorum = state.voters.iter().filter(fast).count() >= state.quorum;
+        let (mut confirmed, mut unproven, mut slow) = (0_usize, Vec::new(), Vec::new());
+        for ServerState { id, .. } in dependable_voters(state, server) {
+            if id == server || overrides.stop_hold_remaining(id, now).is_some() {
+                continue;
+            }
+            if !self.has_persisted(id) {
+                unproven.push(id.clone());
+                continue;
+            }
+            confirmed += 1;
+            if self.late.contains(id) {
+                slow.push(id.clone());
+            }
+        }
+        // If commits depend on a slow disk already, the stop does not make that worse.
+        let fast = state.voters.iter().filter(|id| self.has_persisted(id) && !self.late.contains(*id));
+        let has_fast_quorum = fast.count() >= state.quorum;
         response.reasons.extend(self.still_applies(state).err());
-        if member.is_voter() && confirmed.len() < state.quorum {
+        if member.is_voter() && confirmed < state.quorum {
             response.reasons.push(Reason::Unproven { servers: unproven });
-        } else if member.is_voter() && has_fast_quorum && confirmed.len() - slow.len() < state.quorum {
+        } else if member.is_voter() && has_fast_quorum && confirmed - slow.len() < state.quorum {
             response.reasons.push(Reason::SlowDisk { servers: slow, limit: Self::SLOW });
         }
-        response.failure_tolerance =
-            confirmed.len().saturating_sub(state.quorum).min(state.failure_tolerance);
+        response.failure_tolerance = confirmed.saturating_sub(state.quorum).min(state.failure_tolerance);
         response.safe = response.reasons.is_empty();
         response
     }
@@ -246,17 +262,7 @@ impl Probe {
         }
     }
 
-    fn quorum_of<'a>(
-        &self,
-        voters: impl Iterator<Item = &'a ServerId>,
-        is_counted: impl Fn(&ServerId) -> bool,
-    ) -> Result<(), Reason> {
-        let (confirmed, others): (Vec<_>, Vec<_>) =
-            voters.partition(|id| self.has_persisted(id) && is_counted(id));
-        if confirmed.len() > others.len() {
-            return Ok(());
-        }
-        let servers = others.into_iter().filter(|id| !self.has_persisted(id)).cloned().collect();
-        Err(Reason::Unproven { servers })
+    fn lacking<'a>(&self, servers: impl Iterator<Item = &'a ServerId>) -> Vec<ServerId> {
+        servers.filter(|id| !self.has_persisted(id)).cloned().collect()
     }
 }

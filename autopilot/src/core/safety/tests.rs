@@ -70,21 +70,48 @@ fn promotion_is_refused_for_its_own_broken_link_if_that_lowers_the_tolerance() {
 
 #[test]
 #[cfg(debug_assertions)]
-fn step_that_breaks_the_guarantee_panics() {
-    use super::checklist::Origin::{Automatic, Leave};
+fn change_that_breaks_the_guarantee_panics() {
+    use super::checklist::Origin::{AddServer, Automatic, Eviction, Leave, RemoveServer, Transfer};
+    use super::gate::Gate;
+    use crate::model::{Change, Step};
 
     let minimal = || three().config(|it| it.min_quorum = 3);
-    for (situation, origin, expected) in [
-        (three().failed("n2"), Automatic, Some("the new voters cannot commit")),
-        (held(three(), "n2"), Automatic, Some("an approved stop would end the quorum")),
-        (minimal(), Automatic, Some("it leaves fewer voters than min_quorum")),
-        (minimal(), Leave, None),
-        (minimal().failed("n3"), Automatic, None),
+    let demote = || Change::Step(Step::Demote { id: "n3".into() });
+    let remove = |id: &str| Change::Remove { id: id.into(), was_voter: true };
+    let add = Change::Add { id: "s1".into(), address: "elsewhere".into(), as_voter: true, is_member: true };
+    // The fourth column names the servers that do not persist the probe.
+    for (situation, origin, change, hung, expected) in [
+        (three().failed("n2"), Automatic, demote(), "", Some("the new voters cannot commit")),
+        (
+            held(three().failed("n3"), "n2"),
+            Automatic,
+            demote(),
+            "n3",
+            Some("an approved stop would end the quorum"),
+        ),
+        (minimal(), Automatic, demote(), "", Some("it leaves fewer voters than min_quorum")),
+        (minimal().failed("n3"), Automatic, demote(), "n3", Some("it leaves fewer voters than min_quorum")),
+        (minimal(), Eviction, remove("n3"), "", Some("it leaves fewer voters than min_quorum")),
+        (minimal(), Leave, remove("n3"), "", None),
+        (three(), Leave, remove("n3"), "n2", Some("a quorum lacks the probe")),
+        (three(), Eviction, remove("n1"), "", Some("the leader keeps its vote")),
+        (held(three(), "n2"), RemoveServer, remove("n3"), "", Some("an approved stop would end the quorum")),
+        (held(three().failed("n3"), "n2"), RemoveServer, remove("n3"), "n3", None),
+        (three(), Transfer, Change::Transfer("n2".into()), "n2", Some("it lacks the probe")),
+        (held(three(), "n2"), Transfer, Change::Transfer("n2".into()), "", Some("an override bars it")),
+        (three(), AddServer, add, "", Some("an addition moves no vote")),
     ] {
-        let (step, state) = (crate::Step::Demote { id: "n3".into() }, situation.state(&StablePromoter));
-        let assert = || super::guarantee::assert_kept(origin, &step, &situation.inputs, &state);
+        let (inputs, state) = (&situation.inputs, &situation.state(&StablePromoter));
+        let (mut probe, mut view) = (Probe::begin(inputs.now, &inputs.view), inputs.view.clone());
+        view.last.index = view.last.index.next();
+        view.stats.retain(|id, _| id.as_str() != hung);
+        view.stats.values_mut().for_each(|it| it.last_index = view.last.index);
+        probe.observe(inputs.now, &view);
+        let round = Some((inputs, &Evidence::default()));
+        let gate = Gate { now: inputs.now, state, overrides: inputs.overrides(), round };
+        let assert = std::panic::AssertUnwindSafe(|| gate.assert_kept(origin, &change, Some(&probe)));
         let message = std::panic::catch_unwind(assert).err().map(|it| *it.downcast::<String>().unwrap());
-        assert_eq!(message, expected.map(|text| format!("{step}: {text}")));
+        assert_eq!(message, expected.map(|text| format!("{change}: {text}")));
     }
 }
 

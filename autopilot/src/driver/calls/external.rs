@@ -41,7 +41,7 @@ pub(crate) struct ExternalCalls {
 pub(crate) struct CallSlots {
     view: CallSlot,
     catch_up: CallSlot,
-    change: CallSlot,
+    pub(super) change: CallSlot,
     noop: CallSlot,
     reachability: CallSlot,
     reports: CallSlot,
@@ -144,10 +144,6 @@ impl ExternalCalls {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
         result.await.unwrap_or(true)
-    }
-
-    pub(crate) async fn finish_joint_change(&self) -> Result<(), ClusterError> {
-        self.change(|cluster| async move { cluster.finish_joint_change().await }).await
     }
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
@@ -333,26 +329,6 @@ impl ExternalCalls {
         if let Err(error) = result.await {
             tracing::warn!(%error, server = %id, "failed to notify the application of a removal");
         }
-    }
-
-    /// Runs a change. If it times out or panics, its outcome is unknown.
-    pub(crate) async fn change<T: Send + 'static, F>(
-        &self,
-        change: impl FnOnce(Arc<dyn Cluster>) -> F,
-    ) -> Result<T, ClusterError>
-    where
-        F: Future<Output = Result<T, ClusterError>> + Send + 'static,
-    {
-        let result = self.slots.change.call(self.intervals.change, change(self.cluster.clone()));
-        result.await.unwrap_or_else(|error| {
-            let reason = error.to_string();
-            match error {
-                CallError::Blocked => Err(ClusterError::Unavailable { reason }),
-                CallError::TimedOut(_) | CallError::Panicked(_) => {
-                    Err(ClusterError::OutcomeUnknown { reason })
-                }
-            }
-        })
     }
 
     /// Runs `call`, a core function that calls the promoter.

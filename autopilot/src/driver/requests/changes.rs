@@ -72,12 +72,15 @@ impl Task {
             }
             Operation::Ask(question) => return Outcome::Advised(self.ask(question).await),
             Operation::Probe(purpose) => {
-                return self.prober.run(cx, purpose).await.map_or(Outcome::Done, Outcome::Probed);
+                return match self.prober.run(cx, purpose).await {
+                    Ok(probe) => probe.map_or(Outcome::Done, Outcome::Probed),
+                    Err(error) => Outcome::Failed(error),
+                };
             }
-            Operation::Perform(change, reason) => {
+            Operation::Perform(permit) => {
                 return self
                     .submitter
-                    .submit(cx, change, reason, by)
+                    .submit(cx, permit, by)
                     .await
                     .map_or_else(Outcome::Failed, Outcome::Performed);
             }

@@ -61,11 +61,6 @@ impl Context {
         self.shared.plan.borrow().clone()
     }
 
-    /// Makes the next update reconcile, so that a follow-up step need not wait for the full interval.
-    pub(crate) fn reconcile_soon(&mut self) {
-        self.run.reconcile_soon(self.now());
-    }
-
     /// Whether this server leads in the term of this run.
     pub(crate) fn leads(&self, view: &ClusterView) -> bool {
         view.is_leader && view.term == self.shared.term()
@@ -135,16 +130,6 @@ impl Context {
             for kind in cordon.into_iter().chain(drain) {
                 self.publisher.emit(kind, id.clone(), Reason::NotMember);
             }
-        }
-    }
-
-    /// Ends the holds of servers that have restarted and are healthy again.
-    pub(crate) fn end_stop_holds(&mut self, state: &State) {
-        for server in self.run.end_holds(&mut self.overrides, state) {
-            tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
-            self.publish_overrides();
-            // The reconciliation stores the ledger.
-            self.reconcile_soon();
         }
     }
 }

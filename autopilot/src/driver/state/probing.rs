@@ -18,25 +18,31 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    async fn begin(&mut self, cx: &Context, purpose: Purpose) -> Option<RunningProbe> {
-        let view = cx.external.view().await.ok();
-        let view = view.as_ref().or(cx.recent_rounds.newest().map(|record| &record.inputs.view))?;
-        let mut probing = Probing::with_settings(cx.now(), view, &cx.run.settings(), purpose)?;
+    /// Needs a fresh view. With an older one, an entry from before the probe would count as its proof.
+    async fn begin(&mut self, cx: &Context, purpose: Purpose) -> Result<Option<RunningProbe>, ClusterError> {
+        let view = cx.external.view().await?;
+        let Some(mut probing) = Probing::with_settings(cx.now(), &view, &cx.run.settings(), purpose) else {
+            return Ok(None);
+        };
         self.periodic = None;
         let write = Some(AbortOnDropHandle::new(tokio::spawn(cx.external.write_noop(probing.timeout))));
-        Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write })
+        Ok(Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write }))
     }
 
     /// Runs a probe to its end. Returns `None` if it can show nothing.
-    pub(crate) async fn run(&mut self, cx: &mut Context, purpose: Purpose) -> Option<Probe> {
-        let mut running = self.begin(cx, purpose).await?;
+    pub(crate) async fn run(
+        &mut self,
+        cx: &mut Context,
+        purpose: Purpose,
+    ) -> Result<Option<Probe>, ClusterError> {
+        let Some(mut running) = self.begin(cx, purpose).await? else { return Ok(None) };
         loop {
             running.due().await;
             if running.poll(cx).await {
                 let is_meaningful = running.probing.is_meaningful();
                 let Probing { probe, timeout, .. } = running.probing;
                 cx.record_busy_time(probe.began(), timeout + cx.external.intervals.query);
-                return is_meaningful.then_some(probe);
+                return Ok(is_meaningful.then_some(probe));
             }
         }
     }
@@ -44,7 +50,7 @@ impl Prober {
     pub(crate) async fn begin_periodic(&mut self, cx: &mut Context) {
         let due = self.periodic.is_none() && cx.run.probe_due(cx.now());
         if due && !cx.external.noop_is_disruptive().await {
-            self.periodic = self.begin(cx, Purpose::Periodic).await;
+            self.periodic = self.begin(cx, Purpose::Periodic).await.ok().flatten();
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use autopilot::capacity::Capacity;
 use autopilot::config::VoterFloor;
-use autopilot::core::requests::{self, Caller, Change, Leader, Request, RequestSequence, Response};
+use autopilot::core::requests::{self, Caller, Leader, Permit, Request, RequestSequence, Response};
 use autopilot::core::{
     Conditions, Evidence, Gathered, Inputs, Mode, Operation, Outcome, Probe, Probing, Published, Purpose,
     Round, RoundBuffers, Run, Sequence, Trigger,
@@ -15,8 +15,8 @@ use autopilot::ledger::Ledger;
 use autopilot::overrides::Actor;
 use autopilot::plan::{DryRunPlan, Plan};
 use autopilot::{
-    Capabilities, ClusterError, Config, LogIndex, NodeStatus, Overrides, Promoter, Reason, RequestError,
-    ServerId, ServerState, State, Time,
+    Capabilities, ClusterError, Config, LogIndex, NodeStatus, Overrides, Promoter, RequestError, ServerId,
+    ServerState, State, Time,
 };
 
 use super::engine::Engine;
@@ -147,12 +147,8 @@ impl Task {
             match operation {
                 Operation::Round(mode) => self.round(world, mode, |_| ()),
                 Operation::Probe(purpose) => outcome = Outcome::Probed(self.probe(world, purpose)),
-                Operation::Perform(it) => {
-                    if let Err(error) =
-                        self.perform(world, &Change::Step(it.step), &it.reason, &Actor::AUTOPILOT)
-                    {
-                        outcome = Outcome::Failed(Reason::EngineRefused { error: error.to_string() });
-                    }
+                Operation::Perform(_) => {
+                    outcome = self.perform(world, &sequence.take_permit(), &Actor::AUTOPILOT).into();
                 }
                 Operation::StoreLedger => drop(self.store(world)),
                 // No disk hangs here, and nobody listens.
@@ -163,10 +159,8 @@ impl Task {
 
     fn with_latest<T>(&mut self, world: &World, decide: impl FnOnce(&mut Run, Published<'_>) -> T) -> T {
         let conditions = Conditions::default();
-        decide(
-            &mut self.run,
-            Published::new(world.engine.now, &self.state, &self.plan, &self.overrides, &conditions),
-        )
+        let latest = Published::new(world.engine.now, &self.state, &self.plan, &self.overrides, &conditions);
+        decide(&mut self.run, latest.with_round(self.observed.as_deref().map(|it| (&it.0, &it.1))))
     }
 
     pub(super) fn request(
@@ -200,8 +194,8 @@ impl Task {
                     Outcome::Advised(question.ask(inputs, evidence, &self.state, Some(&*world.promoter)))
                 }
                 Some(Operation::Probe(purpose)) => Outcome::Probed(self.probe(world, purpose)),
-                Some(Operation::Perform(change, reason)) => self
-                    .perform(world, &change, &reason, &sequence.caller().by)
+                Some(Operation::Perform(permit)) => self
+                    .perform(world, &permit, &sequence.caller().by)
                     .map_or_else(Outcome::Failed, Outcome::Performed),
                 Some(Operation::StoreLedger { .. }) => {
                     self.store(world).err().map_or(Outcome::Done, Outcome::NotStored)
@@ -269,16 +263,16 @@ impl Task {
         let (mut inputs, evidence) = self.gather(world, mode);
         prepare(&mut inputs);
         let mut round = Round::decide(&inputs, &evidence, &*world.promoter, &mut RoundBuffers::default());
-        self.capacity =
-            self.run.track(&inputs, &evidence, &round, &world.promoter.requirements()).map(Arc::new);
-        self.run.decided(&mut round);
+        let required = world.promoter.requirements();
+        let (capacity, returned) =
+            self.run.conclude((&inputs, &evidence), &mut round, &required, &mut self.overrides);
+        self.capacity = capacity.map(Arc::new);
         self.watches_until = round.next_wake.unwrap_or(Time::NEVER);
         self.rests_until = match (mode, &round.plan.step) {
             (Mode::Reconcile, None) => self.watches_until.min(inputs.now + REST_MAX),
             _ => Time::ZERO,
         };
-        if !self.run.end_holds(&mut self.overrides, &round.state).is_empty() {
-            self.run.reconcile_soon(inputs.now);
+        if !returned.is_empty() {
             self.wake();
         }
         (self.state, self.plan) = (Arc::new(round.state), round.plan);
@@ -302,18 +296,11 @@ impl Task {
     fn perform(
         &mut self,
         World { engine, .. }: &mut World,
-        change: &Change,
-        why: &Reason,
+        permit: &Permit,
         by: &Actor,
     ) -> Result<Option<LogIndex>, ClusterError> {
-        let result = engine.perform(change);
-        match (&result, change) {
-            (Ok(index), _) => {
-                self.run.completed(change, (by, why), *index, &mut self.overrides, engine.now);
-            }
-            (Err(error), Change::Step(step)) => self.run.failed(engine.now, step, error),
-            (Err(_), _) => {}
-        }
+        let result = engine.perform(permit.change());
+        self.run.record_outcome(permit, by, &result, &mut self.overrides, engine.now);
         result
     }
 

@@ -148,7 +148,7 @@ impl World {
             probing: None,
             inputs: None,
             request: None,
-            requested_change: None,
+            permit: None,
             operations: None,
             storage_alarms: Conditions::default(),
             rounds: 0,
@@ -204,6 +204,8 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
         task.stage = Stage::Updating;
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
+        let latest =
+            latest.with_round(task.inputs.as_ref().map(|it| (it, &task.checks.observations.evidence)));
         let next = |sequence: &mut Sequence| sequence.next(&mut task.loop_state, latest, outcome);
         let Some(operation) =
             Mutant::with_enabled(self.options.mutant, || task.operations.as_mut().and_then(next))
@@ -215,7 +217,10 @@ impl World {
         };
         match operation {
             Operation::Round(mode) => return self.gather(node, task_id, mode),
-            Operation::Perform(planned) => return self.perform_step(node, task_id, &planned),
+            Operation::Perform(planned) => {
+                task.permit = task.operations.as_mut().map(Sequence::take_permit);
+                return self.perform_step(node, task_id, &planned);
+            }
             Operation::Probe(purpose) => {
                 if self.begin_probe(node, purpose) {
                     return;
@@ -315,16 +320,15 @@ impl World {
             return None;
         }
         task.rounds += 1;
-        let evidence = &task.checks.observations.evidence;
-        Mutant::with_enabled(mutant, || {
-            task.loop_state.track(&inputs, evidence, &round, &promoter.requirements())
+        let given = (&inputs, &task.checks.observations.evidence);
+        let (_, returned) = Mutant::with_enabled(mutant, || {
+            task.loop_state.conclude(given, &mut round.clone(), &promoter.requirements(), &mut task.overrides)
         });
-        task.loop_state.decided(&mut round.clone());
         task.state = round.state.clone();
         task.plan = round.plan.clone();
         self.update_replicated_ledgers();
         self.check_round(node, &inputs, &round);
-        self.end_stop_approvals(node);
+        self.end_stop_approvals(node, returned);
         self.fleet.tasks.get_mut(&node)?.inputs = Some(inputs);
         self.failure.is_none().then_some(round)
     }
@@ -520,20 +524,11 @@ impl World {
             step.and_then(Step::demoted_or_removed).and_then(|id| task.loop_state.known().servers.get(id));
         let incarnation = known.and_then(|server| server.incarnation);
         let Some(step) = step else { return self.finish_requested_change(node, failure) };
-        match (&failure, task.plan.step.as_ref().map(|planned| &planned.reason)) {
-            (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
-            (None, Some(why)) => {
-                let (change, index) = (Change::Step(step.clone()), Some(task.plan.configuration_index));
-                task.loop_state.completed(
-                    &change,
-                    (&Actor::AUTOPILOT, why),
-                    index,
-                    &mut task.overrides,
-                    local,
-                );
-            }
-            (None, None) => {}
-        }
+        let permit = task.permit.take().expect("each change has a permit");
+        let result = failure.clone().map_or(Ok(Some(permit.index())), Err);
+        Mutant::with_enabled(mutant, || {
+            task.loop_state.record_outcome(&permit, &Actor::AUTOPILOT, &result, &mut task.overrides, local)
+        });
         let backs_off = !matches!(
             failure,
             Some(
@@ -558,10 +553,7 @@ impl World {
         {
             self.forget_in_gossip(node, id);
         }
-        let failed = |error: ClusterError| {
-            library::Outcome::Failed(Reason::EngineRefused { error: error.to_string() })
-        };
-        self.continue_after(Duration::ZERO, node, task_id, failure.map_or(library::Outcome::Done, failed));
+        self.continue_after(Duration::ZERO, node, task_id, result.into());
     }
 
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {

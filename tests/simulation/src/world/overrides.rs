@@ -315,14 +315,7 @@ impl World {
     }
 
     /// Ends the holds that the library considers finished, and checks that those servers have restarted.
-    pub(super) fn end_stop_approvals(&mut self, leader: usize) {
-        let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
-        let ended = Mutant::with_enabled(self.options.mutant, || {
-            task.loop_state.end_holds(&mut task.overrides, &task.state)
-        });
-        if !ended.is_empty() {
-            task.loop_state.reconcile_soon(task.state.at);
-        }
+    pub(super) fn end_stop_approvals(&mut self, leader: usize, ended: Vec<ServerId>) {
         for id in ended {
             let generation =
                 self.servers.iter().find(|server| *server.id() == id).map(|server| server.generation);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use autopilot::core::expected;
 use autopilot::core::requests::{
-    Caller, Change, Leader, Operation, Outcome, Request, RequestSequence, Response,
+    Caller, Change, Leader, Operation, Outcome, Permit, Request, RequestSequence, Response,
 };
 use autopilot::error::AddServerError;
 use autopilot::overrides::{Actor, LeaveResponse};
-use autopilot::{ClusterError, EventKind, Reason, ServerId};
+use autopilot::{ClusterError, EventKind, ServerId};
 
 use super::World;
 use super::autopilot_driver::CAPABILITIES;
@@ -103,8 +103,8 @@ impl World {
                 return Some(Outcome::Advised(Mutant::with_enabled(self.options.mutant, ask)));
             }
             Operation::Probe(purpose) => return (!self.begin_probe(node, purpose)).then_some(Outcome::Done),
-            Operation::Perform(change, reason) => {
-                self.perform_requested(node, &change, reason);
+            Operation::Perform(permit) => {
+                self.perform_requested(node, &permit);
                 return None;
             }
             Operation::StoreLedger { .. } => {
@@ -126,10 +126,10 @@ impl World {
         Some(Outcome::Done)
     }
 
-    fn perform_requested(&mut self, node: usize, change: &Change, reason: Reason) {
+    fn perform_requested(&mut self, node: usize, permit: &Permit) {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
-        let (task_id, expected) = (task.id, expected(task.plan.configuration_index, CAPABILITIES));
-        task.requested_change = Some((change.clone(), reason));
+        let (task_id, change, expected) = (task.id, permit.change(), expected(permit.index(), CAPABILITIES));
+        task.permit = Some(permit.clone());
         if let Change::Add { id, .. } = change {
             task.joins.clear();
             self.check_admission(node, id);
@@ -143,25 +143,17 @@ impl World {
     pub(super) fn finish_requested_change(&mut self, node: usize, failure: Option<ClusterError>) {
         let local = self.servers[node].clock.local(self.now);
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
-        let (Some((change, why)), Some(request)) = (task.requested_change.take(), &task.request) else {
+        let (Some(permit), Some(request)) = (task.permit.take(), &task.request) else {
             return;
         };
-        let task_id = task.id;
+        let (task_id, change) = (task.id, permit.change());
         let generation = task.loop_state.known().servers.get(change.server()).and_then(|it| it.incarnation);
-        if failure.is_none() {
-            task.loop_state.completed(
-                &change,
-                (&request.caller().by, &why),
-                None,
-                &mut task.overrides,
-                local,
-            );
-        }
-        match (&change, &failure) {
+        let result = failure.clone().map_or(Ok(None), Err);
+        task.loop_state.record_outcome(&permit, &request.caller().by, &result, &mut task.overrides, local);
+        match (change, &failure) {
             (Change::Add { id, .. }, None) => self.record_admission(id),
             (Change::Add { .. }, Some(_)) => self.record_coverage("autopilot: additions that failed"),
             (Change::Remove { id, .. }, None) => self.record_final_removal(node, id, generation),
-            (Change::Step(step), Some(error)) => task.loop_state.failed(local, step, error),
             (Change::Step(_), None) => self.record_coverage("autopilot: steps that made room"),
             _ => {}
         }

@@ -1,22 +1,33 @@
-//! The part of a run that records completed changes and approvals.
+//! The part of a run that records the outcome of changes, and approvals.
 
 use raft_types::{LogIndex, ServerId, Time};
 
 use super::Run;
-use crate::model::{Actor, Change, EventKind, Overrides, Performed, Reason, Step};
+use crate::core::safety::gate::Permit;
+use crate::model::{Actor, Change, ClusterError, EventKind, Overrides, Performed, Reason, Step};
 
 impl Run {
-    /// Records a change that the engine has completed, and returns the kind of its event.
+    /// Records the engine's response to a change, and returns the kind of its event.
     #[doc(hidden)]
-    pub fn completed(
+    pub fn record_outcome(
         &mut self,
-        change: &Change,
-        (by, why): (&Actor, &Reason),
-        index: Option<LogIndex>,
+        permit: &Permit,
+        by: &Actor,
+        outcome: &Result<Option<LogIndex>, ClusterError>,
         overrides: &mut Overrides,
         now: Time,
     ) -> EventKind {
-        let details = Performed { index, ..self.details(change.demoted_or_removed(), by, why, now) };
+        let change = permit.change();
+        let index = match (outcome, change) {
+            (Ok(index), _) => *index,
+            (Err(error), Change::Step(step)) => {
+                self.failed(now, step, error);
+                return EventKind::Failed;
+            }
+            (Err(_), _) => return EventKind::Failed,
+        };
+        let details =
+            Performed { index, ..self.details(change.demoted_or_removed(), by, permit.reason(), now) };
         match change {
             Change::Step(step) => {
                 self.performed(step, &details);

@@ -57,6 +57,26 @@ impl Run {
         (self.is_capacity_configured && !self.roster.is_empty()).then_some(capacity)
     }
 
+    /// Does all that must follow a round: [`Run::track`], [`Run::decided`] and [`Run::end_holds`]. Returns the capacity,
+    /// and the servers whose holds have ended.
+    #[doc(hidden)]
+    pub fn conclude(
+        &mut self,
+        (inputs, evidence): (&Inputs, &Evidence),
+        round: &mut Round,
+        required: &Requirements,
+        overrides: &mut Overrides,
+    ) -> (Option<Capacity>, Vec<ServerId>) {
+        let capacity = self.track(inputs, evidence, round, required);
+        self.decided(round);
+        let ended = self.end_holds(overrides, &round.state);
+        // The reconciliation stores the ledger.
+        if !ended.is_empty() {
+            self.reconcile_soon(inputs.now);
+        }
+        (capacity, ended)
+    }
+
     /// Returns the servers that were removed for silence, and may be readmitted now if they respond. That evicts no
     /// member.
     pub fn readmittable<'a>(

@@ -56,6 +56,7 @@ fn update_stores_and_refreshes_only_when_needed() {
         (cluster(3, 0), Trigger::Return, "", "round notify"),
         (cluster(3, 1), Trigger::Interval, "round", "round"),
         (cluster(3, 1), Trigger::Return, "", "round probe perform notify round notify store"),
+        (cluster(3, 1), Trigger::Return, "probe", "round probe defer notify not-leader"),
         (cluster(3, 1), Trigger::Return, "perform", "round probe perform notify not-leader"),
         (
             cluster(3, 0).drained("n1"),
