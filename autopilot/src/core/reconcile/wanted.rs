@@ -3,7 +3,13 @@
 //!
 //! That set can be small for two reasons: the promoter wants few voters, or too few servers are healthy and eligible.
 //! To tell them apart, the promoter is also asked what it would propose if every voter were both. The size of that
-//! set is the number of voters that it asks for.
+//! set is the number of voters that it *asks for*. Four rules then limit demotions, as "The wanted voters" in
+//! `docs/design/autopilot.md` describes with examples:
+//!
+//! 1. Unhealthy voters go first when the cluster shrinks: `surplus_unhealthy_voters`.
+//! 2. Ineligible voters stay while the failure tolerance needs them: `keep_for_tolerance`.
+//! 3. A proposal that leaves no eligible voter demotes no server: `keep_if_none_is_eligible`.
+//! 4. A failure causes no demotion below three healthy voters: `failure_to_repair`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,20 +24,27 @@ use crate::core::safety::voter_count::fewest_as_tolerant;
 use crate::model::{Reason, ServerState, State};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
+/// The promoter's proposal, and the limits on its demotions.
 pub(super) struct WantedVoters {
-    /// The promoter's proposal, with the demotions of the unhealthy voters that it does not need.
+    /// The proposal, with the demotions of rule 1.
     pub(super) changes: Changes,
-    /// The voters that are to be demoted, if eligibility leaves fewer healthy voters than the promoter asks for.
-    limited: BTreeSet<ServerId>,
-    /// The number of voters that those demotions must leave.
-    floor: usize,
-    /// Whether the promoter asks for more voters than there are.
-    grows: bool,
-    /// A failed server that may be why the promoter proposes fewer than three voters.
+    /// The limit of rule 2 or 3.
+    kept: Option<KeptVoters>,
+    /// The failed server of rule 4.
     failed: Option<ServerId>,
 }
 
+/// Voters that the promoter wants demoted, although too few others are eligible.
+struct KeptVoters {
+    ids: BTreeSet<ServerId>,
+    /// The number of voters that their demotions must leave.
+    floor: usize,
+    /// Whether the promoter asks for more voters than there are.
+    grows: bool,
+}
+
 impl WantedVoters {
+    /// Asks the promoter, and applies the four rules to its proposal.
     pub(super) fn new(
         input: &PromoterInput<'_>,
         safety: &Safety<'_>,
@@ -39,78 +52,39 @@ impl WantedVoters {
         can_demote: bool,
     ) -> Self {
         let state = input.state;
-        let changes = promoter.changes(input);
-        let voters = state.voters.len();
-        let shrinks =
-            changes.demotions.iter().any(|it| state.server(&it.server).is_some_and(is_kept_after_failure));
-        // Such a proposal keeps three, because its demotions wait for its promotions.
-        let is_healthy = |id: &&&ServerId| state.servers[**id].health.healthy;
-        let keeps_three = || voters_after(state, &changes).iter().filter(is_healthy).count() >= VOTERS_KEPT;
-        let failed =
-            (shrinks && !keeps_three()).then(|| unrepaired_failure(input, safety, promoter)).flatten();
-        let mut this = Self { changes, limited: BTreeSet::new(), floor: voters, grows: false, failed };
-        if !can_demote || (this.changes.demotions.is_empty() && state.healthy_voters_count() == voters) {
-            return this;
+        let mut changes = promoter.changes(input);
+        let failed = failure_to_repair(input, safety, promoter, &changes);
+
+        // The other rules have no demotion to limit, and none to add.
+        let all_healthy = state.healthy_voters_count() == state.voters.len();
+        if !can_demote || (all_healthy && changes.demotions.is_empty()) {
+            return Self { changes, kept: None, failed };
         }
-        let wanted = voters_after(state, &this.changes);
-        let demoted = || input.voters().filter(|voter| !wanted.contains(&voter.id));
-        let obeys_empty_set =
-            safety.config.uses_hashicorp_health_rules() && input.voters().all(|it| !it.never_votes());
-        if wanted.iter().all(|id| state.servers[*id].never_votes()) && !obeys_empty_set {
-            this.limited = demoted().map(|voter| voter.id.clone()).collect();
-            return this;
+
+        let wanted = voters_after(state, &changes);
+        if let Some(kept) = keep_if_none_is_eligible(input, safety, &wanted) {
+            return Self { changes, kept: Some(kept), failed };
         }
+
+        // Every voter is healthy and eligible, so the promoter has proposed what it asks for.
         let has_barred = input.voters().any(what_if::is_barred);
-        if !has_barred && state.healthy_voters_count() == voters {
-            return this;
+        if all_healthy && !has_barred {
+            return Self { changes, kept: None, failed };
         }
+
         let usable = what_if::with_usable_voters(input, has_barred);
         let asked = voters_after(&usable, &promoter.changes(&PromoterInput { state: &usable, ..*input }));
-        let healthy = wanted.iter().filter(|id| state.servers[**id].health.healthy).count();
-        if has_barred && healthy < asked.len() {
-            let limited = demoted().filter(|voter| voter.never_votes() || voter.health.healthy);
-            this.limited = limited.map(|voter| voter.id.clone()).collect();
+        let kept = keep_for_tolerance(input, &wanted, asked.len());
+        if let Some(kept) = &kept {
+            order_demotions(&mut changes.demotions, kept, &asked, state, safety, promoter);
         }
-        this.floor = fewest_as_tolerant(asked.len().min(voters));
-        this.grows = asked.len() > voters;
-        this.order_demotions(state, &asked, safety, promoter);
-
-        // An unhealthy voter keeps its vote until it is replaced, unless there are to be fewer voters anyway.
-        let size = if this.limited.is_empty() { asked.len() } else { this.floor };
-        if size < voters {
-            let kept = this.limited.iter().filter(|id| state.servers[*id].health.healthy).count();
-            let unhealthy = wanted.iter().map(|id| &state.servers[*id]).filter(|it| {
-                it.is_voter()
-                    && !it.health.healthy
-                    && !it.is_leader()
-                    && promoter.keep_voter(input, it).is_ok()
-            });
-            for voter in unhealthy.take((wanted.len() + kept).saturating_sub(size)) {
-                let reason = format!("it is unhealthy, and {size} voters are enough");
-                this.changes.demotions.insert(0, ProposedChange { server: voter.id.clone(), reason });
-            }
-        }
-        this
+        let surplus = surplus_unhealthy_voters(input, promoter, &wanted, asked.len(), kept.as_ref());
+        changes.demotions.splice(..0, surplus);
+        Self { changes, kept, failed }
     }
 
-    /// The floor may stop these demotions halfway, so barred voters come first, and among them those that the
-    /// failure domains and the promoter need least.
-    fn order_demotions(
-        &mut self,
-        state: &State,
-        asked: &BTreeSet<&ServerId>,
-        safety: &Safety<'_>,
-        promoter: &mut GuardedPromoter<'_>,
-    ) {
-        self.changes.demotions.sort_by_cached_key(|demotion| {
-            let voter = state.server(&demotion.server).filter(|it| self.limited.contains(&it.id))?;
-            let after = safety.current.after(None, Some(voter)).domain_tolerance(promoter);
-            Some((
-                !voter.never_votes(),
-                Reverse(after.map(|it| (it.worst, it.best))),
-                asked.contains(&voter.id),
-            ))
-        });
+    pub(super) fn demotion_of(&self, id: &ServerId) -> Option<&ProposedChange> {
+        self.changes.demotions.iter().find(|it| it.server == *id)
     }
 
     /// Checks that the proposal does not both promote and demote the server. hashicorp/raft-autopilot allows that.
@@ -120,77 +94,203 @@ impl WantedVoters {
         promoter: &mut GuardedPromoter<'_>,
         server: &ServerState,
     ) -> Result<(), Reason> {
-        let names = |changes: &[ProposedChange]| changes.iter().any(|it| it.server == server.id);
-        let is_contradiction = names(&self.changes.demotions) && names(&self.changes.promotions);
-        match is_contradiction && !safety.config.uses_hashicorp_health_rules() {
-            true => Err(promoter.fail(format!("it both promotes and demotes {}", server.label()))),
-            false => Ok(()),
+        if self.demotion_of(&server.id).is_some()
+            && self.changes.promotions.iter().any(|it| it.server == server.id)
+            && !safety.config.uses_hashicorp_health_rules()
+        {
+            return Err(promoter.fail(format!("it both promotes and demotes {}", server.label())));
         }
+        Ok(())
     }
 
-    /// Checks that the demotion of an ineligible voter leaves the cluster as strong as the promoter asks for, and that no
-    /// failure costs it a further voter below three.
+    /// Checks that the voter's demotion leaves as many voters as rules 2 to 4 require.
     pub(super) fn check_floor(&self, state: &State, voter: &ServerState) -> Result<(), Reason> {
+        // Unhealthy voters cannot make up for a healthy one.
         let counted = if voter.health.healthy { state.healthy_voters_count() } else { state.voters.len() };
-        let demotion = self.changes.demotions.iter().find(|it| it.server == voter.id);
-        let is_kept = is_kept_after_failure(voter)
-            || (voter.is_voter() && !voter.health.healthy && self.changes.promotions.is_empty());
-        match demotion.filter(|_| self.limited.contains(&voter.id) && counted <= self.floor) {
-            Some(demotion) => {
-                Err(Reason::TooFewEligible { voters: self.floor, rule: demotion.reason.clone() })
-            }
-            None => match &self.failed {
-                Some(server) if is_kept && counted <= VOTERS_KEPT => {
-                    Err(Reason::AwaitsRepair { server: server.clone() })
-                }
-                _ => Ok(()),
-            },
+        if let Some(kept) = &self.kept
+            && kept.ids.contains(&voter.id)
+            && counted <= kept.floor
+            && let Some(demotion) = self.demotion_of(&voter.id)
+        {
+            return Err(Reason::TooFewEligible { voters: kept.floor, rule: demotion.reason.clone() });
         }
+
+        // An unhealthy voter stays as well, unless another server is to take its vote.
+        let is_unreplaced = voter.is_voter() && !voter.health.healthy && self.changes.promotions.is_empty();
+        if let Some(failed) = &self.failed
+            && counted <= VOTERS_KEPT
+            && (is_kept_after_failure(voter) || is_unreplaced)
+        {
+            return Err(Reason::AwaitsRepair { server: failed.clone() });
+        }
+        Ok(())
     }
 
-    /// Checks that a healthy voter's demotion need not wait for that of an unhealthy one, which lowers the quorum.
+    /// Checks that a demotion that lowers the failure tolerance need not wait for that of an unhealthy voter, which
+    /// lowers the quorum.
     pub(super) fn check_order(
         &self,
         state: &State,
         safety: &Safety<'_>,
         voter: &ServerState,
     ) -> Result<(), Reason> {
-        let weakens = safety.current.after(None, Some(voter)).tolerance() < safety.current.tolerance();
-        let mut demoted = self.changes.demotions.iter().filter_map(|it| state.server(&it.server));
-        match demoted.find(|it| weakens && it.is_voter() && !it.health.healthy) {
-            Some(first) => Err(Reason::OneStepAtATime { first: first.id.clone() }),
-            None => Ok(()),
+        if safety.current.after(None, Some(voter)).tolerance() >= safety.current.tolerance() {
+            return Ok(());
         }
+        for demotion in &self.changes.demotions {
+            if state.server(&demotion.server).is_some_and(|it| it.is_voter() && !it.health.healthy) {
+                return Err(Reason::OneStepAtATime { first: demotion.server.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether this voter's demotion precedes further promotions. Under a promoter that takes every server,
     /// those would raise the floor, and the ineligible voter would stay.
     pub(super) fn goes_first(&self, state: &State, id: &ServerId) -> bool {
-        self.grows && self.limited.contains(id) && self.check_floor(state, &state.servers[id]).is_ok()
+        self.kept.as_ref().is_some_and(|kept| kept.grows && kept.ids.contains(id))
+            && self.check_floor(state, &state.servers[id]).is_ok()
     }
 }
 
-fn is_kept_after_failure(server: &ServerState) -> bool {
-    server.is_healthy_voter() && !server.is_permanent_nonvoter()
+/// Rule 1: unhealthy voters go first when the cluster shrinks. Returns the demotions that precede the promoter's own.
+fn surplus_unhealthy_voters(
+    input: &PromoterInput<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+    wanted: &BTreeSet<&ServerId>,
+    asked: usize,
+    kept: Option<&KeptVoters>,
+) -> Vec<ProposedChange> {
+    let state = input.state;
+    // While rule 2 keeps voters, the cluster shrinks only to its floor, and the healthy ones among them count.
+    let (size, healthy_kept) = match kept {
+        Some(kept) => (kept.floor, kept.ids.iter().filter(|id| state.servers[*id].health.healthy).count()),
+        None => (asked, 0),
+    };
+    // The cluster does not shrink, so an unhealthy voter keeps its vote until it is replaced.
+    if size >= state.voters.len() {
+        return Vec::new();
+    }
+
+    let surplus = (wanted.len() + healthy_kept).saturating_sub(size);
+    let mut demotions = Vec::new();
+    for id in wanted {
+        let server = &state.servers[*id];
+        let is_unhealthy_follower = server.is_voter() && !server.health.healthy && !server.is_leader();
+        if demotions.len() < surplus && is_unhealthy_follower && promoter.keep_voter(input, server).is_ok() {
+            let reason = format!("it is unhealthy, and {size} voters are enough");
+            demotions.insert(0, ProposedChange { server: server.id.clone(), reason });
+        }
+    }
+    demotions
 }
 
-/// Returns a potential voter that is unhealthy, not yet stable, or removed and not replaced. There is none if the
-/// promoter is configured to have fewer than three voters anyway.
-fn unrepaired_failure(
+/// Rule 2: ineligible voters stay while the failure tolerance needs them.
+fn keep_for_tolerance(
+    input: &PromoterInput<'_>,
+    wanted: &BTreeSet<&ServerId>,
+    asked: usize,
+) -> Option<KeptVoters> {
+    let state = input.state;
+    // Either enough voters remain, or eligibility is not why they are too few.
+    let healthy = wanted.iter().filter(|id| state.servers[**id].health.healthy).count();
+    if healthy >= asked || !input.voters().any(what_if::is_barred) {
+        return None;
+    }
+
+    let mut ids = BTreeSet::new();
+    for voter in input.voters() {
+        // An eligible voter that is unhealthy is demoted for its health, which this rule does not limit.
+        if !wanted.contains(&voter.id) && (voter.never_votes() || voter.health.healthy) {
+            ids.insert(voter.id.clone());
+        }
+    }
+    if ids.is_empty() {
+        return None;
+    }
+    let voters = state.voters.len();
+    Some(KeptVoters { ids, floor: fewest_as_tolerant(asked.min(voters)), grows: asked > voters })
+}
+
+/// The floor of rule 2 may stop the demotions halfway. Those that it does not limit come first, then those of barred
+/// voters, and among equals those that the failure domains and the promoter need least.
+fn order_demotions(
+    demotions: &mut [ProposedChange],
+    kept: &KeptVoters,
+    asked: &BTreeSet<&ServerId>,
+    state: &State,
+    safety: &Safety<'_>,
+    promoter: &mut GuardedPromoter<'_>,
+) {
+    demotions.sort_by_cached_key(|demotion| {
+        let voter = &state.servers[kept.ids.get(&demotion.server)?];
+        let domains_after = safety.current.after(None, Some(voter)).domain_tolerance(promoter);
+        Some((
+            !voter.never_votes(),
+            Reverse(domains_after.map(|it| (it.worst, it.best))),
+            asked.contains(&voter.id),
+        ))
+    });
+}
+
+/// Rule 3: a proposal that leaves no eligible voter demotes no server.
+fn keep_if_none_is_eligible(
+    input: &PromoterInput<'_>,
+    safety: &Safety<'_>,
+    wanted: &BTreeSet<&ServerId>,
+) -> Option<KeptVoters> {
+    let state = input.state;
+    if wanted.iter().any(|id| !state.servers[*id].never_votes()) {
+        return None;
+    }
+    // hashicorp/raft-autopilot follows a proposal that demotes every voter although all are eligible.
+    if safety.config.uses_hashicorp_health_rules() && !input.voters().any(ServerState::never_votes) {
+        return None;
+    }
+    let ids = state.voters.iter().filter(|id| !wanted.contains(id)).cloned().collect();
+    Some(KeptVoters { ids, floor: state.voters.len(), grows: false })
+}
+
+/// Rule 4: a failure causes no demotion below three healthy voters. If the proposal would go below, returns the
+/// potential voter that may be why: one that is unhealthy, not yet stable, or removed and not replaced.
+fn failure_to_repair(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,
+    changes: &Changes,
 ) -> Option<ServerId> {
-    if safety.config.uses_hashicorp_health_rules()
-        || promoter.required_voters().is_some_and(|voters| voters < VOTERS_KEPT)
-    {
+    let state = input.state;
+    let shrinks =
+        changes.demotions.iter().any(|it| state.server(&it.server).is_some_and(is_kept_after_failure));
+    if !shrinks || safety.config.uses_hashicorp_health_rules() {
         return None;
     }
-    let member = input.state.servers.values().find(|it| match it.is_voter() {
-        true => !it.health.healthy,
-        false => !it.is_stable(input.now) && !it.is_permanent_nonvoter(),
-    });
-    member.map(|it| &it.id).or(safety.evidence.lost.as_ref()).cloned()
+    // The proposed promotions count, because the demotions wait for them.
+    let healthy = voters_after(state, changes).iter().filter(|id| state.servers[**id].health.healthy).count();
+    if healthy >= VOTERS_KEPT {
+        return None;
+    }
+    // The promoter wants this few even without a failure.
+    if promoter.required_voters().is_some_and(|voters| voters < VOTERS_KEPT) {
+        return None;
+    }
+
+    for server in state.servers.values() {
+        let has_failed = if server.is_voter() {
+            !server.health.healthy
+        } else {
+            !server.is_stable(input.now) && !server.is_permanent_nonvoter()
+        };
+        if has_failed {
+            return Some(server.id.clone());
+        }
+    }
+    safety.evidence.lost.clone()
+}
+
+/// Rule 4 does not keep a server that may never vote.
+fn is_kept_after_failure(server: &ServerState) -> bool {
+    server.is_healthy_voter() && !server.is_permanent_nonvoter()
 }
 
 /// Changes for servers that are not members have no effect.
