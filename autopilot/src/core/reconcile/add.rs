@@ -58,18 +58,23 @@ pub fn plan_add(
     if existing.is_some_and(|server| server.address == *address) {
         return Ok(AddPlan::Unchanged);
     }
-    let same_address = || configuration.servers().iter().filter(|s| s.address == *address && s.id != *id);
-    if let Some(server) = same_address().find(|server| Some(&server.id) == leader) {
-        return Err(AddRefusal::AddressOfLeader { leader: server.id.clone() });
+    let (mut voters, mut nonvoters) = (Vec::new(), Vec::new());
+    for other in configuration.servers().iter().filter(|it| it.address == *address && it.id != *id) {
+        if Some(&other.id) == leader {
+            return Err(AddRefusal::AddressOfLeader { leader: other.id.clone() });
+        }
+        if other.suffrage == Suffrage::Voter {
+            voters.push(other.id.clone());
+        } else {
+            nonvoters.push(other.id.clone());
+        }
     }
-    let (voters, others): (Vec<_>, Vec<_>) =
-        same_address().partition(|server| server.suffrage == Suffrage::Voter);
     let allowed = configuration.voters_count().saturating_sub(configuration.quorum());
     if voters.len() > allowed {
         return Err(AddRefusal::TooManyRemovals { would_remove: voters.len(), allowed });
     }
     Ok(AddPlan::Change {
-        removals: voters.into_iter().chain(others).map(|server| server.id.clone()).collect(),
+        removals: [voters, nonvoters].concat(),
         as_voter: existing.is_some_and(|server| server.suffrage == Suffrage::Voter),
         member: existing.is_some(),
     })
@@ -93,12 +98,14 @@ pub fn check_evictions(
     let config = Settings::of(inputs, evidence);
     let mut safety = Safety::new(inputs, evidence, &config, state);
     for id in evicted {
-        let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };
         if is_automatic && contact::responds(inputs, &config, server) {
-            return Err(refused(Reason::StillAnswers { last_contact: contact::silence(inputs, server) }));
+            return Err((
+                id.clone(),
+                Reason::StillAnswers { last_contact: contact::silence(inputs, server) },
+            ));
         }
-        safety.check_and_apply_eviction(server).map_err(refused)?;
+        safety.check_and_apply_eviction(server).map_err(|reason| (id.clone(), reason))?;
     }
     Ok(())
 }

@@ -32,14 +32,23 @@ pub(crate) fn next_step(
     departure: Departure,
     standbys: &[ServerId],
 ) -> Option<PlannedStep> {
+    let departing = state.server(server).filter(|it| it.is_voter())?;
     // Until the overrides are loaded, any standby may be cordoned.
-    let departing =
-        state.server(server).filter(|it| it.is_voter() && inputs.overrides_load_error().is_none())?;
-    let is_stopped = |it: &&ServerState| it.is_voter() && it.is_down() && !it.is_leader() && it.id != *server;
-    let is_suspect = |it: &&ServerState| {
-        it.is_voter() && it.contact() == Contact::Late && !it.is_leader() && it.id != *server
-    };
-    let cannot_wait = departure == Departure::Stop && inputs.capabilities.demotion;
+    if inputs.overrides_load_error().is_some() {
+        return None;
+    }
+    let (mut stopped, mut suspect) = (Vec::new(), None);
+    for other in state.servers.values() {
+        let can_be_demoted =
+            inputs.capabilities.demotion && other.is_voter() && !other.is_leader() && other.id != *server;
+        if can_be_demoted {
+            match other.contact() {
+                Contact::Down => stopped.push(other),
+                Contact::Late if departure == Departure::Stop && suspect.is_none() => suspect = Some(other),
+                _ => {}
+            }
+        }
+    }
     let room = Room {
         safety,
         departing,
@@ -51,8 +60,8 @@ pub(crate) fn next_step(
             .filter_map(|id| state.server(id))
             .filter(|it| is_ready(inputs, safety, it))
             .collect(),
-        stopped: state.servers.values().filter(|it| inputs.capabilities.demotion && is_stopped(it)).collect(),
-        suspect: state.servers.values().find(|it| cannot_wait && is_suspect(it)),
+        stopped,
+        suspect,
     };
     if !room.could_have_quorum() {
         None
@@ -103,7 +112,7 @@ impl Room<'_> {
     /// Returns the suspect voter if this many voters can spare it. An even number tolerates no more failures than one
     /// fewer, so nothing is lost if it was only late.
     fn spare_suspect(&self, voters: usize) -> Option<&ServerState> {
-        self.suspect.filter(|_| voters > VOTERS_KEPT && voters.is_multiple_of(2))
+        if voters > VOTERS_KEPT && voters.is_multiple_of(2) { self.suspect } else { None }
     }
 
     fn is_vote_needed(&self) -> bool {

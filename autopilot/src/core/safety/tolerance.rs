@@ -38,8 +38,9 @@ impl<'a> VoterSet<'a> {
 
     /// Returns how many voters may fail; `None` if those that count are not a quorum even now.
     pub(crate) fn tolerance(&self) -> Option<usize> {
-        let healthy = |it: Option<&ServerState>| usize::from(it.is_some_and(|it| it.health.healthy));
-        let healthy = self.state.healthy_voters_count() + healthy(self.promoted) - healthy(self.demoted);
+        let gained = usize::from(self.promoted.is_some_and(|it| it.health.healthy));
+        let lost = usize::from(self.demoted.is_some_and(|it| it.health.healthy));
+        let healthy = self.state.healthy_voters_count() + gained - lost;
         (healthy - self.uncounted().len()).checked_sub(self.quorum())
     }
 
@@ -64,34 +65,38 @@ impl<'a> VoterSet<'a> {
         if domains.is_empty() {
             return None;
         }
-        let mut sizes: Vec<usize> =
-            domains.values().map(|(_, counted)| *counted).filter(|it| *it > 0).collect();
-        sizes.extend(std::iter::repeat_n(1, without_domain));
+
+        // The groups of voters that fail together. A voter without a domain is a group of its own.
+        let mut sizes = vec![1; without_domain];
+        sizes.extend(domains.values().map(|(_, counted)| *counted).filter(|counted| *counted > 0));
         sizes.sort_unstable();
         let total = sizes.iter().sum();
         let quorum = self.quorum();
-        let finish = |(name, (domain, counted)): (&str, (DomainState, usize))| {
-            (name.to_owned(), DomainState { expendable: total >= quorum + counted, ..domain })
-        };
+        let mut states = BTreeMap::new();
+        for (name, (domain, counted)) in domains {
+            states.insert(name.to_owned(), DomainState { expendable: total >= quorum + counted, ..domain });
+        }
         Some(DomainTolerance {
             worst: tolerated_failures(total, quorum, sizes.iter().rev()),
             best: tolerated_failures(total, quorum, sizes.iter()),
-            domains: domains.into_iter().map(finish).collect(),
+            domains: states,
         })
     }
 
     /// Returns whether these voters survive every number of failed servers and domains that `other` survives.
     pub(crate) fn is_as_strong_as(&self, other: &Self, promoter: &mut GuardedPromoter<'_>) -> bool {
-        let mut domains = |it: &Self| it.domain_tolerance(promoter).map_or((0, 0), |it| (it.worst, it.best));
-        let (own, others) = (domains(self), domains(other));
-        self.tolerance() >= other.tolerance() && own.0 >= others.0 && own.1 >= others.1
+        let own = self.domain_tolerance(promoter).unwrap_or_default();
+        let others = other.domain_tolerance(promoter).unwrap_or_default();
+        self.tolerance() >= other.tolerance() && own.worst >= others.worst && own.best >= others.best
     }
 
     /// Returns the broken links between healthy voters.
     pub(crate) fn broken_links(&self) -> impl Iterator<Item = &'a (ServerId, ServerId)> + use<'a> {
         let this = *self;
-        let is_included = move |id| this.state.server(id).is_some_and(|it| this.is_healthy_voter(it));
-        self.evidence.broken_links.iter().filter(move |(from, to)| is_included(from) && is_included(to))
+        self.evidence
+            .broken_links
+            .iter()
+            .filter(move |(from, to)| this.has_healthy(from) && this.has_healthy(to))
     }
 
     /// Returns healthy voters without which no link is broken. They are chosen greedily, so the tolerance may be too
@@ -99,25 +104,26 @@ impl<'a> VoterSet<'a> {
     fn uncounted(&self) -> BTreeSet<&'a ServerId> {
         let mut links: BTreeSet<_> = self.broken_links().map(|(a, b)| (a.min(b), a.max(b))).collect();
         let mut uncounted = BTreeSet::new();
-        loop {
-            let degree = |id: &&ServerId| links.iter().filter(|(a, b)| a == id || b == id).count();
-            let Some(worst) = links.iter().flat_map(|(a, b)| [*a, *b]).max_by_key(degree) else {
-                return uncounted;
-            };
+        while let Some(worst) = with_most_links(&links) {
             links.retain(|(a, b)| *a != worst && *b != worst);
             uncounted.insert(worst);
         }
+        uncounted
     }
 
     fn quorum(&self) -> usize {
-        (self.state.voters.len() + usize::from(self.promoted.is_some()) - usize::from(self.demoted.is_some()))
-            / 2
-            + 1
+        let voters = self.state.voters.len() + usize::from(self.promoted.is_some())
+            - usize::from(self.demoted.is_some());
+        voters / 2 + 1
     }
 
     fn is_voter(&self, server: &ServerState) -> bool {
-        let is = |it: Option<&ServerState>| it.is_some_and(|it| it.id == server.id);
-        is(self.promoted) || (server.is_voter() && !is(self.demoted))
+        self.promoted.is_some_and(|it| it.id == server.id)
+            || (server.is_voter() && self.demoted.is_none_or(|it| it.id != server.id))
+    }
+
+    fn has_healthy(&self, id: &ServerId) -> bool {
+        self.state.server(id).is_some_and(|it| self.is_healthy_voter(it))
     }
 
     fn is_healthy_voter(&self, server: &ServerState) -> bool {
@@ -128,6 +134,12 @@ impl<'a> VoterSet<'a> {
 /// Returns whether the server is a standby: a healthy non-voter that may be promoted, now or once it is stable.
 pub(crate) fn is_standby(server: &ServerState) -> bool {
     !server.is_voter() && server.health.healthy && !server.is_ruled_out()
+}
+
+/// Returns the server that is an end of the most links.
+fn with_most_links<'a>(links: &BTreeSet<(&'a ServerId, &'a ServerId)>) -> Option<&'a ServerId> {
+    let ends = links.iter().flat_map(|(a, b)| [*a, *b]);
+    ends.max_by_key(|id| links.iter().filter(|(a, b)| a == id || b == id).count())
 }
 
 /// Returns how many groups can fail, in this order, while a quorum remains.
