@@ -232,6 +232,11 @@ impl Overrides {
         self.leaving.get(server).filter(|until| now < **until).map(|until| until.since(now))
     }
 
+    /// Returns whether the server has a stop hold.
+    pub(crate) fn is_held(&self, server: &ServerId, now: Time) -> bool {
+        self.stop_hold_remaining(server, now).is_some()
+    }
+
     /// Returns a refusal for each of these servers that has a stop hold.
     pub(crate) fn stop_holds<'a>(
         &self,
@@ -255,6 +260,14 @@ impl Overrides {
         let last = open.max_by_key(|window| window.until)?;
         let (by, why) = (last.order.by.clone(), last.order.why.clone());
         Some(Reason::Maintenance { by, why, left: last.until.since(now) })
+    }
+
+    /// Checks that the server has no open maintenance window of its own.
+    pub(crate) fn check_maintenance(&self, server: &ServerId, now: Time) -> Result<(), Reason> {
+        match self.maintenance_reason(Some(server), now) {
+            Some(window) => Err(window),
+            None => Ok(()),
+        }
     }
 
     /// Removes expired overrides and stop holds.

@@ -206,5 +206,5 @@ fn is_potential_voter(server: &ServerState) -> bool {
 }
 
 fn is_held(latest: Latest<'_>, server: &ServerState) -> bool {
-    latest.overrides.stop_hold_remaining(&server.id, latest.state.at).is_some()
+    latest.overrides.is_held(&server.id, latest.state.at)
 }

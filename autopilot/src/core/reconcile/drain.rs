@@ -21,7 +21,10 @@ pub(crate) fn swap(
     safety: &Safety<'_>,
     proposed: &[Candidate],
 ) -> Option<Candidate> {
-    let standby = first_promotion(input.state, proposed).filter(|_| input.config.removal.swap)?;
+    if !input.config.removal.swap {
+        return None;
+    }
+    let standby = first_promotion(input.state, proposed)?;
     for id in input.overrides().drained.keys() {
         if let Some(voter) = input.state.server(id)
             && safety.check_swap(standby, voter).is_ok()
@@ -41,23 +44,30 @@ pub(crate) fn drains(
     promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
     let state = input.state;
-    // The next check either clears this standby for a swap, or makes the promoter choose another.
     let suspect_standby = proposed.iter().find(|it| {
         it.action == Action::Promote && state.server(&it.server).is_some_and(|it| it.health.is_suspect())
     });
     let mut candidates = Vec::new();
     for (id, Override { by, why, .. }) in &input.overrides().drained {
-        let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
-        let reason = Reason::Drained { by: by.clone(), why: why.clone() };
-        if server.is_leader() {
-            let succession = Succession::new(input, safety, promoter);
-            candidates.extend(succession.transfer(succession.best(), reason));
+        if is_drained(state, id) {
             continue;
         }
-        let mut result = safety.check_demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
-        if let Some(standby) = suspect_standby.filter(|_| result.is_ok() && input.config.removal.swap) {
-            result = Err(Reason::AwaitsPromotion { server: standby.server.clone() });
+        let server = &state.servers[id];
+        let reason = Reason::Drained { by: by.clone(), why: why.clone() };
+        if server.is_leader() {
+            candidates.extend(Succession::new(input, safety, promoter).transfer_to_best(id, reason));
+            continue;
         }
+        let result = if let Err(refusal) = safety.check_demotion(server) {
+            Err(refusal)
+        } else if let Some(standby) = suspect_standby
+            && input.config.removal.swap
+        {
+            // The next check either clears this standby for a swap, or makes the promoter choose another.
+            Err(Reason::AwaitsPromotion { server: standby.server.clone() })
+        } else {
+            Ok((Step::Demote { id: id.clone() }, reason))
+        };
         candidates.push(Candidate { server: id.clone(), action: Action::Demote, result });
     }
     candidates

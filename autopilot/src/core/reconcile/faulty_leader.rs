@@ -21,21 +21,16 @@ pub(crate) fn transfer(
 ) -> Vec<Candidate> {
     let state = input.state;
     let (Some(cause), Some(leader)) = (cause(state), &state.leader) else { return Vec::new() };
-    // The next leader needs a quorum that it can connect to, and that persists entries.
-    let replicates = |voter: &&ServerState| {
-        voter
-            .health
-            .failed_checks()
-            .all(|it| it.is_unready() && !matches!(it, HealthReason::Unreachable { .. }))
-    };
-    let healthy = input.voters().filter(replicates).count();
+    let healthy = input.voters().filter(|voter| counts_for_next_leader(voter)).count();
     if healthy < state.quorum {
         let reason = Reason::QuorumAfter { healthy, quorum: state.quorum };
         return vec![Candidate::refused(leader, Action::Transfer, reason)];
     }
-    let succession = Succession::new(input, safety, promoter);
-    succession.transfer(
-        succession.best(),
-        Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() },
-    )
+    let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };
+    Succession::new(input, safety, promoter).transfer_to_best(leader, reason)
+}
+
+/// The next leader needs a quorum that it can connect to, and that persists entries.
+fn counts_for_next_leader(voter: &ServerState) -> bool {
+    voter.health.failed_checks().all(|it| it.is_unready() && !matches!(it, HealthReason::Unreachable { .. }))
 }

@@ -12,13 +12,15 @@ pub(crate) fn obstacle(
     leaving: &ServerState,
 ) -> Option<LeaveResponse> {
     let reason = safety.check_leave(leaving).err()?;
-    let others = || state.servers.values().filter(|other| other.id != leaving.id);
-    let join_pending = has_pending_join(inputs, state);
-    if !join_pending && leaving.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
+    if has_pending_join(inputs, state) {
+        return Some(LeaveResponse::Needed { reason, soon: true });
+    }
+    let others: Vec<_> = state.servers.values().filter(|it| it.id != leaving.id).collect();
+    // No other server votes, or ever could.
+    if leaving.is_voter() && !others.iter().any(|it| it.is_voter() || is_available(it)) {
         return Some(LeaveResponse::Last);
     }
-    let soon = join_pending || others().any(|other| may_unblock_soon(inputs, other));
-    Some(LeaveResponse::Needed { reason, soon })
+    Some(LeaveResponse::Needed { reason, soon: others.iter().any(|it| may_unblock_soon(inputs, it)) })
 }
 
 const fn is_available(server: &ServerState) -> bool {
@@ -37,7 +39,7 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
 
 /// Returns whether the server may soon stop blocking another one's leave, by counting towards the quorum or by leaving.
 fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_leaving = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
+    let is_leaving = inputs.overrides().is_held(&server.id, inputs.now);
     let is_failing = !server.health.healthy || server.health.is_suspect();
     let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
@@ -45,10 +47,15 @@ fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
 
 /// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
 pub(crate) fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
-        let reason = &blocked.reason;
-        matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
-            || matches!(reason, Reason::Ineligible { .. } | Reason::IsStaging)
-    });
+    let is_barred = matches!(
+        server.blocked_by.as_ref().map(|blocked| &blocked.reason),
+        Some(
+            Reason::NeverVotes { .. }
+                | Reason::NotWanted { .. }
+                | Reason::PromoterFault { .. }
+                | Reason::Ineligible { .. }
+                | Reason::IsStaging
+        )
+    );
     !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }

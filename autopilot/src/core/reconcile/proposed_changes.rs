@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use raft_types::ServerId;
-
 use super::plan::Candidate;
 use super::successor::{self, Succession};
 use super::wanted::WantedVoters;
@@ -13,7 +11,7 @@ use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::{Safety, stabilization_wait};
 use crate::core::safety::limits;
 use crate::core::update::returning;
-use crate::model::{Action, Reason, ServerState, State, Step};
+use crate::model::{Action, BlockedBy, Reason, ServerState, State, Step};
 use crate::promoter::{Changes, PromoterInput, ProposedChange};
 
 /// Returns the promoter's promotions, demotions and leadership transfer, in that order, so that the number of
@@ -27,125 +25,214 @@ pub(crate) fn candidates(
     safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,
 ) -> Vec<Candidate> {
-    let wanted = WantedVoters::new(input, safety, promoter, inputs.capabilities.demotion);
+    let state = input.state;
+    let wanted = &WantedVoters::new(input, safety, promoter, inputs.capabilities.demotion);
     let Changes { promotions, demotions, leader } = &wanted.changes;
-    let mut promotions =
-        check_changes(input.state, promoter, Action::Promote, promotions, |promoter, server| {
-            wanted.check_consistent(safety, promoter, server)?;
-            if !promoter.may_vote(server) {
-                return Err(promoter.never_votes(server));
-            }
-            check_overrides(inputs, server)?;
-            safety.check_promotion(server)?;
-            Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
-        });
-    explain_returns(inputs, input, safety, &mut promotions);
-    let mut demotions =
-        check_changes(input.state, promoter, Action::Demote, demotions, |promoter, server| {
-            wanted.check_consistent(safety, promoter, server)?;
-            inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)?;
-            wanted.check_floor(input.state, server)?;
-            safety.check_demotion(server)?;
-            if input.config.removal.swap {
-                wanted.check_order(input.state, safety, server)?;
-            }
-            removal::check_vote_loss(inputs, input, server)?;
-            Ok(Step::Demote { id: server.id.clone() })
-        });
+    let rules = ProposalRules { inputs, input, safety, wanted };
+
+    let promotions = rules.check_each(Action::Promote, promotions, ProposalRules::check_promotion, promoter);
+    let mut demotions = rules.check_each(Action::Demote, demotions, ProposalRules::check_demotion, promoter);
     defer_paired_demotions(inputs, input, &promotions, &mut demotions);
-    let transfer =
-        check_changes(input.state, promoter, Action::Transfer, leader.as_slice(), |promoter, server| {
-            successor::check(input, safety, promoter, server)?;
-            if what_if::transfers_endlessly(input, promoter, &server.id) {
-                return Err(promoter.fail(String::from("it transfers leadership endlessly")));
-            }
-            // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
-            // wait until it is stable.
-            if server.flapping_until.is_some_and(|until| until > inputs.now) {
-                return Err(stabilization_wait(input.config, server, inputs.now));
-            }
-            if is_optional_transfer(input, promoter, server) {
-                safety.check_links(server)?;
-                limits::check_transfer_rate(safety.config, safety.evidence, input.now)?;
-            }
-            Ok(Step::Transfer { id: server.id.clone() })
-        });
-    let step_down = match leader {
-        None => step_down(inputs, input, safety, promoter, &wanted),
-        Some(_) => Vec::new(),
-    };
-    if step_down.iter().any(|transfer| transfer.result.is_ok()) {
-        demotions.retain(|demotion| !matches!(demotion.result, Err(Reason::IsLeader)));
+    let mut transfers =
+        rules.check_each(Action::Transfer, leader.as_slice(), ProposalRules::check_transfer, promoter);
+    if leader.is_none() {
+        transfers = rules.step_down(promoter);
+        // The next leader will demote this one, so that is no refusal.
+        if transfers.iter().any(|transfer| transfer.result.is_ok()) {
+            demotions.retain(|demotion| !matches!(demotion.result, Err(Reason::IsLeader)));
+        }
     }
-    let mut ordered = Vec::new();
-    if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
-        let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
-        // The order depends on what was proposed, not on the safety checks, which apply to each candidate separately.
-        let is_demotable = |candidate: &Candidate| {
-            !matches!(
-                candidate.result,
-                Err(Reason::IsLeader | Reason::NotVoter | Reason::IsStaging | Reason::PromoterFault { .. })
-            )
+
+    let mut first = Vec::new();
+    if !input.config.removal.swap
+        && state.voters.len() % 2 == 1
+        && let Some(at) = demotions.iter().position(|it| is_for_unhealthy_follower(state, it))
+    {
+        first.push(demotions.remove(at));
+    }
+    let mut rest = promotions;
+    for candidate in demotions.into_iter().chain(transfers) {
+        // A transfer prepares the demotion of the leader.
+        let demoted = match candidate.action {
+            Action::Transfer => state.leader.as_ref(),
+            _ => Some(&candidate.server),
         };
-        if let Some(at) = demotions.iter().position(|c| is_demotable(c) && unhealthy(&c.server)) {
-            ordered.push(demotions.remove(at));
+        if demoted.is_some_and(|id| wanted.goes_first(state, id)) {
+            first.push(candidate);
+        } else {
+            rest.push(candidate);
         }
     }
-    let goes_first = |candidate: &Candidate| match candidate.action {
-        Action::Transfer => input.state.leader.as_ref().is_some_and(|id| wanted.goes_first(input.state, id)),
-        _ => wanted.goes_first(input.state, &candidate.server),
-    };
-    let (first, last): (Vec<_>, Vec<_>) =
-        demotions.into_iter().chain(transfer).chain(step_down).partition(goes_first);
-    ordered.extend(first.into_iter().chain(promotions).chain(last));
-    ordered
+    first.extend(rest);
+    first
 }
 
-/// Returns whether a transfer to `target` is a mere preference. It is not if the leader is unhealthy, is to lose its
-/// vote afterwards, or makes way for another version.
-fn is_optional_transfer(
-    input: &PromoterInput<'_>,
-    promoter: &mut GuardedPromoter<'_>,
-    target: &ServerState,
-) -> bool {
-    input.voters().next().filter(|it| it.is_leader()).is_some_and(|leader| {
-        leader.health.healthy
-            && leader.version == target.version
-            && what_if::changes_under(input, promoter, &target.id)
-                .demotions
-                .iter()
-                .all(|it| it.server != leader.id)
-    })
+/// Returns whether the demotion names an unhealthy follower. It may be refused all the same: the order depends on what
+/// was proposed, not on the safety checks.
+fn is_for_unhealthy_follower(state: &State, demotion: &Candidate) -> bool {
+    let is_invalid = matches!(
+        demotion.result,
+        Err(Reason::IsLeader | Reason::NotVoter | Reason::IsStaging | Reason::PromoterFault { .. })
+    );
+    !is_invalid && state.server(&demotion.server).is_some_and(|it| !it.health.healthy)
 }
 
-/// Moves leadership to a voter that stays, if the leader is ineligible or is to be demoted. The next leader makes the
-/// demotion.
-fn step_down(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    promoter: &mut GuardedPromoter<'_>,
-    wanted: &WantedVoters,
-) -> Vec<Candidate> {
-    let demotion_of = |id: &ServerId| wanted.changes.demotions.iter().find(|demotion| demotion.server == *id);
-    let Some(leader) = input.voters().next().filter(|it| it.is_leader()) else { return Vec::new() };
-    let is_demotable = inputs.capabilities.demotion && wanted.check_floor(input.state, leader).is_ok();
-    let text = match (demotion_of(&leader.id), leader.blocked_by.as_ref().map(|it| &it.reason)) {
-        (Some(demotion), _) if is_demotable => demotion.reason.clone(),
-        (_, Some(reason @ Reason::Ineligible { .. })) => {
-            match limits::check_transfer_rate(safety.config, safety.evidence, input.now) {
-                Ok(()) => format!("leader {} is {reason}", leader.label()),
-                Err(limit) => return vec![Candidate::refused(&leader.id, Action::Transfer, limit)],
+/// The rules for the proposal of one round.
+struct ProposalRules<'a> {
+    inputs: &'a Inputs,
+    input: &'a PromoterInput<'a>,
+    safety: &'a Safety<'a>,
+    wanted: &'a WantedVoters,
+}
+
+impl ProposalRules<'_> {
+    /// Returns one candidate for each of the changes, which `check` allows or refuses.
+    fn check_each(
+        &self,
+        action: Action,
+        changes: &[ProposedChange],
+        check: impl Fn(&Self, &ServerState, &mut GuardedPromoter<'_>) -> Result<Step, Reason>,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Vec<Candidate> {
+        let mut seen = BTreeSet::new();
+        let mut candidates = Vec::new();
+        for change in changes {
+            let result = if !seen.insert(&change.server) {
+                Err(promoter.fault_reason("it proposed the same change twice"))
+            } else if let Some(server) = self.input.state.server(&change.server) {
+                check(self, server, promoter)
+                    .map(|step| (step, self.reason(action, server, change, promoter)))
+            } else {
+                Err(promoter.fault_reason("it proposed a change for a server that is not a member"))
+            };
+            candidates.push(Candidate { server: change.server.clone(), action, result });
+        }
+        candidates
+    }
+
+    /// Returns the promoter's reason for the change. The promotion of a returning server says why it is early instead.
+    fn reason(
+        &self,
+        action: Action,
+        server: &ServerState,
+        change: &ProposedChange,
+        promoter: &GuardedPromoter<'_>,
+    ) -> Reason {
+        let PromoterInput { config, state, .. } = *self.input;
+        if action == Action::Promote
+            && let Some(returned) =
+                returning::reason(self.inputs, self.safety.evidence, config, state, server)
+        {
+            return returned;
+        }
+        Reason::Policy { promoter: promoter.name().clone(), text: change.reason.clone() }
+    }
+
+    fn check_promotion(
+        &self,
+        server: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<Step, Reason> {
+        self.wanted.check_consistent(self.safety, promoter, server)?;
+        if !promoter.may_vote(server) {
+            return Err(promoter.never_votes(server));
+        }
+        if let Some(reason) = self.input.overrides().blocked_by(&server.id, self.input.now) {
+            return Err(reason);
+        }
+        self.safety.check_promotion(server)?;
+        Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
+    }
+
+    fn check_demotion(
+        &self,
+        server: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<Step, Reason> {
+        let PromoterInput { now, config, state, .. } = *self.input;
+        self.wanted.check_consistent(self.safety, promoter, server)?;
+        self.input.overrides().check_maintenance(&server.id, now)?;
+        self.wanted.check_floor(state, server)?;
+        self.safety.check_demotion(server)?;
+        if config.removal.swap {
+            self.wanted.check_order(state, self.safety, server)?;
+        }
+        // Demoting an unhealthy voter that has no replacement shrinks the cluster like a removal, so the limits of
+        // removals apply.
+        if !server.health.healthy {
+            removal::check_witnesses(self.inputs, config, server)?;
+            limits::check_demotion_rate(self.inputs, config, state, server)?;
+        }
+        Ok(Step::Demote { id: server.id.clone() })
+    }
+
+    fn check_transfer(
+        &self,
+        target: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<Step, Reason> {
+        let Self { input, safety, .. } = *self;
+        successor::check(input, safety, promoter, target)?;
+        if what_if::transfers_endlessly(input, promoter, &target.id) {
+            return Err(promoter.fail(String::from("it transfers leadership endlessly")));
+        }
+        // A preferred leader that keeps failing would otherwise get leadership back every time, so it must wait until
+        // it is stable.
+        if target.flapping_until.is_some_and(|until| until > input.now) {
+            return Err(stabilization_wait(input.config, target, input.now));
+        }
+        if self.is_optional_transfer(target, promoter) {
+            safety.check_links(target)?;
+            limits::check_transfer_rate(safety.config, safety.evidence, input.now)?;
+        }
+        Ok(Step::Transfer { id: target.id.clone() })
+    }
+
+    /// Returns whether a transfer to `target` is a mere preference. It is not if the leader is unhealthy, makes way for
+    /// another version, or is to lose its vote afterwards.
+    fn is_optional_transfer(&self, target: &ServerState, promoter: &mut GuardedPromoter<'_>) -> bool {
+        let Some(leader) = self.voting_leader() else { return false };
+        if !leader.health.healthy || leader.version != target.version {
+            return false;
+        }
+        let afterwards = what_if::changes_under(self.input, promoter, &target.id);
+        afterwards.demotions.iter().all(|it| it.server != leader.id)
+    }
+
+    /// Moves leadership to a voter that stays, if the leader is to be demoted or is ineligible. The next leader makes
+    /// the demotion.
+    fn step_down(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
+        let Self { inputs, input, safety, wanted } = *self;
+        let Some(leader) = self.voting_leader() else { return Vec::new() };
+        let text = if let Some(demotion) = wanted.demotion_of(&leader.id)
+            && inputs.capabilities.demotion
+            && wanted.check_floor(input.state, leader).is_ok()
+        {
+            demotion.reason.clone()
+        } else if let Some(BlockedBy { reason: reason @ Reason::Ineligible { .. }, .. }) = &leader.blocked_by
+        {
+            // The leader keeps its vote, so this transfer is optional.
+            if let Err(limit) = limits::check_transfer_rate(safety.config, safety.evidence, input.now) {
+                return vec![Candidate::refused(&leader.id, Action::Transfer, limit)];
+            }
+            format!("leader {} is {reason}", leader.label())
+        } else {
+            return Vec::new();
+        };
+
+        let succession = Succession::new(input, safety, promoter);
+        for successor in &succession.eligible {
+            // Under a promoter that demotes every leader, leadership would move for ever.
+            if successor.is_accepted && wanted.demotion_of(&successor.voter.id).is_none() {
+                return successor.transfer(Reason::Policy { promoter: promoter.name().clone(), text });
             }
         }
-        _ => return Vec::new(),
-    };
-    let succession = Succession::new(input, safety, promoter);
-    // Under a promoter that demotes every leader, leadership would move for ever.
-    let target =
-        succession.eligible().find(|(it, is_accepted)| *is_accepted && demotion_of(&it.id).is_none());
-    let why = Reason::Policy { promoter: promoter.name().clone(), text };
-    succession.transfer(target.map(|(it, _)| it), why)
+        succession.refusals(&leader.id)
+    }
+
+    fn voting_leader(&self) -> Option<&ServerState> {
+        self.input.voters().next().filter(|it| it.is_leader())
+    }
 }
 
 /// Defers one demotion for each promotion that cannot be made now, so that the voters never become fewer than the
@@ -157,23 +244,27 @@ fn defer_paired_demotions(
     demotions: &mut [Candidate],
 ) {
     let state = input.state;
-    let is_cooling_down = |step: &Step| {
-        inputs.cool_downs.iter().any(|cool_down| cool_down.step == *step && cool_down.until > inputs.now)
-    };
-    let mut proposed = BTreeSet::new();
-    let blocked = promotions.iter().filter(|promotion| {
-        let is_new = proposed.insert(&promotion.server) && !state.voters.contains(&promotion.server);
-        is_new && promotion.result.as_ref().map_or(true, |(step, _)| is_cooling_down(step))
-    });
     // Demoting an unhealthy voter need not wait if it lowers the quorum. Without `removal.swap`, it precedes the
     // promotions anyway.
-    let lowers_quorum = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
-    let shrinks = |it: &&mut Candidate| {
-        it.is_allowed(Action::Demote)
-            && state.server(&it.server).is_some_and(|voter| voter.health.healthy || !lowers_quorum)
-    };
-    for (demotion, promotion) in demotions.iter_mut().rev().filter(shrinks).zip(blocked) {
-        demotion.result = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });
+    let unhealthy_voters_wait = input.config.removal.swap && state.voters.len() % 2 == 1;
+    // A server that is proposed twice is still only one missing voter.
+    let mut seen = BTreeSet::new();
+    let mut blocked = promotions.iter().filter(|it| seen.insert(&it.server) && is_blocked(inputs, state, it));
+    for demotion in demotions.iter_mut().rev() {
+        if demotion.is_allowed(Action::Demote)
+            && (state.servers[&demotion.server].health.healthy || unhealthy_voters_wait)
+            && let Some(promotion) = blocked.next()
+        {
+            demotion.result = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });
+        }
+    }
+}
+
+/// Returns whether the promotion would add a voter, but is refused or has failed recently.
+fn is_blocked(inputs: &Inputs, state: &State, promotion: &Candidate) -> bool {
+    match &promotion.result {
+        Ok((step, _)) => inputs.cool_downs.iter().any(|it| it.step == *step && it.until > inputs.now),
+        Err(_) => !state.voters.contains(&promotion.server),
     }
 }
 
@@ -212,54 +303,4 @@ pub(super) fn defer_promotions(
         deferred.push(promotion.clone());
     }
     defer_paired_demotions(inputs, input, &deferred, proposed);
-}
-
-/// Replaces the reason for the promotion of each returning server, to explain why it is early.
-fn explain_returns(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    promotions: &mut [Candidate],
-) {
-    for promotion in promotions {
-        if let (Ok((_, why)), Some(server)) = (&mut promotion.result, input.state.server(&promotion.server))
-            && let Some(reason) =
-                returning::reason(inputs, safety.evidence, input.config, input.state, server)
-        {
-            *why = reason;
-        }
-    }
-}
-
-/// Refuses a server that an operator override bars from promotion and leadership.
-fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    inputs.overrides().blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
-}
-
-fn check_changes(
-    state: &State,
-    promoter: &mut GuardedPromoter<'_>,
-    action: Action,
-    changes: &[ProposedChange],
-    mut rule: impl FnMut(&mut GuardedPromoter<'_>, &ServerState) -> Result<Step, Reason>,
-) -> Vec<Candidate> {
-    let mut proposed = BTreeSet::new();
-    let mut candidates = Vec::new();
-    for change in changes {
-        let id = &change.server;
-        if !proposed.insert(id) {
-            let fault = promoter.fault_reason("it proposed the same change twice");
-            candidates.push(Candidate::refused(id, action, fault));
-            continue;
-        }
-        let Some(server) = state.server(id) else {
-            let fault = promoter.fault_reason("it proposed a change for a server that is not a member");
-            candidates.push(Candidate::refused(id, action, fault));
-            continue;
-        };
-        let why = Reason::Policy { promoter: promoter.name().clone(), text: change.reason.clone() };
-        let result = rule(promoter, server).map(|step| (step, why));
-        candidates.push(Candidate { server: id.clone(), action, result });
-    }
-    candidates
 }

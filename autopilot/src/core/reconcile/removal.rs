@@ -15,9 +15,7 @@ use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::Safety;
 use crate::core::safety::limits;
 use crate::core::safety::voter_count::VoterCount;
-use crate::model::{
-    Action, Config, DeadClass, NodeStatus, Reason, ServerHistory, ServerState, State, Step, Witnesses,
-};
+use crate::model::{Action, Config, DeadClass, NodeStatus, Reason, ServerState, State, Step, Witnesses};
 use crate::promoter::{DeadServers, PromoterInput};
 
 /// Returns the stale and the failed members. Members with unknown status are in neither class.
@@ -61,49 +59,61 @@ impl<'a> RemovalRules<'a> {
         Self { inputs, input, safety, dead, list_error: server_list_error(inputs, input.state), vetoes }
     }
 
-    /// Returns the removal candidates in [`DeadClass`] order, and refusals for members of unknown status.
+    /// Returns the removal candidates in [`DeadClass`] order, and then why no other member is one.
     pub(crate) fn removals(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
         let (inputs, state) = (self.inputs, self.input.state);
-        let refused = |server, reason| Candidate::refused(server, Action::Remove, reason);
         let mut removals = Vec::new();
         for (&class, ids) in &self.dead {
-            for server in ids.iter().filter_map(|id| state.server(id)) {
-                let step = Step::Remove { id: server.id.clone(), class };
+            for id in ids {
+                let server = &state.servers[id];
                 removals.push(match self.check_removal(server, promoter) {
-                    Ok(()) => Candidate::allowed(step, self.cause(server)),
-                    Err(reason) => refused(&server.id, reason),
+                    Ok(()) => Candidate::allowed(Step::Remove { id: id.clone(), class }, self.cause(server)),
+                    Err(reason) => Candidate::refused(id, Action::Remove, reason),
                 });
             }
         }
-        for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-            let failure = self.list_error.clone().filter(|_| inputs.known.error.is_some());
-            removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
+
+        // A member of unknown status may be dead, so the plan says why it stays.
+        for server in state.servers.values().filter(|it| it.node_status == NodeStatus::Unknown) {
+            let reason = match &inputs.known.error {
+                Some(error) => Reason::ApplicationError { error: error.clone() },
+                None => Reason::StatusUnknown,
+            };
+            removals.push(Candidate::refused(&server.id, Action::Remove, reason));
         }
-        let unreported = state.servers.values().filter(|it| {
-            inputs.mode == Mode::Prune
-                && it.node_status == NodeStatus::Alive
-                && it.contact() >= Contact::Late
-                && !self.is_dead(&it.id)
-        });
-        removals.extend(unreported.map(|server| refused(&server.id, Reason::ReportedAlive)));
-        for id in self.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !self.is_dead(id)) {
-            let fault = promoter.fault_reason("keep_failed returned a server that is not a dead member");
-            removals.push(refused(id, fault));
+
+        // A requested cleanup says why it keeps a silent member that the application still reports as alive.
+        if inputs.mode == Mode::Prune {
+            for server in state.servers.values() {
+                let is_silent = server.contact() >= Contact::Late;
+                if is_silent && server.node_status == NodeStatus::Alive && !self.is_dead(&server.id) {
+                    removals.push(Candidate::refused(&server.id, Action::Remove, Reason::ReportedAlive));
+                }
+            }
+        }
+
+        if let Some(vetoes) = &self.vetoes {
+            for id in vetoes.keys().filter(|id| !self.is_dead(id)) {
+                let fault = promoter.fault_reason("keep_failed returned a server that is not a dead member");
+                removals.push(Candidate::refused(id, Action::Remove, fault));
+            }
         }
         removals
     }
 
     /// Returns the reason for the server's removal.
     pub(crate) fn cause(&self, server: &ServerState) -> Reason {
-        let known = self.inputs.known.servers.get(&server.id);
-        known.map_or(Reason::Stale, |it| Reason::Failed { status: it.node_status })
+        match self.inputs.known.servers.get(&server.id) {
+            Some(known) => Reason::Failed { status: known.node_status },
+            None => Reason::Stale,
+        }
     }
 
     /// Returns the class of a dead voter that may be removed now if another server takes its vote. The number of voters
     /// then stays, so neither the floor nor a rate limit applies.
     pub(crate) fn due(&self, voter: &ServerState, promoter: &mut GuardedPromoter<'_>) -> Option<DeadClass> {
         let is_due = self.is_past_grace_period(voter, promoter) && self.check_hold(voter).is_ok();
-        is_due.then(|| DeadClass::of(voter.known, voter.suffrage))
+        if is_due { Some(DeadClass::of(voter.known, voter.suffrage)) } else { None }
     }
 
     /// Returns whether the server is dead, and at most a hold or the size of the cluster keeps it a member.
@@ -197,7 +207,7 @@ impl<'a> RemovalRules<'a> {
             return Err(Reason::KeptByPolicy { promoter: promoter.name().clone(), text: text.clone() });
         }
         // Downtime is expected during maintenance.
-        self.inputs.overrides().maintenance_reason(Some(&server.id), self.inputs.now).map_or(Ok(()), Err)
+        self.inputs.overrides().check_maintenance(&server.id, self.inputs.now)
     }
 
     /// A hold protects the server's membership, unless it has said that it will not return.
@@ -216,46 +226,74 @@ impl<'a> RemovalRules<'a> {
         promoter: &mut GuardedPromoter<'_>,
     ) -> Result<(), Reason> {
         origin.check(Check::GracePeriod, || {
-            check_not_joining(self.inputs, server)?;
+            if let Some(left) = server.joining_for(self.inputs.now) {
+                return Err(Reason::Joining { left });
+            }
             require_witness_confirmation(self.inputs, self.input.config, server)?;
-            check_grace_period(self.inputs, self.input, self.safety, server, promoter)
+            self.check_grace_period(server, promoter)
         })
     }
-}
 
-/// Checks a demotion that the promoter requests. Demoting an unhealthy voter that has no replacement shrinks the
-/// cluster like a removal, so the limits of removals apply.
-pub(crate) fn check_vote_loss(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    server: &ServerState,
-) -> Result<(), Reason> {
-    if server.health.healthy {
-        return Ok(());
+    /// Checks that the server has been dead for the grace period. A restart, a lost gossip message and a member that
+    /// the application has not discovered yet all briefly look like failures.
+    fn check_grace_period(
+        &self,
+        server: &ServerState,
+        promoter: &mut GuardedPromoter<'_>,
+    ) -> Result<(), Reason> {
+        let Self { inputs, input, safety, .. } = *self;
+        let required = self.grace_period(server, promoter);
+        // A server that responds to the leader is not dead, so wrong application data cannot remove a live server.
+        let time_since_contact = contact::silence(inputs, server);
+        if server.node_status == NodeStatus::Alive || contact::responds(inputs, safety.config, server) {
+            return Err(Reason::StillAnswers { last_contact: time_since_contact });
+        }
+        // Its grace period was over when its successor was promoted, so a new leader does not start it again.
+        if safety.evidence.succeeded.contains(&server.id) && limits::is_replaced(input.state, server) {
+            return Ok(());
+        }
+        let dead_since = match inputs.history().servers.get(&server.id) {
+            Some(previous) if !previous.healthy => previous.dead_since(),
+            _ => server.health.stable_since,
+        };
+        let dead_for = inputs.now.since(dead_since).min(time_since_contact);
+        if dead_for < required {
+            return Err(Reason::Grace { left: required.saturating_sub(dead_for), required });
+        }
+        Ok(())
     }
-    check_witnesses(inputs, input.config, server)?;
-    limits::check_demotion_rate(inputs, input.config, input.state, server)
+
+    /// Returns the grace period for the server's role.
+    fn grace_period(&self, server: &ServerState, promoter: &mut GuardedPromoter<'_>) -> Duration {
+        let removal = &self.input.config.removal;
+        let of_voter = removal.voter_after.unwrap_or(self.input.stabilization());
+        if server.is_voter() {
+            return of_voter;
+        }
+        let of_role = match removal.replica_after {
+            Some(of_replica) if !promoter.may_vote(server) => of_replica,
+            _ => removal.nonvoter_after.unwrap_or(self.input.stabilization()),
+        };
+        // Losing its vote to a failure or a drain does not shorten a server's grace period.
+        if self.safety.evidence.voted.contains(&server.id) { of_role.max(of_voter) } else { of_role }
+    }
 }
 
 /// Checks that enough witnesses confirm the failure. They are only asked about a server that the application does not
 /// report as alive: they would report a server that is merely lagging as alive.
 pub(crate) fn check_witnesses(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
-    match server.node_status == NodeStatus::Alive || server.has_left() {
-        true => Ok(()),
-        false => require_witness_confirmation(inputs, config, server),
+    if server.node_status == NodeStatus::Alive || server.has_left() {
+        return Ok(());
     }
+    require_witness_confirmation(inputs, config, server)
 }
 
-/// Checks that no test write has shown the server to replicate.
+/// Checks that no probe has shown the server to replicate.
 fn check_not_replicating(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    match inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
-        true => Err(Reason::StillAnswers { last_contact: contact::silence(inputs, server) }),
-        false => Ok(()),
+    if inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
+        return Err(Reason::StillAnswers { last_contact: contact::silence(inputs, server) });
     }
-}
-
-fn check_not_joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    server.joining_for(inputs.now).map_or(Ok(()), |left| Err(Reason::Joining { left }))
+    Ok(())
 }
 
 /// Checks that enough witnesses confirm the failure, if witnesses are required.
@@ -272,42 +310,6 @@ fn require_witness_confirmation(
     Err(Reason::NotCorroborated { dead, alive, required })
 }
 
-/// Checks that the server has been dead for the grace period. A restart, a lost gossip message and a member that
-/// the application has not discovered yet all briefly look like failures; the period depends on the server's role.
-/// A server that responded to the leader within the period is not dead, so wrong application data cannot remove a
-/// live server.
-fn check_grace_period(
-    inputs: &Inputs,
-    input: &PromoterInput<'_>,
-    safety: &Safety<'_>,
-    server: &ServerState,
-    promoter: &mut GuardedPromoter<'_>,
-) -> Result<(), Reason> {
-    let removal = &input.config.removal;
-    let after = match server.is_voter() {
-        true => removal.voter_after,
-        false if removal.replica_after.is_some() && !promoter.may_vote(server) => removal.replica_after,
-        false => removal.nonvoter_after,
-    };
-    let mut required = after.unwrap_or_else(|| input.stabilization());
-    if safety.evidence.voted.contains(&server.id) {
-        required = required.max(removal.voter_after.unwrap_or_else(|| input.stabilization()));
-    }
-    let time_since_contact = contact::silence(inputs, server);
-    if server.node_status == NodeStatus::Alive || contact::responds(inputs, safety.config, server) {
-        return Err(Reason::StillAnswers { last_contact: time_since_contact });
-    }
-    if safety.evidence.succeeded.contains(&server.id) && limits::is_replaced(input.state, server) {
-        return Ok(());
-    }
-    let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);
-    let down_for = inputs.now.since(previous.map_or(server.health.stable_since, ServerHistory::dead_since));
-    match required.saturating_sub(down_for.min(time_since_contact)) {
-        Duration::ZERO => Ok(()),
-        left => Err(Reason::Grace { left, required }),
-    }
-}
-
 /// Returns why the application's server list is too unreliable for removals, if it is: the call failed, or the list
 /// is empty or lacks the leader.
 fn server_list_error(inputs: &Inputs, state: &State) -> Option<Reason> {
@@ -317,10 +319,12 @@ fn server_list_error(inputs: &Inputs, state: &State) -> Option<Reason> {
     if inputs.known.servers.is_empty() {
         return Some(Reason::ApplicationKnowsNobody);
     }
-    match (&state.leader, &inputs.view.leader) {
-        (None, None) => Some(Reason::NotLeader),
-        (None, Some(leader)) => Some(Reason::LeaderNotMember { leader: leader.clone() }),
-        (Some(leader), _) if inputs.known.servers.contains_key(leader) => None,
-        (Some(leader), _) => Some(Reason::ApplicationMissesLeader { leader: leader.clone() }),
+    let Some(leader) = &inputs.view.leader else { return Some(Reason::NotLeader) };
+    if state.leader.is_none() {
+        return Some(Reason::LeaderNotMember { leader: leader.clone() });
     }
+    if !inputs.known.servers.contains_key(leader) {
+        return Some(Reason::ApplicationMissesLeader { leader: leader.clone() });
+    }
+    None
 }

@@ -1,5 +1,7 @@
 //! Asks the promoter which standbys should take a departing voter's place.
 
+use std::collections::BTreeSet;
+
 use raft_types::ServerId;
 
 use super::departure::is_ready;
@@ -9,9 +11,7 @@ use crate::core::input::promoter::GuardedPromoter;
 use crate::core::input::settings::Settings;
 use crate::core::safety::checks::Safety;
 use crate::core::update::state::{mark_blocked, summarise};
-use crate::model::{Overrides, ServerState, State};
-
-type Selection<'a> = &'a dyn Fn(&ServerState) -> bool;
+use crate::model::{Overrides, State};
 
 /// Returns the standbys that the promoter wants once the server is gone, best first.
 pub(crate) fn wanted_without(
@@ -28,22 +28,28 @@ pub(crate) fn wanted_without(
         member.stable_at = member.stable_at.min(inputs.now);
         member.health.stable_since = member.health.stable_since - config.server_stabilization_time;
     }
-    let is_departing = |it: &ServerState| it.id == *server;
-    let is_held = |it: &ServerState| inputs.overrides().stop_hold_remaining(&it.id, inputs.now).is_some();
+
+    let mut unreliable = BTreeSet::from([server]);
+    for id in &state.voters {
+        if !state.servers[id].is_undoubted_voter() || inputs.overrides().is_held(id, inputs.now) {
+            unreliable.insert(id);
+        }
+    }
     let without_overrides = Inputs { hand: Overrides::default(), ..inputs.clone() };
-    let questions: [(_, Selection<'_>); 4] = [
-        (inputs, &is_departing),
+    // The promoter is asked four times, each time with these inputs and without these voters.
+    let questions = [
+        (inputs, BTreeSet::from([server])),
         // The voters that are down or about to stop may have to be made up for too.
-        (inputs, &|it| is_departing(it) || is_held(it) || !it.is_undoubted_voter()),
+        (inputs, unreliable),
         // A promoter that keeps the number odd wants no second voter. It may have wanted the same server as a third.
-        (inputs, &|_| false),
+        (inputs, BTreeSet::new()),
         // It does not count a drained voter either, which votes until it has a successor.
-        (&without_overrides, &is_departing),
+        (&without_overrides, BTreeSet::from([server])),
     ];
     let mut wanted = Vec::new();
-    for (inputs, is_absent) in questions {
+    for (inputs, absent) in questions {
         let mut state = state.clone();
-        state.servers.retain(|_, it| !(it.is_voter() && is_absent(it)));
+        state.servers.retain(|id, it| !(it.is_voter() && absent.contains(id)));
         state.leader.take_if(|id| !state.servers.contains_key(id));
         summarise(&mut state, safety.evidence);
         if let Some(leader) = state.voters.first().cloned() {

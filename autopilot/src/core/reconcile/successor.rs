@@ -22,76 +22,97 @@ pub(crate) fn check(
     promoter: &mut GuardedPromoter<'_>,
     server: &ServerState,
 ) -> Result<(), Reason> {
-    input.overrides().blocked_by(&server.id, input.now).map_or(Ok(()), Err)?;
+    if let Some(reason) = input.overrides().blocked_by(&server.id, input.now) {
+        return Err(reason);
+    }
     safety.check_transfer(server)?;
-    match promoter.bars(server) {
-        true => Err(promoter.never_votes(server)),
-        false => promoter.ineligibility(input, server).map_or(Ok(()), Err),
+    if promoter.bars(server) {
+        return Err(promoter.never_votes(server));
+    }
+    match promoter.ineligibility(input, server) {
+        Some(reason) => Err(reason),
+        None => Ok(()),
+    }
+}
+
+/// A voter that may take over from the leader. The fields after the first are in the order of their weight.
+pub(super) struct Successor<'a> {
+    pub(super) voter: &'a ServerState,
+    /// Whether it is an outlier, or has a broken link.
+    is_impaired: bool,
+    /// The promoter's preference; lower is better.
+    rank: i32,
+    /// Whether the promoter would leave leadership with it.
+    pub(super) is_accepted: bool,
+}
+
+impl Successor<'_> {
+    /// Returns the transfer to this voter, as the only candidate.
+    pub(super) fn transfer(&self, reason: Reason) -> Vec<Candidate> {
+        vec![Candidate::allowed(Step::Transfer { id: self.voter.id.clone() }, reason)]
     }
 }
 
 /// The other voters, in the order in which they should take over from the leader.
-pub(crate) struct Succession<'a> {
-    leader: Option<&'a ServerId>,
-    /// Best first, each with whether the promoter would leave leadership with it.
-    eligible: Vec<(&'a ServerState, bool)>,
-    ineligible: Vec<(&'a ServerState, Reason)>,
+pub(super) struct Succession<'a> {
+    /// Best first.
+    pub(super) eligible: Vec<Successor<'a>>,
+    /// Each with its obstacle.
+    ineligible: Vec<(ServerId, Reason)>,
 }
 
 impl<'a> Succession<'a> {
-    pub(crate) fn new(
+    pub(super) fn new(
         input: &PromoterInput<'a>,
         safety: &Safety<'_>,
         promoter: &mut GuardedPromoter<'_>,
     ) -> Self {
-        let (mut ranked, mut ineligible) = (Vec::new(), Vec::new());
+        let (mut eligible, mut ineligible) = (Vec::new(), Vec::new());
         for voter in input.voters().filter(|voter| !voter.is_leader()) {
             match check(input, safety, promoter, voter) {
-                Ok(()) => {
-                    let is_impaired =
-                        safety.evidence.is_lasting_outlier(&voter.id) || safety.check_links(voter).is_err();
-                    ranked.push(((is_impaired, promoter.leader_rank(input, voter)), voter));
-                }
-                Err(reason) => ineligible.push((voter, reason)),
+                Ok(()) => eligible.push(Successor {
+                    voter,
+                    is_impaired: safety.evidence.is_lasting_outlier(&voter.id)
+                        || safety.check_links(voter).is_err(),
+                    rank: promoter.leader_rank(input, voter),
+                    is_accepted: false,
+                }),
+                Err(obstacle) => ineligible.push((voter.id.clone(), obstacle)),
             }
         }
-        ranked.sort_by(|(a_key, a), (b_key, b)| a_key.cmp(b_key).then_with(|| candidate_order(a, b)));
-        ranked.truncate(CONSIDERED_MAX);
         ineligible.truncate(CONSIDERED_MAX);
-        let accept = |(key, voter): (_, &'a ServerState)| {
-            (key, voter, what_if::accepts_leader(input, promoter, &voter.id))
-        };
-        let mut ranked: Vec<_> = ranked.into_iter().map(accept).collect();
-        ranked.sort_by_key(|(key, _, is_accepted)| (*key, !is_accepted));
-        let eligible = ranked.into_iter().map(|(_, voter, is_accepted)| (voter, is_accepted)).collect();
-        Self { leader: input.state.leader.as_ref(), eligible, ineligible }
-    }
 
-    pub(crate) fn best(&self) -> Option<&'a ServerState> {
-        self.eligible.first().map(|(voter, _)| *voter)
-    }
-
-    /// Returns the eligible voters, best first, each with whether the promoter would leave leadership with it.
-    pub(crate) fn eligible(&self) -> impl Iterator<Item = (&'a ServerState, bool)> {
-        self.eligible.iter().copied()
-    }
-
-    /// Returns the transfer to `target`. Without one, returns a refusal for the leader, and the obstacle of each voter
-    /// that is not eligible.
-    pub(crate) fn transfer(&self, target: Option<&ServerState>, reason: Reason) -> Vec<Candidate> {
-        if let Some(ServerState { id, .. }) = target {
-            let result = Ok((Step::Transfer { id: id.clone() }, reason));
-            return vec![Candidate { server: id.clone(), action: Action::Transfer, result }];
+        // The promoter is asked only about the voters that are best by the other criteria. The sorts are stable, so
+        // each breaks the ties of the next.
+        eligible.sort_by(|a, b| candidate_order(a.voter, b.voter));
+        eligible.sort_by_key(|it| (it.is_impaired, it.rank));
+        eligible.truncate(CONSIDERED_MAX);
+        for successor in &mut eligible {
+            successor.is_accepted = what_if::accepts_leader(input, promoter, &successor.voter.id);
         }
-        let refused = |id, reason| Candidate::refused(id, Action::Transfer, reason);
-        let mut obstacles = self.ineligible.iter().map(|(_, reason)| reason);
-        let refusals = match obstacles.find(|reason| matches!(reason, Reason::Unsupported { .. })) {
-            Some(unsupported) => {
-                return self.leader.map(|id| refused(id, unsupported.clone())).into_iter().collect();
+        eligible.sort_by_key(|it| (it.is_impaired, it.rank, !it.is_accepted));
+        Self { eligible, ineligible }
+    }
+
+    /// Returns the transfer to the best successor, or why there is none.
+    pub(super) fn transfer_to_best(self, leader: &ServerId, reason: Reason) -> Vec<Candidate> {
+        match self.eligible.first() {
+            Some(best) => best.transfer(reason),
+            None => self.refusals(leader),
+        }
+    }
+
+    /// Returns a refusal for the leader, and the obstacle of each voter that is not eligible.
+    pub(super) fn refusals(self, leader: &ServerId) -> Vec<Candidate> {
+        let mut refusals = vec![Candidate::refused(leader, Action::Transfer, Reason::NoSuccessor)];
+        for (voter, obstacle) in self.ineligible {
+            // If the engine has no transfers, the other obstacles do not matter.
+            if matches!(obstacle, Reason::Unsupported { .. }) {
+                return vec![Candidate::refused(leader, Action::Transfer, obstacle)];
             }
-            None => self.ineligible.iter().map(|(voter, reason)| refused(&voter.id, reason.clone())),
-        };
-        self.leader.map(|id| refused(id, Reason::NoSuccessor)).into_iter().chain(refusals).collect()
+            refusals.push(Candidate::refused(&voter, Action::Transfer, obstacle));
+        }
+        refusals
     }
 }
 
@@ -108,10 +129,9 @@ pub fn successors(
     let config = Settings::of(inputs, evidence);
     let input = inputs.promoter_input(&config, state);
     let safety = Safety::new(inputs, evidence, &config, state);
-    let Succession { eligible, ineligible, .. } =
-        Succession::new(&input, &safety, &mut GuardedPromoter::new(inputs, promoter));
-    match eligible.is_empty() {
-        true => Err(ineligible.into_iter().map(|(voter, reason)| (voter.id.clone(), reason)).collect()),
-        false => Ok(eligible.into_iter().map(|(voter, _)| voter.id.clone()).collect()),
+    let succession = Succession::new(&input, &safety, &mut GuardedPromoter::new(inputs, promoter));
+    if succession.eligible.is_empty() {
+        return Err(succession.ineligible);
     }
+    Ok(succession.eligible.iter().map(|it| it.voter.id.clone()).collect())
 }

@@ -1,10 +1,13 @@
 //! Asks the promoter about a hypothetical state, so that autopilot makes no change of its own that the promoter would
 //! undo.
 
+use std::collections::BTreeSet;
+
 use raft_types::{ServerId, Suffrage, Time};
 
 use crate::core::input::evidence::Evidence;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::checks::Safety;
 use crate::core::update::state::summarise;
 use crate::model::{HealthReason, NodeStatus, NodeType, RaftState, ServerState, State};
 use crate::promoter::{Changes, PromoterInput};
@@ -46,14 +49,14 @@ pub(super) fn transfers_endlessly(
         if let Some(memory) = promoter.remember(&PromoterInput { state: &state, ..*input }) {
             state.set_promoter_memory(&memory);
         }
-        let next = promoter.changes(&PromoterInput { state: &state, ..*input }).leader;
-        match next
-            .and_then(|it| state.server(&it.server))
-            .filter(|it| it.is_healthy_voter() && !it.is_leader())
-        {
-            Some(next) => target = next.id.clone(),
-            None => return false,
+        let Some(next) = promoter.changes(&PromoterInput { state: &state, ..*input }).leader else {
+            return false;
+        };
+        // A transfer that would be refused ends the chain too.
+        if !state.server(&next.server).is_some_and(|it| it.is_healthy_voter() && !it.is_leader()) {
+            return false;
         }
+        target = next.server;
     }
     true
 }
@@ -92,35 +95,42 @@ pub(super) fn with_usable_voters(input: &PromoterInput<'_>, barred_vote: bool) -
     state
 }
 
-/// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The
-/// promoter must accept the result although `voter` remains a member.
+/// Returns the standby that the promoter would promote if `voter` were gone. It must be worthwhile, and leave the cluster
+/// as strong as it is. The promoter must accept the result although `voter` remains a member.
 pub(super) fn replacement<'a>(
     input: &PromoterInput<'a>,
+    safety: &Safety<'_>,
     promoter: &mut GuardedPromoter<'_>,
     voter: &ServerState,
-    suitable: impl Fn(&ServerState) -> bool,
+    is_worthwhile: impl Fn(&ServerState) -> bool,
 ) -> Option<&'a ServerState> {
-    let is_candidate = |it: &ServerState| it.is_promotable(input.now) && suitable(it);
-    input.state.servers.values().find(|server| is_candidate(server))?;
+    let mut suitable = BTreeSet::new();
+    for standby in input.candidates() {
+        let swapped = safety.current.after(Some(standby), Some(voter));
+        if is_worthwhile(standby) && swapped.is_as_strong_as(&safety.current, promoter) {
+            suitable.insert(&standby.id);
+        }
+    }
+    if suitable.is_empty() {
+        return None;
+    }
+
+    // The promoter can only choose a suitable standby if all other non-voters, this voter included, seem to be down.
     let mut without = input.state.clone();
     set_role(&mut without, &voter.id, RaftState::Nonvoter);
-    for server in
-        without.servers.values_mut().filter(|it| it.id == voter.id || !(it.is_voter() || suitable(it)))
-    {
+    for server in without.servers.values_mut().filter(|it| !it.is_voter() && !suitable.contains(&it.id)) {
         server.health.healthy = false;
         server.stable_at = Time::NEVER;
         server.health.reasons.push(HealthReason::NoContact);
     }
     let promotions = proposed_changes(input, promoter, without).promotions;
-    let nonvoter = promotions
-        .iter()
-        .filter_map(|change| input.state.server(&change.server))
-        .find(|it| is_candidate(it))?;
+    let chosen = &promotions.iter().find(|it| suitable.contains(&it.server))?.server;
 
+    // Any further proposal might undo the swap.
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
-    set_role(&mut after, &nonvoter.id, RaftState::Voter);
-    proposed_changes(input, promoter, after).is_empty().then_some(nonvoter)
+    set_role(&mut after, chosen, RaftState::Voter);
+    if proposed_changes(input, promoter, after).is_empty() { input.state.server(chosen) } else { None }
 }
 
 pub(super) fn set_leader(state: &mut State, target: &ServerId) {

@@ -11,14 +11,13 @@ use crate::model::{Overrides, Reason, ServerState, State, StopResponse};
 /// room for it.
 #[must_use]
 pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
-    let leaving = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
-    let is_stopping = |id: &ServerId| id == server || leaving(id);
-    let healthy = dependable_voters(state, server).filter(|voter| !is_stopping(&voter.id)).count();
+    let healthy = dependable_voters(state, server)
+        .filter(|voter| voter.id != *server && !overrides.is_held(&voter.id, now))
+        .count();
     let mut reasons = Vec::new();
-    let member = state.server(server);
     if state.is_empty() {
         reasons.push(Reason::NoState);
-    } else if let Some(member) = member {
+    } else if let Some(member) = state.server(server) {
         if member.is_leader() {
             reasons.push(Reason::IsLeader);
         }
@@ -35,7 +34,7 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
     if !state.is_empty() && !state.configuration_committed {
         reasons.push(Reason::ChangeInProgress { index: state.configuration_index });
     }
-    let others = overrides.leaving.keys().filter(|id| *id != server && leaving(id)).count();
+    let others = overrides.leaving.keys().filter(|id| *id != server && overrides.is_held(id, now)).count();
     if others >= Overrides::OVERRIDES_MAX {
         reasons.push(Reason::TooManyLeaving { leaving: others });
     }

@@ -215,7 +215,7 @@ impl RosterEntry {
             self.absent_since = None;
             self.is_stop_approved = false;
         }
-        self.is_stop_approved |= inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
+        self.is_stop_approved |= inputs.overrides().is_held(&server.id, inputs.now);
         // The configuration is committed, so no earlier removal is still under way.
         self.may_be_removed = false;
     }
@@ -273,6 +273,6 @@ impl RosterEntry {
 /// Returns whether the server's downtime is expected.
 fn is_held(inputs: &Inputs, id: &ServerId) -> bool {
     let (overrides, now) = (inputs.overrides(), inputs.now);
-    overrides.stop_hold_remaining(id, now).is_some()
+    overrides.is_held(id, now)
         || [Some(id), None].into_iter().any(|scope| overrides.maintenance_reason(scope, now).is_some())
 }

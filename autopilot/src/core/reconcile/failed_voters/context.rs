@@ -6,7 +6,6 @@ use crate::core::input::promoter::GuardedPromoter;
 use crate::core::reconcile::plan::Candidate;
 use crate::core::reconcile::proposed_changes::demotion_of;
 use crate::core::reconcile::removal::{self, RemovalRules};
-use crate::core::reconcile::what_if;
 use crate::core::safety::checks::Safety;
 use crate::model::{NodeStatus, Reason, ServerState};
 use crate::promoter::PromoterInput;
@@ -44,11 +43,7 @@ impl<'a> FailedVoters<'a> {
     }
 
     pub(super) fn is_held(&self, voter: &ServerState) -> bool {
-        self.input.overrides().stop_hold_remaining(&voter.id, self.input.now).is_some()
-    }
-
-    pub(super) fn is_drained(&self, voter: &ServerState) -> bool {
-        self.input.overrides().drained.contains_key(&voter.id)
+        self.input.overrides().is_held(&voter.id, self.input.now)
     }
 
     /// Returns whether a failed voter is neither reported as dead nor hung yet.
@@ -64,6 +59,7 @@ impl<'a> FailedVoters<'a> {
         promoter: &mut GuardedPromoter<'_>,
     ) -> Result<String, Reason> {
         let failure = voter.health.reasons.first().map(ToString::to_string).unwrap_or_default();
+        // If the promoter wants it demoted anyway, its veto is not asked for.
         match demotion_of(proposed, voter).map(|it| &it.result) {
             Some(Ok((_, why))) => return Ok(why.to_string()),
             Some(Err(reason)) if is_about_fewer_voters(reason) => {
@@ -72,6 +68,7 @@ impl<'a> FailedVoters<'a> {
             }
             _ => {}
         }
+        // It could even be removed, so `keep_voter` no longer protects its vote.
         if self.removal.is_past_grace_period(voter, promoter) {
             return Ok(self.removal.cause(voter).to_string());
         }
@@ -94,22 +91,7 @@ impl<'a> FailedVoters<'a> {
     }
 
     pub(super) fn check_maintenance(&self, voter: &ServerState) -> Result<(), Reason> {
-        self.input.overrides().maintenance_reason(Some(&voter.id), self.input.now).map_or(Ok(()), Err)
-    }
-
-    /// Returns the standby that the promoter would take if the voter were gone, if the cluster is then as strong as now.
-    pub(super) fn standby_for(
-        &self,
-        voter: &ServerState,
-        promoter: &mut GuardedPromoter<'_>,
-    ) -> Option<&'a ServerState> {
-        let (before, mut suitable) = (self.safety.current, Vec::new());
-        for standby in self.input.candidates() {
-            if before.after(Some(standby), Some(voter)).is_as_strong_as(&before, promoter) {
-                suitable.push(&standby.id);
-            }
-        }
-        what_if::replacement(self.input, promoter, voter, |it| suitable.contains(&&it.id))
+        self.input.overrides().check_maintenance(&voter.id, self.input.now)
     }
 
     /// Returns whether the failure tolerance rises if only unhealthy voters go, and this many remain.

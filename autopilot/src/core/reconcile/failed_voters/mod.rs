@@ -11,6 +11,7 @@ mod two_steps;
 pub(crate) use self::context::FailedVoters;
 use super::plan::Candidate;
 use super::proposed_changes::{demotion_of, first_promotion};
+use super::what_if;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::limits;
 use crate::model::{Action, NodeStatus, Reason, ServerState, Step};
@@ -47,14 +48,18 @@ impl FailedVoters<'_> {
             Some(standby) => standby,
             // A promoter may rely on the application's reports, in which a hung voter is alive.
             None if proposed.is_empty() && self.is_hung(voter) && !self.is_held(voter) => {
-                self.standby_for(voter, promoter)?
+                what_if::replacement(self.input, self.safety, promoter, voter, |_| true)?
             }
             None => return None,
         };
         let why = self.check_replaceable(voter, proposed, promoter).ok()?;
         self.safety.check_swap(standby, voter).ok()?;
-        // Raft refuses a swap while a remaining member has never responded, so one that is due anyway is removed with it.
-        let removed_as = self.removal.due(voter, promoter).filter(|_| demotion_of(proposed, voter).is_none());
+        let removed_as = match demotion_of(proposed, voter) {
+            // The promoter has asked only for its vote.
+            Some(_) => None,
+            // Raft refuses a swap while a remaining member has never responded, so one that is due is removed with it.
+            None => self.removal.due(voter, promoter),
+        };
         Some(Candidate::swap(standby, voter, removed_as, why))
     }
 
@@ -62,13 +67,7 @@ impl FailedVoters<'_> {
     pub(crate) fn demote(&self, promoter: &mut GuardedPromoter<'_>) -> Vec<Candidate> {
         let voters = self.input.state.voters.len();
         let mut failed = self.unhealthy_voters();
-        // One that has left is removed without a grace period, and a drain has its own steps.
-        failed.retain(|it| !it.has_left() && !self.is_drained(it) && self.check_maintenance(it).is_ok());
-        failed.retain(|it| match self.is_held(it) {
-            // It is expected back, so only the end of its grace period costs it the vote.
-            true => self.removal.is_past_grace_period(it, promoter),
-            false => self.is_hung(it) || (self.has_failed(it) && self.input.config.removal.swap),
-        });
+        failed.retain(|voter| self.is_up_for_demotion(voter, promoter));
         if !self.inputs.capabilities.demotion || !self.is_gain(voters - failed.len()) {
             return Vec::new();
         }
@@ -78,7 +77,7 @@ impl FailedVoters<'_> {
         for voter in failed {
             match self.check_demotion(voter, demoted.len(), promoter) {
                 Ok(()) => demoted.push(voter),
-                // Until it is reported as dead, the limits on removals are no news.
+                // Until it is reported as dead, the limits on removals are not worth a report.
                 Err(reason) if self.is_only_silent(voter) && reason != Reason::ReportedAlive => {}
                 Err(reason) => candidates.push(Candidate::refused(&voter.id, Action::Demote, reason)),
             }
@@ -91,6 +90,20 @@ impl FailedVoters<'_> {
             }
         }
         candidates
+    }
+
+    /// Returns whether the unhealthy voter should lose its vote without a replacement, if that helps.
+    fn is_up_for_demotion(&self, voter: &ServerState, promoter: &mut GuardedPromoter<'_>) -> bool {
+        // One that has left is removed without a grace period, and a drain has its own steps.
+        let is_drained = self.input.overrides().drained.contains_key(&voter.id);
+        if voter.has_left() || is_drained || self.check_maintenance(voter).is_err() {
+            return false;
+        }
+        // It is expected back, so only the end of its grace period costs it the vote.
+        if self.is_held(voter) {
+            return self.removal.is_past_grace_period(voter, promoter);
+        }
+        self.is_hung(voter) || (self.has_failed(voter) && self.input.config.removal.swap)
     }
 
     /// Checks that the voter may lose its vote without a replacement, after `earlier` others.

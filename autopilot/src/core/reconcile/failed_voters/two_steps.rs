@@ -26,12 +26,15 @@ impl FailedVoters<'_> {
         for voter in voters.iter().filter(|it| self.has_failed(it)) {
             match self.check_two_steps(voter, proposed, promoter) {
                 Ok(why) => return proposed_changes::mark_as_replacing(proposed, voter, &why),
-                Err(reason) => obstacle = obstacle.or(Some((&voter.id, reason.to_string()))),
+                Err(reason) if obstacle.is_none() => obstacle = Some((&voter.id, reason.to_string())),
+                Err(_) => {}
             }
         }
         // A voter that has missed one check may have just died. The next check tells.
-        if let Some(suspect) = self.input.voters().find(|it| it.contact() == Contact::Late) {
-            obstacle = obstacle.or(Some((&suspect.id, String::from("it has missed only one check"))));
+        if obstacle.is_none()
+            && let Some(suspect) = self.input.voters().find(|it| it.contact() == Contact::Late)
+        {
+            obstacle = Some((&suspect.id, String::from("it has missed only one check")));
         }
         let Some((server, why)) = obstacle else { return };
         // The promotion of a fifth voter, or of two servers, raises the failure tolerance all the same.
@@ -74,12 +77,14 @@ impl FailedVoters<'_> {
             if !(is_superseded || (is_one_too_many && self.has_failed(voter))) {
                 continue;
             }
+            // The promoter wants it demoted anyway, and its reason stays.
             if let Some(demotion) = demotion_of(proposed, voter).filter(|it| it.result.is_ok()) {
                 return Some(demotion.clone());
             }
-            let is_due = self.removal.due(voter, promoter);
+            // A veto comes too late once the replacement has begun, or the voter is due for removal.
+            let removed_as = self.removal.due(voter, promoter);
             let is_allowed =
-                is_superseded || is_due.is_some() || self.check_unprotected(voter, promoter).is_ok();
+                is_superseded || removed_as.is_some() || self.check_unprotected(voter, promoter).is_ok();
             if !is_allowed
                 || self.check_maintenance(voter).is_err()
                 || self.safety.check_quorum_without(voter).is_err()
@@ -87,7 +92,7 @@ impl FailedVoters<'_> {
                 continue;
             }
             let (id, remaining) = (voter.id.clone(), state.voters.len() - 1);
-            return Some(match is_due {
+            return Some(match removed_as {
                 Some(class) => Candidate::allowed(Step::Remove { id, class }, self.removal.cause(voter)),
                 None => Candidate::allowed(Step::Demote { id }, self.reason(voter, remaining)),
             });
