@@ -7,7 +7,7 @@ use raft_types::{ServerId, Time};
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
 use crate::core::safety::checks::stabilization_wait;
-use crate::model::{Action, BlockedBy, Config, Decision, Plan, RaftState, Reason, ServerState, Verdict};
+use crate::model::{Action, BlockedBy, Config, Decision, Plan, Reason, ServerState, Verdict};
 
 /// Records why each non-voter is not promoted, and returns the earliest time at which one of the waits ends.
 pub(crate) fn set_blocked_by(
@@ -40,10 +40,6 @@ fn blocked_by(
         return None;
     }
     let without_time = |reason| Some(BlockedBy { reason, earliest: None });
-    // The Raft implementation promotes a staging server by itself.
-    if server.raft_state == RaftState::Staging {
-        return without_time(Reason::IsStaging);
-    }
     if let Some(unresponsive_fault) = promoter.unresponsive_fault() {
         return without_time(unresponsive_fault);
     }
@@ -74,21 +70,4 @@ fn blocked_by(
         reason => reason.left().map(|left| inputs.now + left),
     };
     Some(BlockedBy { reason, earliest })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::promoter::StablePromoter;
-    use crate::testing::Situation;
-
-    #[test]
-    fn staging_server_is_left_to_the_engine() {
-        let situation = Situation::new("n1").nonvoter("n2");
-        let mut server = situation.state(&StablePromoter).servers[&"n2".into()].clone();
-        server.raft_state = RaftState::Staging;
-        let promoter = &mut GuardedPromoter::new(&situation.inputs, &StablePromoter);
-        let blocked = blocked_by(&situation.inputs, &Config::default(), None, promoter, &server);
-        assert_eq!(blocked, Some(BlockedBy { reason: Reason::IsStaging, earliest: None }));
-    }
 }
