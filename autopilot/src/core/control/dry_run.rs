@@ -14,7 +14,8 @@ use crate::core::input::reuse::RoundBuffers;
 use crate::core::input::settings::Settings;
 use crate::core::update::progress;
 use crate::model::{
-    Actor, ClusterView, HealthReason, Performed, PlannedStep, Reason, ServerStats, State, Step, duration_text,
+    Actor, ClusterView, HealthReason, History, Performed, PlannedStep, Reason, ServerStats, State, Step,
+    duration_text,
 };
 use crate::promoter::{Promoter, StablePromoter};
 
@@ -149,19 +150,18 @@ impl DryRunPlan {
         };
         // Each iteration takes a step or advances the clock; if it does neither, the plan is complete.
         for _ in 0..Self::STEPS_MAX * 2 {
-            match (&round.plan.step, round.next_wake) {
+            let planned = round.plan.step.take();
+            match (&planned, round.next_wake) {
                 (Some(_), _) if proposal.steps.len() == Self::STEPS_MAX => break,
                 (Some(planned), _) => {
-                    let planned = planned.clone();
-                    let changed = perform(&mut simulated, &planned.step, through_transfers);
                     proposal.steps.push(ProposedStep {
-                        planned,
+                        planned: planned.clone(),
                         wait: simulated.now.since(inputs.now),
                         tolerance_before: round.state.failure_tolerance,
                         tolerance_during: round.state.failure_tolerance,
                         tolerance_after: round.state.failure_tolerance,
                     });
-                    if !changed {
+                    if !perform(&mut simulated, &planned.step, through_transfers) {
                         break;
                     }
                 }
@@ -171,22 +171,21 @@ impl DryRunPlan {
                     break;
                 }
             }
-            let stepped = round.plan.step.is_some();
-            *simulated.history_mut() = round.take_history();
             // A jump of the simulated clock must not look like a process pause, which suspends removals.
-            let now = simulated.now;
-            simulated.history_mut().last_state_at = Some(now);
+            *simulated.history_mut() = History { last_state_at: Some(simulated.now), ..round.take_history() };
             simulated
                 .history_mut()
                 .servers
                 .values_mut()
                 .filter(|history| history.healthy)
                 .for_each(progress::reset);
-            if let (true, Some(last)) = (stepped, proposal.steps.last()) {
-                record_step(&mut simulated, &last.planned);
+            if let Some(planned) = &planned {
+                record_step(&mut simulated, planned);
             }
-            round = run(&simulated, proposal.steps.last().filter(|_| stepped).map(|it| &it.planned));
-            if let (true, Some(last)) = (stepped, proposal.steps.last_mut()) {
+            round = run(&simulated, planned.as_ref());
+            if planned.is_some()
+                && let Some(last) = proposal.steps.last_mut()
+            {
                 last.tolerance_after = round.state.failure_tolerance;
                 last.tolerance_during = last.tolerance_before.min(last.tolerance_after);
             }
@@ -251,10 +250,13 @@ impl fmt::Display for DryRunPlan {
             self.configuration_index, self.failure_tolerance
         )?;
         for (number, proposed) in self.steps.iter().enumerate() {
-            let ProposedStep { planned, wait, .. } = proposed;
-            let before = proposed.tolerance_before;
-            let during = proposed.tolerance_during;
-            let after = proposed.tolerance_after;
+            let ProposedStep {
+                planned,
+                wait,
+                tolerance_before: before,
+                tolerance_during: during,
+                tolerance_after: after,
+            } = proposed;
             let wait = match wait.is_zero() {
                 true => String::from("now"),
                 false => format!("after {}", duration_text::short(*wait)),

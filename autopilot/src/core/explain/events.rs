@@ -8,7 +8,7 @@ use crate::core::input::inputs::Inputs;
 use crate::core::input::reuse::Cursor;
 use crate::core::reconcile::drain;
 use crate::core::update::suspension;
-use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
+use crate::model::{Decision, EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
 
 /// An event detected by a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +40,11 @@ pub(crate) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut 
         false => drained.into(),
     };
     for server in history.drained.iter().filter(|id| !inputs.history().drained.contains(id)) {
-        let server = server.clone();
-        let reason = Reason::DrainDone;
-        events.push(RoundEvent { what: EventKind::DrainDone, server, reason });
+        events.push(RoundEvent {
+            what: EventKind::DrainDone,
+            server: server.clone(),
+            reason: Reason::DrainDone,
+        });
     }
     refusals(inputs, plan, history, &mut events);
     events
@@ -59,16 +61,18 @@ fn health_change(server: &ServerState) -> RoundEvent {
 /// Reports each refusal once, and again if its reason changes.
 fn refusals(inputs: &Inputs, plan: &Plan, history: &mut History, events: &mut Vec<RoundEvent>) {
     let mut refused = Vec::new();
-    for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
-        let server = decision.server.clone();
-        let action = decision.action;
-        refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
-        let reported =
-            refused.last().is_some_and(|refusal| inputs.history().refused.binary_search(refusal).is_ok());
-        if !reported {
-            let (server, reason) = (decision.server.clone(), decision.reason.clone());
-            events.push(RoundEvent { what: EventKind::Refused, server, reason });
+    for Decision { server, action, reason, .. } in
+        plan.decisions.iter().filter(|it| it.verdict == Verdict::Refused)
+    {
+        let refusal = Refusal { server: server.clone(), action: *action, code: reason.code().to_owned() };
+        if inputs.history().refused.binary_search(&refusal).is_err() {
+            events.push(RoundEvent {
+                what: EventKind::Refused,
+                server: server.clone(),
+                reason: reason.clone(),
+            });
         }
+        refused.push(refusal);
     }
     refused.sort_unstable();
     refused.dedup();

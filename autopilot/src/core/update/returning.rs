@@ -125,8 +125,7 @@ pub(crate) fn keep_flap_counts(
     let before = inputs.history();
     let removed = before.tombstones.values().filter(|tombstone| tombstone.is_reversible());
     for id in removed.map(|tombstone| &tombstone.id).filter(|id| state.server(id).is_none()) {
-        if let Some(ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
-            let (flaps, flaps_at, flapping) = (*flaps, *flaps_at, *flapping);
+        if let Some(&ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
             let history =
                 ServerHistory { since: inputs.now, flaps, flaps_at, flapping, ..ServerHistory::default() };
             servers.insert(id.clone(), history);

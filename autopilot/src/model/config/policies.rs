@@ -74,13 +74,7 @@ impl HealthPolicy {
         let percent = (1..=100).contains(&self.recovery_percent);
         check_range(percent, "health.recovery_percent", "from 1 to 100", self.recovery_percent)?;
         check_range(self.flap_limit <= 1_000, "health.flap_limit", "at most 1000", self.flap_limit)?;
-        let half_life = (Duration::from_secs(1)..=DAY).contains(&self.flap_half_life);
-        check_range(
-            half_life,
-            "health.flap_half_life",
-            "from 1s to a day",
-            duration_text::short(self.flap_half_life),
-        )?;
+        check_window("health.flap_half_life", self.flap_half_life)?;
         check_at_most_a_day("health.suspension", self.suspension)?;
         check_at_most_a_day("health.joining", self.joining)?;
         check_range(self.witnesses <= 1_000, "health.witnesses", "at most 1000", self.witnesses)
@@ -173,10 +167,8 @@ impl RemovalPolicy {
             let after = after.unwrap_or_default();
             check_range(after <= DAY * 365, field, "at most 365 days", duration_text::short(after))?;
         }
-        let max = crate::model::CHANGES_REMEMBERED_MAX;
-        check_range(self.budget <= max, "removal.budget", "at most 256", self.budget)?;
-        let window = (Duration::from_secs(1)..=DAY).contains(&self.window);
-        check_range(window, "removal.window", "from 1s to a day", duration_text::short(self.window))?;
+        check_count("removal.budget", self.budget)?;
+        check_window("removal.window", self.window)?;
         check_at_most_a_day("removal.cool_down", self.cool_down)
     }
 }
@@ -217,10 +209,8 @@ impl ChangePolicy {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        let max = crate::model::CHANGES_REMEMBERED_MAX;
-        check_range(self.max <= max, "changes.max", "at most 256", self.max)?;
-        let window = (Duration::from_secs(1)..=DAY).contains(&self.window);
-        check_range(window, "changes.window", "from 1s to a day", duration_text::short(self.window))
+        check_count("changes.max", self.max)?;
+        check_window("changes.window", self.window)
     }
 }
 
@@ -228,6 +218,16 @@ impl Default for ChangePolicy {
     fn default() -> Self {
         Self { max: 30, window: Duration::from_secs(60) }
     }
+}
+
+/// A rate limit can count only the changes that the history remembers.
+fn check_count(field: &'static str, value: usize) -> Result<(), ConfigError> {
+    check_range(value <= crate::model::CHANGES_REMEMBERED_MAX, field, "at most 256", value)
+}
+
+fn check_window(field: &'static str, value: Duration) -> Result<(), ConfigError> {
+    let in_range = (Duration::from_secs(1)..=DAY).contains(&value);
+    check_range(in_range, field, "from 1s to a day", duration_text::short(value))
 }
 
 fn check_at_most_a_day(field: &'static str, value: Duration) -> Result<(), ConfigError> {
