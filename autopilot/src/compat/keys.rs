@@ -1,5 +1,5 @@
-//! The reserved keys under which `State::details` holds the promoter's memory, and `ServerState::details` a server's
-//! latency. Fields of their own would break programs that build these structs.
+//! The reserved keys under which `State::details` holds the promoter's memory and number of voters, and
+//! `ServerState::details` a server's latency. Fields of their own would break programs that build these structs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use serde::{Serialize, Serializer};
 use crate::model::{Latency, LatencyStats, MemoryEntries, Metadata};
 
 const MEMORY_KEY: &str = "autopilot.promoter-memory";
+pub(crate) const VOTERS_WANTED: &str = "voters-wanted";
 
 const LATENCY_PREFIX: &str = "autopilot.latency.";
 const SYNC_TIME: &str = "autopilot.latency.sync-time";
@@ -33,6 +34,19 @@ pub(crate) fn write_promoter_memory(memory: &MemoryEntries, into: &mut BTreeMap<
     match memory.encode() {
         Some(json) => into.insert(MEMORY_KEY.to_owned(), json),
         None => into.remove(MEMORY_KEY),
+    };
+}
+
+pub(crate) fn read_voters_wanted(from: &BTreeMap<String, String>) -> Option<usize> {
+    from.get(VOTERS_WANTED)?.parse().ok()
+}
+
+pub(crate) fn write_voters_wanted(voters: Option<usize>, into: &mut BTreeMap<String, String>) {
+    match voters {
+        Some(voters) => into.insert(VOTERS_WANTED.to_owned(), voters.to_string()),
+        // A text that is no number is an ordinary detail of the promoter.
+        None if read_voters_wanted(into).is_none() => None,
+        None => into.remove(VOTERS_WANTED),
     };
 }
 

@@ -64,9 +64,9 @@ pub struct State {
 }
 
 impl State {
-    /// The key in [`State::details`] with which a promoter sets [`State::stable_size`], for example while an
-    /// upgrade adds voters temporarily. `Promoter::state_details` sees the size of the previous round.
-    pub const VOTERS_WANTED: &str = "voters-wanted";
+    /// The key in [`State::details`] that shows [`State::voters_wanted`]. A promoter may set it in
+    /// `Promoter::state_details` instead of implementing `Promoter::voters_wanted`.
+    pub const VOTERS_WANTED: &str = keys::VOTERS_WANTED;
     /// The key in [`State::details`] that holds `Config::min_quorum`, if that is not zero. A promoter that sets the
     /// stable size reads it there, so that the status it reports agrees with its decisions.
     pub const MIN_QUORUM: &str = "min-quorum";
@@ -101,6 +101,12 @@ impl State {
 
     pub(crate) fn set_promoter_memory(&mut self, entries: &MemoryEntries) {
         keys::write_promoter_memory(entries, &mut self.details);
+    }
+
+    /// Returns the number of voters with which the promoter will end, while it moves the votes to other servers.
+    #[must_use]
+    pub fn voters_wanted(&self) -> Option<usize> {
+        keys::read_voters_wanted(&self.details)
     }
 
     /// The member with this id.

@@ -7,6 +7,7 @@
 //! | change settings at run time | [`Configurable`] |
 //! | show structured details to operators | [`details`] |
 //! | keep state between rounds | [`Promoter::remember`] |
+//! | add voters only for a while, as in an upgrade | [`Promoter::voters_wanted`] |
 //! | test one | [`testing`](crate::testing) |
 //!
 //! # Keep a server from voting
@@ -134,6 +135,25 @@ pub trait Promoter: Send + Sync + 'static {
     /// Returns details about the cluster, for [`State::details`]. Default: none.
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         self.wrapped().map(|inner| inner.state_details(state)).unwrap_or_default()
+    }
+
+    /// Returns the number of voters with which the promoter will end, while it moves the votes to other servers, as in
+    /// an upgrade. Autopilot takes it as [`State::stable_size`], so that the temporary voters do not raise that, and
+    /// publishes it as [`State::voters_wanted`]. `state` has the stable size and the memory of the previous round.
+    ///
+    /// Default: the number that [`Promoter::state_details`] has set under [`State::VOTERS_WANTED`]. A wrapper that
+    /// leaves that entry as it is returns the result of the wrapped promoter.
+    fn voters_wanted(&self, state: &State) -> Option<usize> {
+        let in_details = state.voters_wanted();
+        let Some(inner) = self.wrapped() else { return in_details };
+        let wanted = inner.voters_wanted(state);
+        if wanted == in_details {
+            return wanted;
+        }
+        // A wrapper that sets or drops the entry overrules the promoter that it wraps.
+        let in_inner_details =
+            State { details: inner.state_details(state), ..State::default() }.voters_wanted();
+        if in_details == in_inner_details { wanted } else { in_details }
     }
 
     /// Updates the promoter's memory. Each round calls it once, before [`Promoter::changes`], which reads the result

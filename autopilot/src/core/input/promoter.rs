@@ -176,6 +176,10 @@ impl<'a> GuardedPromoter<'a> {
         self.call(|promoter| promoter.state_details(state)).unwrap_or_default()
     }
 
+    pub(crate) fn voters_wanted(&mut self, state: &State) -> Option<usize> {
+        self.call(|promoter| promoter.voters_wanted(state)).flatten()
+    }
+
     fn call<T>(&mut self, method: impl FnOnce(&'a dyn Promoter) -> T) -> Option<T> {
         let promoter = self.promoter?;
         // A promoter is pure, so a panic leaves no inconsistent state.

@@ -9,7 +9,8 @@ use crate::model::{Config, Reason, State, VoterFloor};
 /// How many servers should vote, and who says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoterCount {
-    /// The promoter is moving the votes to other servers, and will end with this many.
+    /// The promoter is moving the votes to other servers, and will end with this many
+    /// ([`Promoter::voters_wanted`](crate::Promoter::voters_wanted)).
     Migrating(usize),
     /// The promoter's requirement, but at least `min_quorum` and three.
     Stated(usize),
@@ -20,7 +21,7 @@ pub(crate) enum VoterCount {
 impl VoterCount {
     /// `required` is [`Requirements::voters`](crate::promoter::Requirements::voters).
     pub(crate) fn new(config: &Config, state: &State, required: Option<usize>) -> Self {
-        match (state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok()), required) {
+        match (state.voters_wanted(), required) {
             (Some(voters), _) => Self::Migrating(voters),
             // A promoter that meets the minimum may keep the number odd.
             (None, Some(voters)) if voters < config.min_quorum => Self::Stated(config.min_quorum | 1),
@@ -34,7 +35,7 @@ impl VoterCount {
         match self {
             Self::Migrating(voters) => {
                 // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
-                // Otherwise the rolling-upgrade policy would mistake its six voters for three old and three new servers.
+                // Otherwise an upgrade policy without memory would mistake its six voters for three old and three new servers.
                 let eligible = if eligible > 5 { eligible | 1 } else { eligible };
                 Some(voters.min(eligible.max(reached.unwrap_or_default())))
             }

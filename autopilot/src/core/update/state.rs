@@ -264,9 +264,13 @@ fn describe(
     let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
     state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
     let mut details = promoter.state_details(state);
-    if details.contains_key(State::VOTERS_WANTED) {
+    // The default of `Promoter::voters_wanted` looks for the promoter's own entry in the state.
+    keys::write_voters_wanted(keys::read_voters_wanted(&details), &mut state.details);
+    let voters_wanted = promoter.voters_wanted(state);
+    if voters_wanted.is_some() {
         details.append(&mut state.details);
     }
+    keys::write_voters_wanted(voters_wanted, &mut details);
     state.details = details;
     state.set_promoter_memory(&evidence.promoter_memory);
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
