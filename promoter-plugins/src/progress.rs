@@ -131,7 +131,7 @@ pub(crate) fn details(
     if let Some(version) = versions.target() {
         details.insert(String::from("upgrade.target-version"), version.to_owned());
     }
-    // Autopilot keeps this as the intended number of voters (`State::stable_size`) for its next decision.
+    // A wrapper that forwards the details, but not `Promoter::voters_wanted`, passes the number on in this entry.
     if let Some(voters) = info.and_then(|info| info.desired_voter_count) {
         details.insert(State::VOTERS_WANTED.to_owned(), voters.to_string());
     }

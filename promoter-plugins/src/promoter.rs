@@ -5,11 +5,15 @@ use std::sync::Arc;
 
 use autopilot::health::NodeType;
 use autopilot::membership::DeadClass;
-use autopilot::promoter::{DeadServers, Description, Requirements, SettingsError, updated_settings};
+use autopilot::promoter::{
+    DeadServers, Description, PromoterMemory, Requirements, SettingsError, updated_settings,
+};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::description::Describer;
-use crate::desired_voters::{is_read_replica, never_votes};
+use crate::desired_voters::{DesiredVoters, is_read_replica, never_votes};
+use crate::size::{MEMORY_KEY, UpgradeSize};
+use crate::view::View;
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
 use crate::{Policies, ReadReplicas, changes, progress, warnings};
@@ -131,6 +135,21 @@ impl Promoter for Policies {
         details
     }
 
+    fn voters_wanted(&self, state: &State) -> Option<usize> {
+        Some(upgrade_size(self, &state.into())?.voters)
+    }
+
+    /// Remembers the number of voters for as long as a blue/green upgrade lasts.
+    fn remember(&self, input: &PromoterInput<'_>, memory: &mut PromoterMemory) {
+        match upgrade_size(self, &input.into()) {
+            // Setting the same value again would reset its age, and so change the ledger in every round.
+            Some(size) if memory.get(MEMORY_KEY).as_ref() != Some(&size) => memory.set(MEMORY_KEY, size),
+            // While the application fails to list its servers, their versions are unknown and the upgrade only seems over.
+            None if input.state.is_health_known() => memory.remove(MEMORY_KEY),
+            _ => {}
+        }
+    }
+
     /// The policies as JSON, which deserializes to the same `Policies`.
     fn settings(&self) -> Option<String> {
         serde_json::to_string(self).ok()
@@ -139,6 +158,16 @@ impl Promoter for Policies {
     fn with_settings(&self, json: &str) -> Result<Arc<dyn Promoter>, SettingsError> {
         Ok(Arc::new(updated_settings(self, json)?))
     }
+}
+
+/// The target version and the number of voters of the blue/green upgrade, if one is under way.
+fn upgrade_size(policies: &Policies, view: &View<'_>) -> Option<UpgradeSize> {
+    let versions = policies.upgrade.as_ref()?.versions(view.state);
+    if !versions.is_migrating() {
+        return None;
+    }
+    let migration = DesiredVoters::new(policies, view, Some(&versions)).migration?;
+    Some(UpgradeSize { version: migration.to.to_owned(), voters: migration.size })
 }
 
 fn description(policies: &Policies, server: &ServerState, state: &State) -> Description {

@@ -1,17 +1,28 @@
-//! How many servers should vote during a blue/green upgrade.
+//! How many servers should vote during a blue/green upgrade: as many as before it.
 //!
 //! The membership alone does not show that. Three old and two new voters may be a cluster of three halfway through the
-//! cutover to the new version, or a cluster of five whose servers are replaced one by one. So the policy publishes the
-//! number under [`State::VOTERS_WANTED`], and autopilot passes it back as `stable_size` in the next round, even under a
-//! new leader.
+//! cutover to the new version, or a cluster of five whose servers are replaced one by one. So the policy remembers the
+//! number from the first round of an upgrade to the last, and [`estimate`]s it only if nothing is remembered.
 
 use std::collections::BTreeMap;
 
-use autopilot::State;
+use serde::{Deserialize, Serialize};
 
 use crate::selection::{Candidates, Size, VOTERS_MIN, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::View;
+
+/// The key of [`UpgradeSize`] in the promoter's memory. Ledgers store it.
+pub(crate) const MEMORY_KEY: &str = "policies.upgrade-size";
+
+/// The number of voters that an upgrade keeps.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UpgradeSize {
+    /// The target of that upgrade. A leader of an earlier release passes the entry on without updating it, so it can
+    /// outlast its upgrade.
+    pub(crate) version: String,
+    pub(crate) voters: usize,
+}
 
 /// The number of voters to keep, not counting a canary or the extra voters of a cutover.
 pub(crate) fn desired_voter_count(
@@ -20,136 +31,116 @@ pub(crate) fn desired_voter_count(
     versions: &Versions<'_>,
     is_rollback: bool,
 ) -> usize {
-    // Outside a round, the state does not show which voters operators are draining, so reuse the last round's number.
-    let published_size = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
-    if let Some(size) = published_size.filter(|_| !view.is_round()) {
-        return size;
+    // A published state does not show which voters operators are draining, so the number of its round stands.
+    if !view.is_round()
+        && let Some(published) = view.state.voters_wanted()
+    {
+        return published;
     }
-    let census = Census::of(candidates);
-    let assumed =
-        previous_size(view).unwrap_or_else(|| census.first_estimate(versions.upgrade.canary.is_some()));
-    let assumed = census.without_doubling(assumed, view.state.stable_size.is_some());
-    // A rollback does not grow the cluster to the size of the version that it abandons.
-    let old_minimum =
-        if is_rollback { 0 } else { census.old_minimum(largest_old_group(candidates, versions)) };
-    let size = census.with_pending_replacement(assumed.max(old_minimum).max(census.new_minimum()));
-    match candidates.size {
-        // The number follows a lowered target only as voters are demoted.
-        Size::Odd(target) => size.min(target.max(odd_at_most(census.voters))).max(1),
-        Size::All | Size::Same => size.max(1),
+    let census = Census::of(candidates, versions);
+    let mut size = match view.state.promoter_memory().get::<UpgradeSize>(MEMORY_KEY) {
+        // An operator who removes servers without replacements lowers the stable size, and shrinks the cluster.
+        Some(remembered) if versions.target() == Some(&remembered.version) => {
+            remembered.voters.min(view.state.stable_size.unwrap_or(usize::MAX))
+        }
+        _ => estimate(&census, view),
+    };
+    // An operator may also grow the cluster, with servers of the version that is in service.
+    size = size.max(size_in_service(&census, candidates.size, is_rollback));
+
+    // If each server leaves before its replacement starts, an even size lacks the replacement that is waiting. Two
+    // voters tolerate no failure, so they are always taken for what remains of three.
+    let is_one_by_one = census.old_voters > 0 && census.new_voters > 0 && census.old_standbys == 0;
+    let has_replacement =
+        census.voters == size && candidates.eligible.iter().filter(|it| !it.retired).count() > size;
+    if size == 2 || (is_one_by_one && has_replacement) {
+        size |= 1;
+    }
+    // The number follows a lowered target only as voters are demoted.
+    if let Size::Odd(target) = candidates.size {
+        size = size.min(target.max(odd_at_most(census.voters)));
+    }
+    size.max(1)
+}
+
+/// The size before the upgrade, if nothing is remembered: in its first round, under a new leader without a ledger, or
+/// under a wrapper that does not forward the memory.
+///
+/// It is the stable size if that is reliable. Otherwise the membership decides, which never gives fewer voters than either
+/// version has, and never takes a cluster below three. A number that is too high only makes the upgrade wait for more
+/// servers.
+fn estimate(census: &Census, view: &View<'_>) -> usize {
+    let larger = census.old_voters.max(census.new_voters);
+    // Throughout a cutover, one version has the full number of voters, and the other has as many servers.
+    let is_cutover = larger >= VOTERS_MIN
+        && census.new_servers >= larger
+        && census.old_voters + census.old_standbys >= larger;
+    // The stable size counts both versions if they were promoted before the policy was enabled, or if a wrapper keeps the
+    // policy's number from autopilot.
+    let is_doubled = is_cutover && view.state.stable_size == Some(2 * larger);
+    let is_hidden = view.is_round() && view.state.voters_wanted().is_none();
+    match view.state.stable_size {
+        Some(stable_size) if !is_doubled && !is_hidden => stable_size,
+        _ if is_cutover => larger,
+        _ if census.voters <= VOTERS_MIN => census.voters,
+        // One of an even number may be a canary or the last old voter, and adds no failure tolerance.
+        _ => larger.max(odd_at_most(census.voters)),
+    }
+}
+
+/// The size that the version in service calls for: the old one, until only the new one votes.
+fn size_in_service(census: &Census, wanted: Size, is_rollback: bool) -> usize {
+    if census.old_voters == 0 {
+        return match wanted {
+            Size::Odd(_) => odd_at_most(census.new_servers),
+            Size::All | Size::Same => odd_at_most(census.new_servers.min(VOTERS_MIN).max(census.voters)),
+        };
+    }
+    // A cutover replaces every healthy voter of the old version, even if their number is even.
+    match wanted {
+        // A rollback does not grow the cluster to the size of the version that it abandons.
+        _ if is_rollback => 0,
+        Size::Odd(target) => odd_at_most(census.old_servers).max(census.largest_old_group.min(target)),
+        // Until a new server votes, an old standby means growth. Afterwards, it may have been demoted.
+        Size::All if census.new_voters == 0 => odd_at_most(census.old_servers).max(census.largest_old_group),
+        Size::All => census.largest_old_group,
+        Size::Same => 0,
     }
 }
 
 /// The servers of an upgrade, by version and vote.
 struct Census {
-    wanted: Size,
     /// The voters, including failed ones.
     voters: usize,
     new_voters: usize,
     old_voters: usize,
-    /// The eligible servers, whether or not they vote.
-    new: usize,
-    old: usize,
+    /// The eligible servers, whether or not they vote. Those of a retired version do not count.
+    new_servers: usize,
+    old_servers: usize,
     old_standbys: usize,
-    all_vote: bool,
+    /// The largest number of healthy voters that run the same old version.
+    largest_old_group: usize,
 }
 
 impl Census {
-    fn of(candidates: &Candidates<'_>) -> Self {
-        let voters = candidates.voters().count();
-        let new_voters = candidates.voters().filter(|voter| voter.is_new()).count();
-        let old = || candidates.eligible.iter().filter(|it| !it.is_new() && !it.retired);
+    fn of(candidates: &Candidates<'_>, versions: &Versions<'_>) -> Self {
+        let mut old_groups: BTreeMap<&str, usize> = BTreeMap::new();
+        for candidate in &candidates.eligible {
+            if candidate.version_class == VersionClass::Old && candidate.server.is_voter() {
+                *old_groups.entry(versions.text(candidate.server)).or_default() += 1;
+            }
+        }
+        let old_servers = candidates.eligible.iter().filter(|it| !it.is_new() && !it.retired);
         Self {
-            wanted: candidates.size,
-            voters,
-            new_voters,
-            old_voters: voters - new_voters,
-            new: candidates.eligible.iter().filter(|it| it.is_new()).count(),
-            old: old().count(),
-            old_standbys: old().filter(|it| !it.server.is_voter()).count(),
-            all_vote: voters == candidates.eligible.len() + candidates.failed.len(),
+            voters: candidates.voters().count(),
+            new_voters: candidates.voters().filter(|it| it.is_new()).count(),
+            old_voters: candidates.voters().filter(|it| !it.is_new()).count(),
+            new_servers: candidates.eligible.iter().filter(|it| it.is_new()).count(),
+            old_servers: old_servers.clone().count(),
+            old_standbys: old_servers.filter(|it| !it.server.is_voter()).count(),
+            largest_old_group: old_groups.into_values().max().unwrap_or(0),
         }
     }
-
-    /// The size that the membership suggests, if no earlier round has published one.
-    fn first_estimate(&self, has_canary: bool) -> usize {
-        let has_demoted_none = self.old_standbys == 0;
-        let is_canary_extra = has_canary && self.new_voters == 1 && self.voters.is_multiple_of(2);
-        let could_cut_over = self.new >= self.old_voters && self.new != self.new_voters;
-        match has_demoted_none {
-            true if is_canary_extra => self.old_voters,
-            true if !could_cut_over => self.voters,
-            // During a cutover, one of the versions has the full number.
-            _ => self.old_voters.max(self.new_voters),
-        }
-    }
-
-    /// If the policy or the versions were not known in time, three old and three new servers all vote in a cluster of
-    /// three. A cluster of six that is half upgraded looks the same, so it publishes seven around that point.
-    fn without_doubling(&self, size: usize, is_published: bool) -> usize {
-        let is_even_cluster =
-            self.all_vote && self.voters >= 2 * VOTERS_MIN && self.voters == size - size % 2;
-        let size = match self.new_voters.abs_diff(self.old_voters) {
-            _ if !is_even_cluster => size,
-            // Only the published number tells the two cases apart now.
-            0 if is_published => size,
-            0 | 2 => self.voters + 1,
-            _ => self.voters,
-        };
-        let has_equal_halves =
-            self.new_voters >= VOTERS_MIN && self.new_voters == self.old_voters + self.old_standbys;
-        if size.is_multiple_of(2) && has_equal_halves { size.min(self.new_voters) } else { size }
-    }
-
-    /// The size that the old servers call for. A cutover replaces every healthy voter of the version `in_service`, even if
-    /// their number is even.
-    fn old_minimum(&self, in_service: usize) -> usize {
-        match self.wanted {
-            Size::Odd(target) => odd_at_most(self.old).max(in_service.min(target)),
-            // Until a new server votes, an old standby means growth. Afterwards, it may have been demoted.
-            Size::All if self.new_voters == 0 => odd_at_most(self.old).max(in_service),
-            Size::All => in_service,
-            Size::Same => 0,
-        }
-    }
-
-    /// The size that the new servers call for, once only they vote.
-    fn new_minimum(&self) -> usize {
-        match self.wanted {
-            _ if self.old_voters > 0 => 0,
-            Size::Odd(_) => odd_at_most(self.new),
-            Size::All | Size::Same => odd_at_most(self.new.min(VOTERS_MIN).max(self.voters)),
-        }
-    }
-
-    /// If servers leave before their replacements start, an even size means that one replacement does not vote yet.
-    fn with_pending_replacement(&self, size: usize) -> usize {
-        let is_one_by_one = self.old_voters > 0 && self.new_voters > 0 && self.old_standbys == 0;
-        let has_replacement = self.voters == size && self.new + self.old > size;
-        if size.is_multiple_of(2) && (size == 2 || (is_one_by_one && has_replacement)) {
-            size + 1
-        } else {
-            size
-        }
-    }
-}
-
-/// The largest number of healthy voters that run the same old version.
-fn largest_old_group(candidates: &Candidates<'_>, versions: &Versions<'_>) -> usize {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for voter in
-        candidates.eligible.iter().filter(|it| it.version_class == VersionClass::Old && it.server.is_voter())
-    {
-        *counts.entry(versions.text(voter.server)).or_default() += 1;
-    }
-    counts.into_values().max().unwrap_or(0)
-}
-
-/// The number from the previous round. There is none under a wrapping policy that drops the state details,
-/// because the stable size then grows with every promotion.
-fn previous_size(view: &View<'_>) -> Option<usize> {
-    let is_carried_over = !view.is_round() || view.state.details.contains_key(State::VOTERS_WANTED);
-    view.state.stable_size.filter(|_| is_carried_over)
 }
 
 /// The largest odd number up to `count`, and at least one.

@@ -33,7 +33,7 @@ pub struct Upgrade {
     pub target_version: Option<String>,
     /// A version whose canary failed. Its servers vote only to fill a vacancy that no other server can fill.
     ///
-    /// The policy stores nothing, so by itself it halts only while the failed canary is an unhealthy member. Set
+    /// The policy does not remember a failure, so by itself it halts only while the failed canary is an unhealthy member. Set
     /// this when [`UpgradeInfo::failed_canary`] appears to make the halt permanent, and clear it to resume.
     pub halted_version: Option<String>,
 }
@@ -201,6 +201,11 @@ impl<'a> Versions<'a> {
     /// Whether a server runs a known version other than the target.
     pub(crate) fn differ(&self) -> bool {
         self.any(VersionClass::Old)
+    }
+
+    /// Whether a blue/green upgrade is under way.
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.upgrade.mode == UpgradeMode::BlueGreen && self.differ()
     }
 
     pub(crate) fn any(&self, version_class: VersionClass) -> bool {

@@ -7,3 +7,4 @@ mod policies;
 mod read_replica;
 mod scenarios;
 mod tables;
+mod upgrade_size;

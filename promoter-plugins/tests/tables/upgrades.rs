@@ -1,13 +1,13 @@
 //! The size, the phase and the canary of an upgrade.
 
-use autopilot::{HealthReason, NodeStatus, ServerState, State, Time};
+use autopilot::{HealthReason, NodeStatus, ServerState, Time};
 
 use super::*;
 
 const TO_1: &str = r#""upgrade": {"target_version": "1"}"#;
 
 fn size(policies: &Policies, cluster: &Situation) -> usize {
-    cluster.state(policies).details[State::VOTERS_WANTED].parse().unwrap()
+    cluster.state(policies).voters_wanted().unwrap()
 }
 
 fn phase(policies: &Policies, cluster: &Situation) -> &'static str {
@@ -19,36 +19,26 @@ fn needs(policies: &Policies, cluster: &Situation) -> String {
 }
 
 #[test]
-fn first_size_is_estimated_from_the_membership() {
+fn size_is_estimated_if_nothing_is_remembered() {
     check(
         size,
         &[
-            // The servers are replaced one by one.
-            (&[UPGRADE], "V1 V1 V1 V2", 4),
-            (&[UPGRADE], "V1 V1 V1 V1 V2 S2", 5),
-            (&[UPGRADE], "V1 V1 V2 V2 V2", 5),
-            // A cutover is promoting, or demoting.
+            // The stable size counts, unless it includes both versions in full.
+            (&[UPGRADE], "V1 V1 V1 V2 V2 S2 =5", 5),
+            (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =7", 7),
+            (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =6", 3),
+            // Without it: a cutover is promoting, or demoting.
             (&[UPGRADE], "V1 V1 V1 V2 V2 S2", 3),
             (&[UPGRADE], "V1 V1 V2 V2 V2 S1", 3),
-            // A canary makes the number of voters even.
+            // The servers are replaced one by one.
+            (&[UPGRADE], "V1 V1 V1 V1 V2 S2", 5),
+            (&[UPGRADE], "V1 V1 V2 V2 V2", 5),
+            // A canary, or the last old voter, makes the number of voters even.
             (&[CANARY], "V1 V1 V1 V2", 3),
-            (&[CANARY], "V1 V1 V1 V1 V2", 5),
-        ],
-    );
-}
-
-#[test]
-fn half_upgraded_cluster_of_six_is_not_mistaken_for_one_of_three() {
-    check(
-        size,
-        &[
-            (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =6", 3),
-            (&[UPGRADE], "V1 V1 V1 V2 V2 V2", 7),
-            (&[UPGRADE], "V1 V1 V1 v1 V2 V2 =6", 7),
-            (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =7", 7),
-            (&[UPGRADE], "V1 V2 V2 V2 V2 V2 =7", 6),
-            (&[UPGRADE], "V1 V1 V1 V1 V2 V2 =5", 5),
-            (&[UPGRADE], "V1 V1 V1 V1 V2 V2 S1 =6", 6),
+            (&[UPGRADE], "V2 V2 V2 V1", 3),
+            // No cluster is taken below three voters.
+            (&[UPGRADE], "V1 V1 V2 S2", 3),
+            (&[UPGRADE], "V1 V2", 3),
         ],
     );
 }
