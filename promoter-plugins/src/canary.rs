@@ -31,32 +31,45 @@ impl<'a> Canary<'a> {
         is_rollback: bool,
     ) -> Self {
         let (new, old): (Vec<_>, Vec<_>) = candidates.voters().partition(|voter| voter.is_new());
+        // The cutover is complete.
         if old.is_empty() {
             return Self::Off;
         }
         if versions.is_halted() {
             return Self::Failed(None);
         }
+        // A rollback returns to a version that has run before.
         let Some(soak) = versions.upgrade.canary.filter(|_| !is_rollback) else { return Self::Off };
-        let voters = || new.iter().map(|voter| voter.server);
-        if voters().any(|voter| voter.health.is_stable(soak, view.now)) {
+        if new.iter().any(|voter| voter.server.health.is_stable(soak, view.now)) {
             return Self::Passed;
         }
-        let healthy = voters().find(|voter| voter.health.healthy);
+        let healthy = new.iter().map(|voter| voter.server).find(|voter| voter.health.healthy);
         // The new version already has the majority of the votes. A new leader has only restarted the soak timer.
-        if let Some(canary) = healthy.filter(|_| new.len() > old.len()) {
+        if let Some(canary) = healthy
+            && new.len() > old.len()
+        {
             return Self::Soaking(canary);
         }
-        // A failed canary loses its vote at once, so non-voters are examined too while no healthy canary votes.
-        let mut unhealthy = view.state.servers.values().filter(|server| {
-            let left = server.known && server.node_status == NodeStatus::Left;
-            let counts = server.is_voter() || (healthy.is_none() && !left && !is_barred_by_policy(server));
-            !server.health.healthy && counts && versions.version_class(server) == VersionClass::New
-        });
-        if let Some(failed) = unhealthy.clone().find(|server| has_failed(server, view)) {
-            return Self::Failed(Some(failed));
+        let mut suspect = None;
+        for server in view.state.servers.values() {
+            // A failed canary loses its vote at once, so non-voters are examined too while no healthy canary votes.
+            let has_left = server.known && server.node_status == NodeStatus::Left;
+            let may_be_canary =
+                server.is_voter() || (healthy.is_none() && !has_left && !is_barred_by_policy(server));
+            if server.health.healthy || !may_be_canary || versions.version_class(server) != VersionClass::New
+            {
+                continue;
+            }
+            if has_failed(server, view) {
+                return Self::Failed(Some(server));
+            }
+            suspect = suspect.or(Some(server));
         }
-        healthy.map(Self::Soaking).or_else(|| unhealthy.next().map(Self::Suspect)).unwrap_or(Self::Pending)
+        match (healthy, suspect) {
+            (Some(canary), _) => Self::Soaking(canary),
+            (None, Some(canary)) => Self::Suspect(canary),
+            (None, None) => Self::Pending,
+        }
     }
 
     /// What the upgrade waits for, if it waits for the canary.

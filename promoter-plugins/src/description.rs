@@ -7,11 +7,11 @@ use autopilot::health::NodeType;
 use autopilot::promoter::Description;
 use autopilot::{ServerId, ServerState, State};
 
+use crate::Policies;
 use crate::desired_voters::is_read_replica;
 use crate::selection::VersionClass;
 use crate::upgrade::Versions;
-use crate::view::is_barred_by_policy;
-use crate::{Policies, UpgradeMode};
+use crate::view::{is_barred_by_policy, voters};
 
 /// A summary of the voters, computed once and used to describe every server.
 pub(crate) struct Describer<'a> {
@@ -28,34 +28,32 @@ pub(crate) struct Describer<'a> {
 
 impl<'a> Describer<'a> {
     pub(crate) fn new(policies: &'a Policies, state: &'a State) -> Self {
-        let voters = || state.voters.iter().filter_map(|id| state.server(id));
         let mut zones = BTreeMap::new();
-        for voter in voters() {
-            if let Some(zone) = policies.zones.as_ref().and_then(|zones| zones.zone(voter)) {
-                let standby_text =
-                    || (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.id));
-                zones.entry(zone).or_insert_with(standby_text);
+        for voter in voters(state) {
+            if let Some(zone) = policies.zone(voter)
+                && !zones.contains_key(zone)
+            {
+                zones.insert(
+                    zone,
+                    (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.id)),
+                );
             }
         }
-        let voter_count = state.voters.len();
-        let target_met = policies.target.filter(|target| voter_count >= *target);
-        let target_met = target_met.map(|target| format!("standby (the voter target of {target} is met)"));
-        let upgrade = policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
-        let versions = upgrade.map(|upgrade| upgrade.versions(state)).filter(Versions::differ);
-        Self { policies, first_voter: voters().next(), zones, target_met, versions }
+        let met_target = policies.target.filter(|target| state.voters.len() >= *target);
+        Self {
+            policies,
+            first_voter: voters(state).next(),
+            zones,
+            target_met: met_target.map(|target| format!("standby (the voter target of {target} is met)")),
+            versions: policies.upgrade.as_ref().and_then(|upgrade| upgrade.migration(state)),
+        }
     }
 
     /// Updates the server's description in place, since it rarely changes.
     pub(crate) fn describe(&self, server: &ServerState, description: &mut Description) {
-        let zone = self.policies.zones.as_ref().and_then(|zones| zones.zone(server));
-        let is_read_replica = is_read_replica(self.policies, server);
-        description.node_type =
-            if is_read_replica { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
-        let nonvoter_reason = match is_read_replica {
-            true => Some("read replica (never votes)"),
-            false => self.nonvoter_reason(server, zone),
-        };
-        let details = [("no-vote", nonvoter_reason), ("zone", zone)];
+        let zone = self.policies.zone(server);
+        description.node_type = self.node_type(server, zone);
+        let details = [("no-vote", self.nonvoter_reason(server, zone)), ("zone", zone)];
         let details = details.into_iter().filter_map(|(key, text)| Some((key, text?)));
         if !description.details.iter().map(|(key, text)| (key.as_str(), text.as_str())).eq(details.clone()) {
             description.details = details.map(|(key, text)| (key.to_owned(), text.to_owned())).collect();
@@ -63,6 +61,9 @@ impl<'a> Describer<'a> {
     }
 
     fn node_type(&self, server: &ServerState, zone: Option<&str>) -> NodeType {
+        if is_read_replica(self.policies, server) {
+            return NodeType::READ_REPLICA;
+        }
         let Some(zone) = zone else { return NodeType::VOTER };
         match self.zones.get(zone) {
             Some((first_voter, _)) if **first_voter == server.id => NodeType::ZONE_VOTER,
@@ -73,8 +74,12 @@ impl<'a> Describer<'a> {
         }
     }
 
-    /// Why an eligible server is a non-voter.
+    /// Why these policies give the server no vote.
     fn nonvoter_reason(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
+        if is_read_replica(self.policies, server) {
+            return Some("read replica (never votes)");
+        }
+        // Autopilot reports the reason of a wrapping policy.
         if server.is_voter() || is_barred_by_policy(server) {
             return None;
         }
@@ -83,9 +88,7 @@ impl<'a> Describer<'a> {
                 (VersionClass::New, VersionClass::Old) => {
                     return Some("waiting for the upgrade to promote the new version");
                 }
-                (VersionClass::Old, _)
-                    if versions.compare(server, first_voter).is_some_and(Ordering::is_lt) =>
-                {
+                (VersionClass::Old, _) if versions.compare(server, first_voter) == Some(Ordering::Less) => {
                     return Some("superseded by voters on a newer version");
                 }
                 (VersionClass::Old, VersionClass::New) => {
@@ -94,7 +97,9 @@ impl<'a> Describer<'a> {
                 _ => {}
             }
         }
-        let standby_text = zone.and_then(|zone| self.zones.get(zone)).map(|(_, text)| text);
-        standby_text.or(self.target_met.as_ref()).map(String::as_str)
+        match zone.and_then(|zone| self.zones.get(zone)) {
+            Some((_, standby_text)) => Some(standby_text),
+            None => self.target_met.as_deref(),
+        }
     }
 }

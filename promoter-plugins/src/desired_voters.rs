@@ -3,14 +3,16 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use autopilot::{ServerId, ServerState};
+use autopilot::{ServerId, ServerState, State};
 
 use crate::migration::{Migration, migrate};
-use crate::selection::{Candidate, Candidates, DomainIds, Rule, Size, VOTERS_MIN, VersionClass};
+use crate::selection::{
+    Candidate, Candidates, Choice, DomainIds, Rule, Size, VOTERS_MIN, VersionClass, preference,
+};
 use crate::standbys::Standbys;
-use crate::upgrade::{UpgradeMode, Versions};
-use crate::view::{View, is_barred_by_policy};
-use crate::zones::tag;
+use crate::upgrade::Versions;
+use crate::view::{View, is_barred_by_policy, voters};
+use crate::zones::{is_tag_used, tag};
 use crate::{Policies, ReadReplicas};
 
 /// The number of voters when they are spread over failure domains and no target is set: two may fail, and more would
@@ -32,25 +34,19 @@ pub(crate) struct DesiredVoters<'a> {
 
 impl<'a> DesiredVoters<'a> {
     pub(crate) fn new(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions<'a>>) -> Self {
-        let versions =
-            versions.filter(|versions| versions.upgrade.mode == UpgradeMode::BlueGreen && versions.differ());
+        let versions = versions.filter(|versions| versions.is_migrating());
         let candidates = collect_candidates(policies, view, versions);
-        let migrated = versions
-            .and_then(|versions| Some(migrate(policies, versions, versions.target()?, &candidates, view)));
-        let (chosen, target_count, migration) = match migrated {
-            Some((chosen, target_count, migration)) => (chosen, target_count, Some(migration)),
-            None => {
-                let target_count = candidates.target_count(|_| true);
-                (candidates.choose(target_count, |_| true), target_count, None)
-            }
+        let (Choice { chosen, target_count }, migration) = if let Some(versions) = versions
+            && let Some(to) = versions.target()
+        {
+            let (choice, migration) = migrate(policies, versions, to, &candidates, view);
+            (choice, Some(migration))
+        } else {
+            (candidates.choose_any(candidates.target_count()), None)
         };
-        let kept = candidates.failed.iter().take(target_count.saturating_sub(chosen.len()));
-        let votes = chosen
-            .iter()
-            .map(|at| &candidates.eligible[*at])
-            .chain(kept)
-            .map(|candidate| &candidate.server.id);
-        let votes = votes.collect();
+        let mut votes: BTreeSet<_> = chosen.iter().map(|at| &candidates.eligible[*at].server.id).collect();
+        let vacancies = target_count.saturating_sub(chosen.len());
+        votes.extend(candidates.failed.iter().take(vacancies).map(|failed| &failed.server.id));
         Self { candidates, chosen, votes, target_count, migration }
     }
 
@@ -74,85 +70,113 @@ pub(crate) fn is_read_replica(policies: &Policies, server: &ServerState) -> bool
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 
+/// The servers that vote or ever could.
+pub(crate) fn potential_voters<'a>(policies: &Policies, state: &'a State) -> Vec<&'a ServerState> {
+    state.servers.values().filter(|server| !never_votes(policies, server)).collect()
+}
+
 /// Collects the servers that could vote. Without an upgrade, all are `Old`.
 fn collect_candidates<'a>(
     policies: &'a Policies,
     view: &View<'a>,
     versions: Option<&Versions<'a>>,
 ) -> Candidates<'a> {
-    let may_vote = |server: &&ServerState| !never_votes(policies, server);
-    let servers: Vec<&ServerState> = view.state.servers.values().filter(may_vote).collect();
-    let is_tag_used = |key: &&str| servers.iter().any(|server| tag(server, key).is_some());
+    let servers = potential_voters(policies, view.state);
     // Ignore a key that no server has.
-    let mut zone = policies.zones.as_ref().map(|zones| zones.tag.as_str()).filter(is_tag_used);
-    let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str);
-    let mut levels: Vec<&str> = levels.filter(is_tag_used).collect();
-    let size = size(policies, view, || zone.map_or(0, |zone| domains(&servers, zone)), !levels.is_empty());
+    let mut zone =
+        policies.zones.as_ref().map(|zones| zones.tag.as_str()).filter(|key| is_tag_used(&servers, key));
+    let mut levels: Vec<&str> = policies.levels().filter(|key| is_tag_used(&servers, key)).collect();
+    let size = size(policies, view, &servers, zone, &levels);
+    // If the settings do not fit the cluster, keep the current voters.
     if size == Size::Same {
-        // If the settings do not fit the cluster, keep the current voters.
         zone = None;
         levels.clear();
     }
-    let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
-    rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
-    let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
-    let mut voters = view.state.voters.iter().filter_map(|id| view.state.server(id));
-    let has_barred_voter = voters.any(|it| is_barred_by_policy(it) && !is_read_replica(policies, it));
-    let mut candidates =
-        Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus, has_barred_voter };
-    let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
-    // While a voter is down and another standby is ready, skip standbys that are in doubt.
-    let urgent = view.state.healthy_voters_count() < view.state.voters.len()
-        && servers
-            .iter()
-            .any(|s| !s.is_voter() && s.health.doubts.is_empty() && eligibility(view, s).is_some());
-    let mut domain_ids = DomainIds::default();
-    let mut candidate = |server: &'a ServerState| {
-        let mut domains: Vec<usize> =
-            zone.iter().map(|key| domain_ids.of(None, 0, tag(server, key))).collect();
-        let mut parent = None;
-        for (level, key) in levels.iter().enumerate() {
-            parent = Some(domain_ids.of(parent, level + 1, tag(server, key)));
-            domains.extend(parent);
-        }
-        let version_class = versions.map_or(VersionClass::Old, |versions| versions.version_class(server));
-        let replaced = |versions: &Versions<'_>| {
-            current_voter.and_then(|current_voter| versions.compare(server, current_voter))
-                != Some(Ordering::Equal)
-        };
-        let retired =
-            !server.is_voter() && version_class != VersionClass::New && versions.is_some_and(replaced);
-        Candidate { server, version_class, retired, domains }
-    };
+    // While a voter is down and another standby is ready, skip standbys that are suspect.
+    let skips_suspects = view.state.healthy_voters_count() < view.state.voters.len()
+        && servers.iter().any(|server| is_standby(view, server) && server.health.doubts.is_empty());
+    let mut shortlist = Vec::new();
     let mut standbys = Standbys::default();
     for server in servers {
-        match eligibility(view, server) {
-            Some(_) if !server.is_voter() && urgent && !server.health.doubts.is_empty() => {}
-            Some(_) if !server.is_voter() => {
-                let tags = levels.iter().rev().chain(&zone).map(|key| tag(server, key));
-                standbys.add(server, tags.chain(versions.map(|versions| Some(versions.text(server)))));
-            }
-            Some(true) => candidates.eligible.push(candidate(server)),
-            Some(false) => candidates.failed.push(candidate(server)),
-            None => {}
+        if server.is_voter() && !view.is_drained(server) {
+            shortlist.push(server);
+        } else if is_standby(view, server) && (server.health.doubts.is_empty() || !skips_suspects) {
+            let tags = levels.iter().rev().chain(&zone).map(|key| tag(server, key));
+            standbys.add(server, tags.chain(versions.map(|versions| Some(versions.text(server)))));
         }
     }
-    let voters_max = match size {
+    shortlist.extend(standbys.first(match size {
         Size::All => usize::MAX,
         Size::Same => VOTERS_MIN.max(view.state.voters.len()),
         Size::Odd(desired) => desired.max(view.state.voters.len()),
+    }));
+    shortlist.sort_by(|a, b| preference(a, b));
+
+    let mut candidates = Candidates {
+        eligible: Vec::new(),
+        failed: Vec::new(),
+        rules: zone.iter().map(|_| Rule::Even).chain(levels.iter().map(|_| Rule::NoMajority)).collect(),
+        size,
+        surplus: view.state.stable_size.is_some_and(|size| view.state.voters.len() > size),
+        has_barred_voter: voters(view.state)
+            .any(|it| is_barred_by_policy(it) && !is_read_replica(policies, it)),
     };
-    candidates.eligible.extend(standbys.first(voters_max).map(candidate));
-    candidates.sort();
+    let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
+    let mut domain_ids = DomainIds::default();
+    for server in shortlist {
+        let domains = domain_ids.of_server(server, zone, &levels);
+        let mut candidate = Candidate { server, version_class: VersionClass::Old, retired: false, domains };
+        if let Some(versions) = versions {
+            candidate.version_class = versions.version_class(server);
+            let is_current =
+                current_voter.is_some_and(|it| versions.compare(server, it) == Some(Ordering::Equal));
+            candidate.retired = !server.is_voter() && !candidate.is_new() && !is_current;
+        }
+        // The leader and a server in maintenance keep their votes even if they are unhealthy.
+        if server.health.healthy || server.is_leader() || view.is_in_maintenance(server) {
+            candidates.eligible.push(candidate);
+        } else {
+            candidates.failed.push(candidate);
+        }
+    }
     candidates
+}
+
+/// Whether the server is a non-voter that can be promoted now.
+fn is_standby(view: &View<'_>, server: &ServerState) -> bool {
+    !server.is_voter()
+        && server.is_promotable(view.now)
+        && !view.is_blocked(server)
+        && !view.is_drained(server)
 }
 
 /// A voter of the version that an upgrade starts from: the highest one that votes, apart from the target.
 fn current_version_voter<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option<&'a ServerState> {
-    let voters = view.state.voters.iter().rev().filter_map(|id| view.state.server(id));
-    let old = voters.filter(|voter| versions.version_class(voter) == VersionClass::Old);
+    let old = voters(view.state).rev().filter(|voter| versions.version_class(voter) == VersionClass::Old);
     old.max_by(|a, b| versions.compare(a, b).unwrap_or(Ordering::Equal))
+}
+
+/// The number of voters that the settings ask for. `zone` and `levels` are the keys that some server has.
+fn size(
+    policies: &Policies,
+    view: &View<'_>,
+    servers: &[&ServerState],
+    zone: Option<&str>,
+    levels: &[&str],
+) -> Size {
+    if !policies.sets_voter_count() {
+        return Size::All;
+    }
+    let desired = match (policies.target, zone) {
+        (Some(0), _) => return Size::Same,
+        (Some(target), _) => target,
+        (None, Some(key)) => domains(servers, key).max(VOTERS_MIN),
+        (None, None) if policies.zones.is_none() && !levels.is_empty() => SPREAD_VOTERS,
+        // No server has the keys of the policy that would set the number.
+        (None, None) => return Size::Same,
+    };
+    Size::Odd(desired.max(view.min_quorum) | 1)
 }
 
 /// How many failure domains there are. A server without one is a domain of its own.
@@ -166,29 +190,4 @@ fn domains(servers: &[&ServerState], key: &str) -> usize {
         }
     }
     named.len() + unnamed
-}
-
-/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
-fn eligibility(view: &View<'_>, server: &ServerState) -> Option<bool> {
-    if view.is_drained(server) {
-        return None;
-    }
-    if server.is_voter() {
-        return Some(server.health.healthy || server.is_leader() || view.is_in_maintenance(server));
-    }
-    (server.is_promotable(view.now) && !view.is_blocked(server)).then_some(true)
-}
-
-fn size(policies: &Policies, view: &View<'_>, zones: impl FnOnce() -> usize, spreads: bool) -> Size {
-    let odd = |desired: usize| Size::Odd(desired.max(view.min_quorum) | 1);
-    match (policies.target, &policies.zones, &policies.spread) {
-        (None, None, None) => Size::All,
-        (Some(target), _, _) if target > 0 => odd(target),
-        (None, Some(_), _) => match zones() {
-            0 => Size::Same,
-            zones => odd(zones.max(VOTERS_MIN)),
-        },
-        (None, None, Some(_)) if spreads => odd(SPREAD_VOTERS),
-        _ => Size::Same,
-    }
 }

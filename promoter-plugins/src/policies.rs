@@ -1,5 +1,6 @@
 //! The combined, serializable policy settings.
 
+use autopilot::ServerState;
 use serde::{Deserialize, Serialize};
 
 use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
@@ -58,6 +59,16 @@ impl Policies {
     /// Whether a policy sets the number of voters.
     pub(crate) const fn sets_voter_count(&self) -> bool {
         self.target.is_some() || self.zones.is_some() || self.spread.is_some()
+    }
+
+    /// The server's redundancy zone, if there are zones and it names one.
+    pub(crate) fn zone<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
+        self.zones.as_ref()?.zone(server)
+    }
+
+    /// The metadata keys to spread the voters over, largest first.
+    pub(crate) fn levels(&self) -> impl Iterator<Item = &str> {
+        self.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str)
     }
 }
 

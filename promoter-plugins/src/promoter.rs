@@ -11,19 +11,19 @@ use autopilot::promoter::{
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::description::Describer;
-use crate::desired_voters::{DesiredVoters, is_read_replica, never_votes};
+use crate::desired_voters::{DesiredVoters, is_read_replica, never_votes, potential_voters};
 use crate::size::{MEMORY_KEY, UpgradeSize};
 use crate::view::View;
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
-use crate::{Policies, ReadReplicas, changes, progress, warnings};
+use crate::{Policies, ReadReplicas, UpgradeStatus, changes, warnings};
 
 impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
     #[must_use]
     pub fn zones(&self, state: &State) -> BTreeMap<String, ZoneState> {
-        let servers = state.servers.values().filter(|server| !never_votes(self, server));
-        self.zones.as_ref().map_or_else(BTreeMap::new, |by| zones::states(by, servers))
+        let Some(by) = &self.zones else { return BTreeMap::new() };
+        zones::states(by, &potential_voters(self, state))
     }
 }
 
@@ -48,36 +48,32 @@ impl Promoter for Policies {
     /// counted until it returns, and a failed canary, so that the upgrade stays halted.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let mut keep = BTreeMap::new();
-        if !dead.is_empty()
-            && self.upgrade.as_ref().is_some_and(|upgrade| upgrade.canary.is_some())
+        let all_dead: BTreeSet<&ServerId> = dead.values().flatten().collect();
+        if all_dead.is_empty() {
+            return keep;
+        }
+        if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.canary.is_some())
             && let Some(canary) = self.upgrade(input.state).and_then(|info| info.failed_canary)
-            && dead.values().any(|ids| ids.contains(&canary))
+            && all_dead.contains(&canary)
         {
             keep.insert(canary, String::from("failed canary that halts the upgrade"));
         }
-        let Some(zones) = self.zones.as_ref().filter(|_| self.target.is_none()) else { return keep };
-        let failed = |id: &ServerId| {
-            let server = input.state.server(id)?;
-            (server.node_status == NodeStatus::Failed && !never_votes(self, server)).then_some(server)
-        };
-        let voters_first = [DeadClass::FailedVoter, DeadClass::FailedNonvoter];
-        let candidates = voters_first.iter().filter_map(|class| dead.get(class)).flatten().filter_map(failed);
-        let mut candidates = candidates.peekable();
-        if candidates.peek().is_none() {
+        // The number of zones matters only if it sets the number of voters.
+        if self.zones.is_none() || self.target.is_some() {
             return keep;
         }
-        let all_dead: BTreeSet<&ServerId> = dead.values().flatten().collect();
-        let mut alive: BTreeSet<&str> = BTreeSet::new();
-        for server in input.state.servers.values() {
-            if !all_dead.contains(&server.id) && !never_votes(self, server) {
-                alive.extend(zones.zone(server));
-            }
-        }
-        for server in candidates {
-            if let Some(zone) = zones.zone(server)
-                && alive.insert(zone)
+        let living = potential_voters(self, input.state).into_iter().filter(|it| !all_dead.contains(&it.id));
+        let mut counted: BTreeSet<&str> = living.filter_map(|server| self.zone(server)).collect();
+        let voters_first = [DeadClass::FailedVoter, DeadClass::FailedNonvoter];
+        for id in voters_first.iter().filter_map(|class| dead.get(class)).flatten() {
+            // A server that has left does not return.
+            if let Some(server) = input.state.server(id)
+                && server.node_status == NodeStatus::Failed
+                && !never_votes(self, server)
+                && let Some(zone) = self.zone(server)
+                && counted.insert(zone)
             {
-                keep.insert(server.id.clone(), format!("last server in zone {zone}"));
+                keep.insert(id.clone(), format!("last server in zone {zone}"));
             }
         }
         keep
@@ -95,15 +91,14 @@ impl Promoter for Policies {
 
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
         // Without zones, use the top level of the spread policy's hierarchy of domains.
-        let largest = || tag(server, self.spread.as_ref()?.levels.first()?);
-        self.zones.as_ref().and_then(|zones| zones.zone(server)).or_else(largest)
+        self.zone(server).or_else(|| tag(server, self.levels().next()?))
     }
 
     fn requirements(&self) -> Requirements {
         let mut required = Requirements::default();
         required.voters = self.target.filter(|target| *target > 0).map(|target| target | 1);
         required.tags.extend(self.zones.as_ref().map(|zones| zones.tag.clone()));
-        required.tags.extend(self.spread.as_ref().and_then(|spread| spread.levels.first().cloned()));
+        required.tags.extend(self.levels().next().map(str::to_owned));
         required.tags.extend(self.read_replicas.then(|| ReadReplicas::META_KEY.to_owned()));
         required
     }
@@ -114,22 +109,34 @@ impl Promoter for Policies {
 
     fn describe(&self, state: &State, servers: &mut [Description]) {
         let describer = Describer::new(self, state);
-        state
-            .servers
-            .values()
-            .zip(servers)
-            .for_each(|(server, description)| describer.describe(server, description));
+        for (server, description) in state.servers.values().zip(servers) {
+            describer.describe(server, description);
+        }
     }
 
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         let summary = Summary::new(self, state);
-        let mut details = progress::details(summary.versions.as_ref(), summary.upgrade.as_ref());
+        let mut details = BTreeMap::new();
+        if let Some(versions) = &summary.versions {
+            let status = summary.upgrade.as_ref().map_or(UpgradeStatus::Idle, |info| info.status);
+            details.insert(String::from("upgrade.status"), status.to_string());
+            details
+                .extend(versions.target().map(|to| (String::from("upgrade.target-version"), to.to_owned())));
+        }
+        if let Some(info) = &summary.upgrade {
+            details.extend(info.needs.clone().map(|needs| (String::from("upgrade.needs"), needs)));
+            // A wrapper that forwards the details, but not `voters_wanted`, passes the number on in this entry.
+            details
+                .extend(info.desired_voter_count.map(|it| (State::VOTERS_WANTED.to_owned(), it.to_string())));
+        }
         for warning in warnings::all(self, state, &summary) {
             details.insert(format!("warning.{}", warning.code), warning.text);
         }
         for (zone, Count { servers, voters, healthy }) in summary.zones {
-            let tolerance = healthy.saturating_sub(1);
-            let text = format!("{voters} of {servers} servers vote, failure tolerance {tolerance}");
+            let text = format!(
+                "{voters} of {servers} servers vote, failure tolerance {}",
+                healthy.saturating_sub(1)
+            );
             details.insert(format!("zone.{zone}"), text);
         }
         details
@@ -162,10 +169,7 @@ impl Promoter for Policies {
 
 /// The target version and the number of voters of the blue/green upgrade, if one is under way.
 fn upgrade_size(policies: &Policies, view: &View<'_>) -> Option<UpgradeSize> {
-    let versions = policies.upgrade.as_ref()?.versions(view.state);
-    if !versions.is_migrating() {
-        return None;
-    }
+    let versions = policies.upgrade.as_ref()?.migration(view.state)?;
     let migration = DesiredVoters::new(policies, view, Some(&versions)).migration?;
     Some(UpgradeSize { version: migration.to.to_owned(), voters: migration.size })
 }

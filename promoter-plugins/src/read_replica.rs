@@ -45,12 +45,11 @@ impl<P: Promoter> ReadReplicas<P> {
 
     /// Returns the best voter to take over from a leader that is a read replica.
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
-        // A transfer to a server that must not lead would be refused in every round.
-        let is_eligible = |server: &&ServerState| {
-            let is_follower = server.is_undoubted_voter() && !server.is_leader();
-            is_follower && !is_read_replica(server) && !View::from(input).is_blocked(server)
-        };
-        input.state.servers.values().filter(is_eligible).min_by(|a, b| server_order(a, b))
+        let view = View::from(input);
+        input
+            .voters()
+            .filter(|it| view.may_take_over(it) && !is_read_replica(it))
+            .min_by(|a, b| server_order(a, b))
     }
 }
 
@@ -64,9 +63,7 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
         let mut changes = self.inner.changes(input);
         changes.promotions.retain(|change| !replica(&change.server));
         changes.demotions.retain(|change| !replica(&change.server));
-        if changes.leader.as_ref().is_some_and(|change| replica(&change.server)) {
-            changes.leader = None;
-        }
+        changes.leader.take_if(|change| replica(&change.server));
         for server in input.state.servers.values().filter(|s| s.is_voter() && is_read_replica(s)) {
             if !server.is_leader() {
                 changes.demote(&server.id, "read replicas never vote");

@@ -1,6 +1,6 @@
 //! Rolling upgrades: the same servers restart on the new version, one at a time.
 
-use autopilot::{ServerId, ServerState, State};
+use autopilot::{ServerId, State};
 
 use crate::Policies;
 use crate::desired_voters::never_votes;
@@ -25,32 +25,31 @@ pub(crate) fn rolling_step(
     versions: &Versions<'_>,
     state: &State,
 ) -> Option<RollingStep> {
-    let is_under_way = versions.upgrade.mode == UpgradeMode::Rolling && versions.differ();
-    is_under_way.then(|| next(policies, versions, state))
-}
-
-fn next(policies: &Policies, versions: &Versions<'_>, state: &State) -> RollingStep {
-    if let Some(unhealthy) = state.servers.values().find(|server| !server.health.healthy) {
-        return RollingStep::Wait(format!("{} must be healthy first", unhealthy.id));
+    if versions.upgrade.mode != UpgradeMode::Rolling || !versions.differ() {
+        return None;
     }
-    let old = |server: &&ServerState| versions.version_class(server) == VersionClass::Old;
-    let others = state.servers.values().filter(old).filter(|server| !server.is_leader());
+    // One server at a time may be down.
+    if let Some(unhealthy) = state.servers.values().find(|server| !server.health.healthy) {
+        return Some(RollingStep::Wait(format!("{} must be healthy first", unhealthy.id)));
+    }
+    let old_followers = state
+        .servers
+        .values()
+        .filter(|it| versions.version_class(it) == VersionClass::Old && !it.is_leader());
     // Non-voters go first: they do not affect quorum, and show whether the new version starts at all.
-    let Some(next) = others.min_by_key(|server| (server.is_voter(), !never_votes(policies, server))) else {
-        return match state.voters.len() {
-            0 | 1 => RollingStep::Wait(String::from(
-                "another voter must be able to lead while the leader restarts",
-            )),
-            _ => RollingStep::TransferLeadership,
-        };
-    };
+    let next = old_followers.min_by_key(|server| (server.is_voter(), !never_votes(policies, server)));
     let tolerance = state.failure_tolerance;
     let required = versions.upgrade.tolerance;
-    if next.is_voter() && tolerance <= required {
-        let id = &next.id;
-        let why =
-            format!("the failure tolerance is {tolerance}, and must be above {required} for {id} to restart");
-        return RollingStep::Wait(why);
-    }
-    RollingStep::Restart(next.id.clone())
+    Some(match next {
+        Some(next) if next.is_voter() && tolerance <= required => RollingStep::Wait(format!(
+            "the failure tolerance is {tolerance}, and must be above {required} for {} to restart",
+            next.id
+        )),
+        Some(next) => RollingStep::Restart(next.id.clone()),
+        // Only the leader is left.
+        None if state.voters.len() > 1 => RollingStep::TransferLeadership,
+        None => {
+            RollingStep::Wait(String::from("another voter must be able to lead while the leader restarts"))
+        }
+    })
 }

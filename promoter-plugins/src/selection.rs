@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use autopilot::ServerState;
 use autopilot::health::server_order;
 
+use crate::zones::tag;
+
 /// How voters are distributed over the domains of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
@@ -83,52 +85,54 @@ pub(crate) struct Candidates<'a> {
     pub(crate) has_barred_voter: bool,
 }
 
+/// The servers that should vote.
+pub(crate) struct Choice {
+    /// Indices into `Candidates::eligible`.
+    pub(crate) chosen: Vec<usize>,
+    /// The desired number of voters. Failed voters keep the votes that are left over.
+    pub(crate) target_count: usize,
+}
+
 /// The minimum when the number of voters is derived from the number of servers or zones.
 pub(crate) const VOTERS_MIN: usize = 3;
 
 impl<'a> Candidates<'a> {
-    pub(crate) fn sort(&mut self) {
-        let by_order = |a: &Candidate<'_>, b: &Candidate<'_>| preference(a.server, b.server);
-        self.eligible.sort_by(by_order);
-        self.failed.sort_by(by_order);
-    }
-
     /// The current voters, eligible or failed.
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.eligible.iter().chain(&self.failed).filter(|candidate| candidate.server.is_voter())
     }
 
-    /// How many of the candidates that match `filter` should vote. If there are too few for the desired number, the
-    /// count grows only to odd numbers, because a fourth voter, for example, would add no failure tolerance.
-    ///
-    /// If the number of voters is even and one has failed, one is assumed to be its replacement (`replaced`), and does
-    /// not count towards the current size.
-    pub(crate) fn target_count(&self, filter: impl Fn(&Candidate<'a>) -> bool) -> usize {
-        let eligible = self.eligible.iter().filter(|candidate| filter(candidate));
-        let (mut all, mut voters) = (0, 0);
-        for candidate in eligible.chain(self.failed.iter().filter(|candidate| filter(candidate))) {
-            all += 1;
-            voters += usize::from(candidate.server.is_voter());
-        }
-        let replaced = usize::from(!self.failed.is_empty() && voters.is_multiple_of(2));
+    /// How many of the candidates should vote.
+    pub(crate) fn target_count(&self) -> usize {
+        let all = self.eligible.len() + self.failed.len();
+        let voters = self.voters().count();
+        // If the number of voters is even and one has failed, another is assumed to be its replacement.
+        let has_replacement = !self.failed.is_empty() && voters.is_multiple_of(2);
         let desired = match self.size {
             Size::All => return all,
-            Size::Same => voters.saturating_sub(replaced).max(VOTERS_MIN) | 1,
+            Size::Same => (voters - usize::from(has_replacement)).max(VOTERS_MIN) | 1,
             Size::Odd(desired) => desired,
         };
-        let target_count = desired.min(all);
-        let is_redundant = target_count > voters || (target_count > 0 && replaced > 0 && self.surplus);
-        if target_count < desired && target_count.is_multiple_of(2) && is_redundant && !self.has_barred_voter
-        {
-            target_count - 1
-        } else {
-            target_count
+        if all >= desired {
+            return desired;
         }
+        // There are too few servers. A fourth voter, for example, would add no failure tolerance, so it is not promoted,
+        // and not kept once it has been replaced.
+        let is_redundant = all > voters || (has_replacement && self.surplus);
+        if all.is_multiple_of(2) && is_redundant && !self.has_barred_voter {
+            return all - 1;
+        }
+        all
+    }
+
+    /// Chooses the voters among all candidates, whatever their version.
+    pub(crate) fn choose_any(&self, target_count: usize) -> Choice {
+        Choice { chosen: self.choose(target_count, |_| true), target_count }
     }
 
     /// Chooses the voters among these candidates, as sorted indices into `eligible`.
     pub(crate) fn choose(&self, target_count: usize, filter: impl Fn(&Candidate<'a>) -> bool) -> Vec<usize> {
-        self.choose_from(None, target_count, filter)
+        self.choose_from(None, target_count, self.pool(filter))
     }
 
     /// Chooses among the servers of the new version, if possible in as many domains as the old voters (`predecessors`).
@@ -142,19 +146,28 @@ impl<'a> Candidates<'a> {
         if self.rules == [Rule::Even] || self.is_as_spread(&first, predecessors) {
             return first;
         }
-        let starts = (0..self.eligible.len()).filter(|at| self.eligible[*at].is_new()).take(RESTARTS_MAX);
-        let mut others = starts.map(|start| self.choose_from(Some(start), target_count, Candidate::is_new));
-        let found = others.find(|chosen| self.is_as_spread(chosen, predecessors));
-        found.or_else(|| self.any_successors(target_count, predecessors)).unwrap_or(first)
+        let pool = self.pool(Candidate::is_new);
+        for start in pool.iter().take(RESTARTS_MAX) {
+            let chosen = self.choose_from(Some(*start), target_count, pool.clone());
+            if self.is_as_spread(&chosen, predecessors) {
+                return chosen;
+            }
+        }
+        self.any_successors(&pool, target_count, predecessors).unwrap_or(first)
     }
 
-    /// Searches depth first for new servers in as many domains as the predecessors, preferring the current voters.
-    fn any_successors(&self, target_count: usize, predecessors: &[usize]) -> Option<Vec<usize>> {
+    /// Searches the pool depth first for servers in as many domains as the predecessors, preferring the current voters.
+    fn any_successors(
+        &self,
+        pool: &[usize],
+        target_count: usize,
+        predecessors: &[usize],
+    ) -> Option<Vec<usize>> {
         const STEPS_MAX: usize = 4096;
-        let pool: Vec<usize> = (0..self.eligible.len()).filter(|at| self.eligible[*at].is_new()).collect();
-        let mut stack = vec![(Vec::new(), pool.as_slice())];
+        let mut stack = vec![(Vec::new(), pool)];
         for _ in 0..STEPS_MAX {
             let (chosen, rest) = stack.pop()?;
+            // Give up on a branch if even all of its remaining servers would not do.
             let possible = [chosen.as_slice(), if chosen.len() < target_count { rest } else { &[] }].concat();
             if possible.len() < target_count || !self.is_as_spread(&possible, predecessors) {
                 continue;
@@ -170,39 +183,35 @@ impl<'a> Candidates<'a> {
 
     /// Whether `chosen` covers as many domains as `other` on every level.
     pub(crate) fn is_as_spread(&self, chosen: &[usize], other: &[usize]) -> bool {
-        self.domain_counts(chosen).into_iter().zip(self.domain_counts(other)).all(|(own, other)| own >= other)
+        (0..self.rules.len()).all(|level| self.domain_count(chosen, level) >= self.domain_count(other, level))
     }
 
-    /// Like `choose`, but selects the candidate `start` first.
-    fn choose_from(
-        &self,
-        start: Option<usize>,
-        target_count: usize,
-        filter: impl Fn(&Candidate<'a>) -> bool,
-    ) -> Vec<usize> {
-        let pool: Vec<usize> = (0..self.eligible.len()).filter(|at| filter(&self.eligible[*at])).collect();
+    /// How many domains these candidates cover on one level.
+    fn domain_count(&self, chosen: &[usize], level: usize) -> usize {
+        chosen.iter().map(|at| self.eligible[*at].domains[level]).collect::<BTreeSet<_>>().len()
+    }
+
+    fn pool(&self, filter: impl Fn(&Candidate<'a>) -> bool) -> Vec<usize> {
+        (0..self.eligible.len()).filter(|at| filter(&self.eligible[*at])).collect()
+    }
+
+    /// Chooses the voters from the pool, beginning with the candidate `start`.
+    fn choose_from(&self, start: Option<usize>, target_count: usize, pool: Vec<usize>) -> Vec<usize> {
         if pool.len() <= target_count {
             return pool;
         }
-        let domains =
-            self.eligible.iter().flat_map(|candidate| &candidate.domains).max().map_or(0, |max| max + 1);
-        let counts = vec![0; domains];
-        let selected = BTreeSet::new();
-        let mut selection = Selection { candidates: self, target_count, counts, selected };
+        let last_domain = self.eligible.iter().flat_map(|candidate| &candidate.domains).max();
+        let counts = vec![0; last_domain.map_or(0, |last| last + 1)];
+        let mut selection = Selection { candidates: self, target_count, counts, selected: BTreeSet::new() };
+        // The current voters come before the others, so that as few votes as possible move.
         let rest = pool.iter().filter(|at| Some(**at) != start);
         let (voters, nonvoters): (Vec<usize>, Vec<usize>) =
             rest.partition(|at| self.eligible[**at].server.is_voter());
         for group in [start.as_slice(), &voters, &nonvoters] {
             selection.fill(group);
         }
-        selection.improve(&pool);
+        while selection.move_one_vote(&pool) {}
         selection.selected.into_iter().collect()
-    }
-
-    /// Returns how many domains these candidates cover on each level.
-    pub(crate) fn domain_counts(&self, chosen: &[usize]) -> Vec<usize> {
-        let domain = |level: usize| chosen.iter().map(move |at| self.eligible[*at].domains[level]);
-        (0..self.rules.len()).map(|level| domain(level).collect::<BTreeSet<_>>().len()).collect()
     }
 }
 
@@ -222,10 +231,11 @@ struct Selection<'f, 'a> {
 }
 
 impl Selection<'_, '_> {
+    /// Fills the vacancies from the pool.
     fn fill(&mut self, pool: &[usize]) {
+        // If all of them fit, none needs comparing.
         if self.selected.len() + pool.len() <= self.target_count {
-            pool.iter().for_each(|at| self.select(*at));
-            return;
+            return pool.iter().for_each(|at| self.select(*at));
         }
         while self.selected.len() < self.target_count
             && let Some(next) = self.cheapest(pool)
@@ -234,38 +244,35 @@ impl Selection<'_, '_> {
         }
     }
 
-    /// Moves votes as long as that places them strictly better.
-    fn improve(&mut self, pool: &[usize]) {
-        while let Some((out, into)) = self.better_move(pool) {
-            self.deselect(out);
-            self.select(into);
-        }
-    }
-
-    fn better_move(&mut self, pool: &[usize]) -> Option<(usize, usize)> {
-        let is_movable = |at: &usize| !self.candidates.eligible[*at].server.is_leader();
-        let movable: Vec<usize> = self.selected.iter().rev().copied().filter(is_movable).collect();
-        for out in movable {
+    /// Moves a vote to a server that is strictly better placed, if there is one. The least preferred voter goes first.
+    fn move_one_vote(&mut self, pool: &[usize]) -> bool {
+        for out in self.selected.clone().into_iter().rev() {
+            if self.candidates.eligible[out].server.is_leader() {
+                continue;
+            }
+            // Both costs are those of taking the vacancy that it would leave.
             self.deselect(out);
             let is_crowded = self.cost(out).any(|cost| cost > 0);
-            let into = if is_crowded { self.cheapest(pool) } else { None };
-            let into = into.filter(|into| self.cost(*into).lt(self.cost(out)));
-            self.select(out);
-            if let Some(into) = into {
-                return Some((out, into));
+            if is_crowded
+                && let Some(into) = self.cheapest(pool)
+                && self.cost(into).lt(self.cost(out))
+            {
+                self.select(into);
+                return true;
             }
+            self.select(out);
         }
-        None
+        false
     }
 
+    /// The best candidate for a vacancy: by its cost, then its version, then the voters in its domains.
     fn cheapest(&self, pool: &[usize]) -> Option<usize> {
+        let eligible = &self.candidates.eligible;
         let free = pool.iter().copied().filter(|at| !self.selected.contains(at));
-        free.min_by(|a, b| {
-            let occupancy = || self.occupancy(*a).cmp(self.occupancy(*b));
-            let version = || {
-                self.candidates.eligible[*a].version_rank().cmp(&self.candidates.eligible[*b].version_rank())
-            };
-            self.cost(*a).cmp(self.cost(*b)).then_with(version).then_with(occupancy)
+        free.min_by(|&a, &b| {
+            Iterator::cmp(self.cost(a), self.cost(b))
+                .then_with(|| eligible[a].version_rank().cmp(&eligible[b].version_rank()))
+                .then_with(|| self.occupancy(a).cmp(self.occupancy(b)))
         })
     }
 
@@ -303,14 +310,30 @@ pub(crate) struct DomainIds<'a> {
 }
 
 impl<'a> DomainIds<'a> {
+    /// Returns the id of the server's zone, and then that of its domain on each level. Racks of the same name in
+    /// different regions are different domains.
+    pub(crate) fn of_server(
+        &mut self,
+        server: &'a ServerState,
+        zone: Option<&str>,
+        levels: &[&str],
+    ) -> Vec<usize> {
+        let mut domains = Vec::from_iter(zone.map(|key| self.of(None, 0, tag(server, key))));
+        let mut parent = None;
+        for (level, key) in levels.iter().enumerate() {
+            parent = Some(self.of(parent, level + 1, tag(server, key)));
+            domains.extend(parent);
+        }
+        domains
+    }
+
     /// Returns the id of a domain within its parent. Each unnamed domain gets a new id.
-    pub(crate) fn of(&mut self, parent: Option<usize>, level: usize, name: Option<&'a str>) -> usize {
-        let next = self.next;
-        let number = match name {
-            Some(name) => *self.known.entry((parent, level, name)).or_insert(next),
-            None => next,
+    fn of(&mut self, parent: Option<usize>, level: usize, name: Option<&'a str>) -> usize {
+        let id = match name {
+            Some(name) => *self.known.entry((parent, level, name)).or_insert(self.next),
+            None => self.next,
         };
-        self.next += usize::from(number == next);
-        number
+        self.next = self.next.max(id + 1);
+        id
     }
 }

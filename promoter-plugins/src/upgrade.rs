@@ -172,6 +172,11 @@ impl Upgrade {
         self.target_version.as_deref().map(str::trim).filter(|text| !text.is_empty())
     }
 
+    /// The versions, if a blue/green upgrade is under way. In another mode, it does not read the servers.
+    pub(crate) fn migration<'a>(&'a self, state: &'a State) -> Option<Versions<'a>> {
+        (self.mode == UpgradeMode::BlueGreen).then(|| self.versions(state)).filter(Versions::differ)
+    }
+
     pub(crate) fn versions<'a>(&'a self, state: &'a State) -> Versions<'a> {
         let mut by_text = BTreeMap::new();
         for server in state.servers.values() {
@@ -206,6 +211,13 @@ impl<'a> Versions<'a> {
     /// Whether a blue/green upgrade is under way.
     pub(crate) fn is_migrating(&self) -> bool {
         self.upgrade.mode == UpgradeMode::BlueGreen && self.differ()
+    }
+
+    /// Whether the upgrade is enabled, and neither under way nor halted.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.upgrade.mode != UpgradeMode::Disabled
+            && !self.differ()
+            && self.halted_without_servers().is_none()
     }
 
     pub(crate) fn any(&self, version_class: VersionClass) -> bool {
@@ -260,16 +272,16 @@ impl<'a> Versions<'a> {
     pub(crate) fn halted_without_servers(&self) -> Option<&'a str> {
         let applies =
             self.upgrade.mode == UpgradeMode::BlueGreen && self.upgrade.configured_target().is_none();
-        self.upgrade
-            .halted_version
-            .as_deref()
-            .filter(|halted| applies && Version::parse(halted) > self.parsed)
+        let halted = self.upgrade.halted_version.as_deref()?;
+        (applies && Version::parse(halted) > self.parsed).then_some(halted)
     }
 
     /// The version strings that cannot be parsed.
-    pub(crate) fn unparsable(&self) -> Vec<&'a str> {
-        let invalid = self.by_text.iter().filter(|(text, version)| !text.is_empty() && version.is_none());
-        invalid.map(|(text, _)| *text).collect()
+    pub(crate) fn unparsable(&self) -> impl Iterator<Item = &'a str> {
+        self.by_text
+            .iter()
+            .filter(|(text, version)| !text.is_empty() && version.is_none())
+            .map(|(text, _)| *text)
     }
 
     /// Whether any server reports no version.

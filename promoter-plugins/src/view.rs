@@ -35,11 +35,11 @@ impl View<'_> {
 
     /// Whether an operator override or its eligibility keeps the server from being promoted or made leader.
     pub(crate) fn is_blocked(&self, server: &ServerState) -> bool {
-        match self.overrides {
-            _ if matches!(blocked_by(server), Some(Reason::Ineligible { .. })) => true,
-            Some(overrides) => overrides.is_blocked(&server.id, self.now),
-            None => matches!(
-                blocked_by(server),
+        match (blocked_by(server), self.overrides) {
+            (Some(Reason::Ineligible { .. }), _) => true,
+            (_, Some(overrides)) => overrides.is_blocked(&server.id, self.now),
+            (reason, None) => matches!(
+                reason,
                 Some(
                     Reason::Drained { .. }
                         | Reason::Cordoned { .. }
@@ -48,6 +48,11 @@ impl View<'_> {
                 )
             ),
         }
+    }
+
+    /// Whether leadership can move to this server. Autopilot would refuse a transfer to any other in every round.
+    pub(crate) fn may_take_over(&self, server: &ServerState) -> bool {
+        server.is_undoubted_voter() && !server.is_leader() && !self.is_blocked(server)
     }
 
     /// Whether an operator has drained the server. Autopilot then demotes it without consulting the policy.
@@ -68,6 +73,15 @@ impl View<'_> {
             .iter()
             .any(|window| window.is_open(self.now) && window.server.as_ref() == Some(&server.id))
     }
+}
+
+/// The voters: the leader first, then the longest healthy.
+pub(crate) fn voters(state: &State) -> impl DoubleEndedIterator<Item = &ServerState> {
+    state.voters.iter().filter_map(|id| state.server(id))
+}
+
+pub(crate) fn leader(state: &State) -> Option<&ServerState> {
+    state.server(state.leader.as_ref()?)
 }
 
 /// Whether the configured policy, including any that wraps this one, bars the server from voting. A non-voter that

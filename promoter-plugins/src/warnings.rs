@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::desired_voters::{SPREAD_VOTERS, is_read_replica, never_votes};
-use crate::leader::Selector;
+use crate::desired_voters::{SPREAD_VOTERS, is_read_replica, potential_voters};
 use crate::progress::info;
 use crate::selection::{VOTERS_MIN, VersionClass};
 use crate::size::odd_at_most;
 use crate::upgrade::Versions;
-use crate::view::View;
-use crate::zones::{self, Count, tag};
+use crate::view::{View, leader};
+use crate::zones::{self, Count, is_tag_used, tag};
 use crate::{
-    LeaderPreference, Policies, ReadReplicas, Upgrade, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones, notes,
+    LeaderPreference, Policies, ReadReplicas, UpgradeInfo, UpgradeMode, UpgradeStatus, Zones, notes,
 };
 
 /// A policy problem that needs an operator's attention.
@@ -53,39 +52,52 @@ pub(crate) struct Summary<'a> {
 
 impl<'a> Summary<'a> {
     pub(crate) fn new(policies: &'a Policies, state: &'a State) -> Self {
-        let servers: Vec<_> =
-            state.servers.values().filter(|server| !never_votes(policies, server)).collect();
+        let servers = potential_voters(policies, state);
         let zones = policies.zones.as_ref().map(|by| zones::counts(by, &servers)).unwrap_or_default();
         let versions = policies.upgrade.as_ref().map(|upgrade| upgrade.versions(state));
-        let active = |it: &&Versions<'_>| {
-            it.upgrade.mode == UpgradeMode::Disabled || it.differ() || it.halted_without_servers().is_some()
-        };
-        let upgrade = versions.as_ref().filter(active).map(|versions| info(policies, state, versions));
+        let upgrade = versions.as_ref().filter(|it| !it.is_idle()).map(|it| info(policies, state, it));
         Self { servers, zones, versions, upgrade }
+    }
+
+    /// How many eligible servers name no zone.
+    fn without_zone(&self) -> usize {
+        self.servers.len() - self.zones.values().map(|count| count.servers).sum::<usize>()
     }
 }
 
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
-        warnings.add(
-            notes::NO_VOTERS,
-            "no server is eligible to vote, so the current voters are kept".to_owned(),
-        );
+        warnings.add(notes::NO_VOTERS, "no server is eligible to vote, so the current voters are kept");
     }
-    policies.target.into_iter().for_each(|target| warnings.target(target));
-    policies.zones.iter().for_each(|zones| warnings.zones(zones));
-    let levels = policies.spread.iter().flat_map(|spread| &spread.levels);
-    let unknown = levels.filter(|level| !warnings.is_tag_used(level)).map(String::as_str);
-    let unknown: Vec<&str> = unknown.collect();
+    if let Some(target) = policies.target {
+        warnings.target(target);
+    }
+    if let Some(zones) = &policies.zones {
+        warnings.zones(zones);
+    }
+    let unknown: Vec<&str> = policies.levels().filter(|key| !is_tag_used(&summary.servers, key)).collect();
     if !unknown.is_empty() {
         warnings.add(notes::SPREAD_UNKNOWN, format!("no server has the metadata key {}", unknown.join(", ")));
     }
-    policies.upgrade.iter().for_each(|upgrade| warnings.upgrade(upgrade));
-    policies.leader.iter().for_each(|leader| warnings.leader(leader));
-    policies.leader.iter().for_each(|leader| warnings.leader_ignored(leader));
+    if let Some(versions) = &summary.versions
+        && versions.upgrade.mode != UpgradeMode::Disabled
+    {
+        warnings.upgrade(versions);
+    }
+    if let Some(preference) = &policies.leader {
+        warnings.leader(preference);
+        warnings.leader_ignored(preference);
+    }
     warnings.similar_names(policies);
-    warnings.replicas(policies);
+    if !policies.read_replicas
+        && let Some(tagged) = warnings.list_eligible(ReadReplicas::is_read_replica)
+    {
+        warnings.add(
+            notes::READ_REPLICA_IGNORED,
+            format!("{tagged} tagged read_replica but can be promoted; enable the read replica policy"),
+        );
+    }
     warnings.tolerance(policies);
     warnings.list
 }
@@ -97,268 +109,256 @@ struct Warnings<'a> {
     list: Vec<Warning>,
 }
 
-impl<'a> Warnings<'a> {
-    fn add(&mut self, code: &'static str, text: String) {
-        self.list.push(Warning { code, text });
+impl Warnings<'_> {
+    fn add(&mut self, code: &'static str, text: impl Into<String>) {
+        self.list.push(Warning { code, text: text.into() });
     }
 
-    fn is_tag_used(&self, key: &str) -> bool {
-        self.summary.servers.iter().any(|server| tag(server, key).is_some())
+    /// Names the eligible servers that match, as the subject and verb of a sentence: `n1 is`, `n1, n2 are`, or
+    /// `n1, n2, n3, n4, n5 and 3 others are`. `None` if there are none.
+    fn list_eligible(&self, matches: impl Fn(&ServerState) -> bool) -> Option<String> {
+        let ids: Vec<&str> =
+            self.summary.servers.iter().filter(|it| matches(it)).map(|it| it.id.as_str()).collect();
+        match ids.len() {
+            0 => None,
+            1 => Some(format!("{} is", ids[0])),
+            2..=NAMED_MAX => Some(format!("{} are", ids.join(", "))),
+            count => Some(format!("{} and {} others are", ids[..NAMED_MAX].join(", "), count - NAMED_MAX)),
+        }
     }
 
     fn target(&mut self, target: usize) {
         let servers = self.summary.servers.len();
-        if target == 0 {
-            self.add(
+        match target {
+            0 => self.add(
                 notes::TARGET_ZERO,
-                "a voter target of 0 is ignored, so the number of voters is unchanged".to_owned(),
-            );
-        } else if target > servers {
-            let text =
-                format!("the voter target is {target}, but only {servers} servers are eligible to vote");
-            self.add(notes::TARGET_ABOVE_SERVERS, text);
-        } else if target.is_multiple_of(2) {
-            let text = format!("{target} voters tolerate no more failures than {}", target - 1);
-            self.add(notes::TARGET_EVEN, format!("{text}, so the target is rounded up to {}", target + 1));
-        }
-    }
-
-    fn zones(&mut self, zones: &Zones) {
-        let key = &zones.tag;
-        if !self.is_tag_used(key) {
-            self.add(
-                notes::ZONE_UNKNOWN,
-                format!("no server has the metadata key {key}, so there are no zones"),
-            );
-            return;
-        }
-        let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
-        let mut without_zone = Vec::new();
-        if zoned < self.summary.servers.len() {
-            let servers = self.summary.servers.iter().copied();
-            without_zone.extend(servers.filter(|server| zones.zone(server).is_none()));
-        }
-        if !without_zone.is_empty() {
-            let text = format!(
-                "{} missing a zone; each such server counts as its own zone",
-                list_servers(&without_zone)
-            );
-            self.add(notes::ZONE_MISSING, text);
-        }
-        match (self.summary.zones.len() + without_zone.len(), self.summary.zones.keys().next()) {
-            (1, Some(zone)) => {
-                self.add(
-                    notes::ZONE_SINGLE,
-                    format!("all servers are in zone {zone}, so a zone outage stops the cluster"),
-                );
-            }
-            (2, _) => {
-                let text = "with two zones, an outage of the zone with more voters loses quorum";
-                self.add(notes::ZONE_EVEN, text.to_owned());
-            }
-            (count, _) if count.is_multiple_of(2) => {
-                self.add(
-                    notes::ZONE_EVEN,
-                    format!("the number of zones is even ({count}), so one zone has two voters"),
-                );
-            }
+                "a voter target of 0 is ignored, so the number of voters is unchanged",
+            ),
+            _ if target > servers => self.add(
+                notes::TARGET_ABOVE_SERVERS,
+                format!("the voter target is {target}, but only {servers} servers are eligible to vote"),
+            ),
+            _ if target.is_multiple_of(2) => self.add(
+                notes::TARGET_EVEN,
+                format!(
+                    "{target} voters tolerate no more failures than {}, so the target is rounded up to {}",
+                    target - 1,
+                    target + 1
+                ),
+            ),
             _ => {}
         }
     }
 
-    fn upgrade(&mut self, upgrade: &Upgrade) {
-        let versions = self.summary.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
-        let Some(versions) = versions else { return };
-        let halted = self.summary.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
-        if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
+    fn zones(&mut self, zones: &Zones) {
+        let Some(first) = self.summary.zones.keys().next() else {
+            return self.add(
+                notes::ZONE_UNKNOWN,
+                format!("no server has the metadata key {}, so there are no zones", zones.tag),
+            );
+        };
+        if self.summary.without_zone() > 0
+            && let Some(servers) = self.list_eligible(|server| zones.zone(server).is_none())
+        {
+            self.add(
+                notes::ZONE_MISSING,
+                format!("{servers} missing a zone; each such server counts as its own zone"),
+            );
+        }
+        match self.summary.zones.len() + self.summary.without_zone() {
+            1 => self.add(
+                notes::ZONE_SINGLE,
+                format!("all servers are in zone {first}, so a zone outage stops the cluster"),
+            ),
+            2 => self
+                .add(notes::ZONE_EVEN, "with two zones, an outage of the zone with more voters loses quorum"),
+            count if count.is_multiple_of(2) => self.add(
+                notes::ZONE_EVEN,
+                format!("the number of zones is even ({count}), so one zone has two voters"),
+            ),
+            _ => {}
+        }
+    }
+
+    fn upgrade(&mut self, versions: &Versions<'_>) {
+        if let Some(UpgradeInfo { status: UpgradeStatus::Halted, needs: Some(needs), .. }) =
+            &self.summary.upgrade
+        {
             self.add(notes::UPGRADE_HALTED, needs);
         }
-        if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.is_tag_used(key)) {
-            self.add(
+        // The other warnings would only repeat this one.
+        if let Some(key) = &versions.upgrade.tag
+            && !is_tag_used(&self.summary.servers, key)
+        {
+            return self.add(
                 notes::VERSION_UNKNOWN,
                 format!("no server has the metadata key {key}, so no version is known"),
             );
-            return;
         }
-        let invalid = versions.unparsable();
-        if let Some(target) = upgrade.configured_target() {
+        // With a configured target, the versions need no order.
+        let invalid: Vec<&str> = versions.unparsable().take(NAMED_MAX).collect();
+        if let Some(target) = versions.upgrade.configured_target() {
             self.target_version(versions, target);
         } else if !invalid.is_empty() {
-            let examples: Vec<&str> = invalid.into_iter().take(NAMED_MAX).collect();
             self.add(
                 notes::VERSION_INVALID,
                 format!(
                     "cannot order {} (expected a version such as 1.4.0); set the target version to upgrade",
-                    examples.join(", ")
+                    invalid.join(", ")
                 ),
             );
         }
-        let mut unversioned = Vec::new();
-        if versions.any_missing() {
-            let servers = self.summary.servers.iter().copied();
-            unversioned.extend(servers.filter(|server| versions.text(server).is_empty()));
-        }
-        if !unversioned.is_empty() {
-            self.add(notes::VERSION_MISSING, format!("{} missing a version", list_servers(&unversioned)));
+        if versions.any_missing()
+            && let Some(servers) = self.list_eligible(|server| versions.text(server).is_empty())
+        {
+            self.add(notes::VERSION_MISSING, format!("{servers} missing a version"));
         }
     }
 
     fn target_version(&mut self, versions: &Versions<'_>, target: &str) {
-        let higher = self.eligible(|server| versions.is_above_target(server));
         if !versions.any(VersionClass::New) {
-            let text = format!(
-                "no server runs the target version {target}; start some, or change the target version"
+            self.add(
+                notes::VERSION_TARGET_UNKNOWN,
+                format!(
+                    "no server runs the target version {target}; start some, or change the target version"
+                ),
             );
-            self.add(notes::VERSION_TARGET_UNKNOWN, text);
-        } else if !higher.is_empty() {
-            let text = format!("{} newer than the target version {target}", list_servers(&higher));
-            self.add(notes::VERSION_PINNED, format!("{text}; clear the target version to upgrade"));
+        } else if let Some(servers) = self.list_eligible(|server| versions.is_above_target(server)) {
+            self.add(
+                notes::VERSION_PINNED,
+                format!(
+                    "{servers} newer than the target version {target}; clear the target version to upgrade"
+                ),
+            );
         }
     }
 
-    fn eligible(&self, predicate: impl Fn(&ServerState) -> bool) -> Vec<&'a ServerState> {
-        self.summary.servers.iter().copied().filter(|server| predicate(server)).collect()
-    }
-
-    /// Warns about names of zones or other failure domains that differ only in case or punctuation.
+    /// Warns about the first two names of zones or other failure domains that differ only in case or punctuation.
     fn similar_names(&mut self, policies: &Policies) {
-        let names =
-            |key: &String| self.summary.servers.iter().filter_map(|server| tag(server, key)).collect();
-        let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(names);
-        let zones = self.summary.zones.keys().copied().collect();
-        if let Some([a, b]) = std::iter::once(zones).chain(levels).find_map(similar) {
-            let text = format!(
-                "{a} and {b} count as two failure domains; if they are one, spell it the same on all servers"
+        let mut names_by_level = vec![self.summary.zones.keys().copied().collect()];
+        for key in policies.levels() {
+            names_by_level.push(self.summary.servers.iter().filter_map(|server| tag(server, key)).collect());
+        }
+        if let Some([a, b]) = names_by_level.into_iter().find_map(similar) {
+            self.add(
+                notes::ZONE_SIMILAR,
+                format!("{a} and {b} count as two failure domains; if they are one, spell it the same on all servers"),
             );
-            self.add(notes::ZONE_SIMILAR, text);
         }
     }
 
-    /// Warns about servers that are tagged as read replicas while that policy is off.
-    fn replicas(&mut self, policies: &Policies) {
-        let ignored =
-            self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
-        if !ignored.is_empty() {
-            let text = format!("{} tagged read_replica but can be promoted", list_servers(&ignored));
-            self.add(notes::READ_REPLICA_IGNORED, format!("{text}; enable the read replica policy"));
-        }
-    }
-
-    /// Warns if a policy keeps the failure tolerance below what the healthy servers could give. A server counts if it
-    /// is a healthy voter, or has been healthy for the stabilization time and no operator override blocks its
-    /// promotion.
+    /// Warns if a policy keeps the failure tolerance below what the healthy servers could give.
     fn tolerance(&mut self, policies: &Policies) {
-        let state = self.state;
         let voters = self.state.voters.len();
-        let may_vote_now = |server: &&ServerState| {
-            server.is_healthy_voter() || (server.is_stable(state.at) && !View::from(state).is_blocked(server))
-        };
         let eligible =
-            self.summary.servers.iter().copied().filter(may_vote_now).take(VOTERS_USEFUL_MAX).count();
+            self.summary.servers.iter().filter(|it| self.may_vote_now(it)).take(VOTERS_USEFUL_MAX).count();
         let mut possible = odd_at_most(eligible);
-        let cause = if possible > voters {
-            self.limit(policies, possible)
+        let mut cause = None;
+        if possible > voters {
+            cause = self.limit(policies, possible);
         } else if voters < VOTERS_MIN {
-            let replicas = state
+            // Read replicas are worth mentioning only to a cluster that tolerates no failure.
+            let replicas = self
+                .state
                 .servers
                 .values()
-                .filter(may_vote_now)
-                .filter(|server| is_read_replica(policies, server));
+                .filter(|it| is_read_replica(policies, it) && self.may_vote_now(it));
             possible = odd_at_most((eligible + replicas.count()).min(VOTERS_MIN));
-            (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"))
-        } else {
-            None
-        };
-        if let Some(cause) = cause {
-            let now = state.failure_tolerance;
-            let best = possible / 2;
-            let text = format!(
-                "the failure tolerance is {now} and could be {best} with {possible} voters, but {cause}"
-            );
-            self.add(notes::POLICY_LIMITS_TOLERANCE, text);
+            cause =
+                (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"));
         }
+        if let Some(cause) = cause {
+            self.add(
+                notes::POLICY_LIMITS_TOLERANCE,
+                format!(
+                    "the failure tolerance is {} and could be {} with {possible} voters, but {cause}",
+                    self.state.failure_tolerance,
+                    possible / 2
+                ),
+            );
+        }
+    }
+
+    /// Whether the server is a healthy voter, or is stable and no operator override blocks its promotion.
+    fn may_vote_now(&self, server: &ServerState) -> bool {
+        server.is_healthy_voter()
+            || (server.is_stable(self.state.at) && !View::from(self.state).is_blocked(server))
     }
 
     /// Why no more servers will vote, and the suggested fix.
     fn limit(&self, policies: &Policies, possible: usize) -> Option<String> {
+        let Summary { servers, zones, upgrade, .. } = self.summary;
         let voters = self.state.voters.len();
-        let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
-        let zones = self.summary.zones.len() + self.summary.servers.len() - zoned;
-        let spreads =
-            policies.spread.iter().flat_map(|spread| &spread.levels).any(|key| self.is_tag_used(key));
-        let (limit, cause) = match (policies.target, &policies.zones) {
-            (Some(target), _) => (target, "the voter target allows no more"),
-            (None, Some(_)) if zoned > 0 => {
-                (zones.max(VOTERS_MIN), "the zone policy allows one voter per zone")
+        let (limit, cause) = match policies.target {
+            Some(target) => (target, "the voter target allows no more"),
+            None if !zones.is_empty() => (
+                (zones.len() + self.summary.without_zone()).max(VOTERS_MIN),
+                "the zone policy allows one voter per zone",
+            ),
+            None if policies.zones.is_none() && policies.levels().any(|key| is_tag_used(servers, key)) => {
+                (SPREAD_VOTERS, "the spread policy defaults to five voters")
             }
-            (None, None) if spreads => (SPREAD_VOTERS, "the spread policy defaults to five voters"),
-            _ if policies.sets_voter_count() => (VOTERS_MIN, "no server has failure domain metadata"),
-            _ => (usize::MAX, ""),
+            None => (VOTERS_MIN, "no server has failure domain metadata"),
         };
-        if voters >= (limit | 1) {
+        if policies.sets_voter_count() && voters >= (limit | 1) {
             return Some(format!("{cause}; set the voter target to {possible} for more"));
         }
-        let info = self
-            .summary
-            .upgrade
-            .as_ref()
-            .filter(|info| info.desired_voter_count.is_some_and(|it| voters >= it))?;
-        let needs = info.needs.as_ref()?;
-        Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
+        match upgrade {
+            Some(UpgradeInfo { desired_voter_count: Some(size), needs: Some(needs), .. })
+                if voters >= *size =>
+            {
+                Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
+            }
+            _ => None,
+        }
     }
 
     /// Explains why a server leads although another one is preferred to it.
     fn leader_ignored(&mut self, preference: &LeaderPreference) {
-        let state = self.state;
-        let Some(leader) = state.leader.as_ref().and_then(|id| state.server(id)) else { return };
+        let Some(leader) = leader(self.state) else { return };
         let rank = preference.rank(leader);
-        let better = self.eligible(|server| rank > 0 && preference.rank(server) < rank);
-        if better.is_empty() {
+        let Some(preferred) = self.list_eligible(|server| rank > 0 && preference.rank(server) < rank) else {
             return;
-        }
-        let upgrades = self.summary.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled);
-        let why = if !better.iter().any(|server| server.is_voter()) {
-            String::from(
-                "only voters can lead, and the preference promotes no server; drain a voter or prefer another server",
-            )
-        } else if !better.iter().any(|server| server.is_healthy_voter()) {
-            String::from("no preferred voter is healthy")
-        } else if state.at.since(state.first_state_at) < preference.settle {
-            format!(
+        };
+        let preferred_voters: Vec<_> =
+            self.summary.servers.iter().filter(|it| it.is_voter() && preference.rank(it) < rank).collect();
+        let why = if preferred_voters.is_empty() {
+            "only voters can lead, and the preference promotes no server; drain a voter or prefer another server"
+        } else if !preferred_voters.iter().any(|voter| voter.is_healthy_voter()) {
+            "no preferred voter is healthy"
+        } else if self.state.at.since(self.state.first_state_at) < preference.settle {
+            &format!(
                 "leadership moves only after the settle time of {}",
                 humantime::format_duration(preference.settle)
             )
-        } else if upgrades {
-            String::from("the upgrade controls leadership until all servers run one version")
+        } else if self.summary.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled) {
+            "the upgrade controls leadership until all servers run one version"
         } else {
-            String::from(
-                "the transfer is pending; check for a pause, a cordon or the rate limit on transfers",
-            )
+            "the transfer is pending; check for a pause, a cordon or the rate limit on transfers"
         };
-        self.add(
-            notes::LEADER_IGNORED,
-            format!("{} leads although {} preferred: {why}", leader.id, list_servers(&better)),
-        );
+        self.add(notes::LEADER_IGNORED, format!("{} leads although {preferred} preferred: {why}", leader.id));
     }
 
-    fn leader(&mut self, leader: &LeaderPreference) {
-        let contradictory = leader.preferred.iter().find(|selector| leader.avoided.contains(selector));
-        if let Some(selector) = contradictory {
-            let text = format!(
-                "{} is both preferred and avoided, so both settings are ignored for it",
-                selector.text()
-            );
-            self.add(notes::LEADER_CONTRADICTION, text);
-        }
-        let unmatched =
-            |selector: &&Selector| !self.summary.servers.iter().any(|server| selector.matches(server));
-        let unmatched_selector =
-            leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Selector::text);
-        if let Some(selector) = unmatched_selector {
+    fn leader(&mut self, preference: &LeaderPreference) {
+        if let Some(selector) = preference.preferred.iter().find(|it| preference.avoided.contains(it)) {
             self.add(
-                notes::LEADER_UNKNOWN,
-                format!("the leader preference {selector} matches no server that is eligible to vote"),
+                notes::LEADER_CONTRADICTION,
+                format!(
+                    "{} is both preferred and avoided, so both settings are ignored for it",
+                    selector.text()
+                ),
             );
+        }
+        for selector in preference.preferred.iter().chain(&preference.avoided) {
+            if !self.summary.servers.iter().any(|server| selector.matches(server)) {
+                return self.add(
+                    notes::LEADER_UNKNOWN,
+                    format!(
+                        "the leader preference {} matches no server that is eligible to vote",
+                        selector.text()
+                    ),
+                );
+            }
         }
     }
 }
@@ -374,15 +374,4 @@ fn similar(names: BTreeSet<&str>) -> Option<[&str; 2]> {
             name.split(|c: char| !c.is_ascii_digit()).filter(|it| !it.is_empty()).collect();
         by_normalized_name.insert((normalized, numbers), name).map(|other| [other, name])
     })
-}
-
-/// `n1 is`, `n1, n2 are`, `n1, n2, n3, n4, n5 and 3 others are`.
-fn list_servers(servers: &[&ServerState]) -> String {
-    let names: Vec<&str> = servers.iter().take(NAMED_MAX).map(|server| server.id.as_str()).collect();
-    let names = names.join(", ");
-    match servers.len() {
-        1 => format!("{names} is"),
-        count if count > NAMED_MAX => format!("{names} and {} others are", count - NAMED_MAX),
-        _ => format!("{names} are"),
-    }
 }

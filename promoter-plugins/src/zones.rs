@@ -71,27 +71,24 @@ pub(crate) fn counts<'a>(zones: &Zones, servers: &[&'a ServerState]) -> BTreeMap
 }
 
 /// The zones of these servers.
-pub(crate) fn states<'a>(
-    zones: &Zones,
-    servers: impl Iterator<Item = &'a ServerState>,
-) -> BTreeMap<String, ZoneState> {
-    let mut states: BTreeMap<String, ZoneState> = BTreeMap::new();
-    let mut healthy: BTreeMap<&str, usize> = BTreeMap::new();
+pub(crate) fn states(zones: &Zones, servers: &[&ServerState]) -> BTreeMap<String, ZoneState> {
+    let counts = counts(zones, servers);
+    let mut states: BTreeMap<&str, ZoneState> = BTreeMap::new();
     for server in servers {
         let Some(name) = zones.zone(server) else { continue };
-        if !states.contains_key(name) {
-            states.insert(name.to_owned(), ZoneState::default());
-        }
-        let Some(zone) = states.get_mut(name) else { continue };
+        let zone = states.entry(name).or_default();
+        zone.failure_tolerance = counts[name].healthy.saturating_sub(1);
         zone.servers.push(server.id.clone());
         if server.is_voter() {
             zone.voters.push(server.id.clone());
         }
-        let healthy = healthy.entry(name).or_default();
-        *healthy += usize::from(server.health.healthy);
-        zone.failure_tolerance = healthy.saturating_sub(1);
     }
-    states
+    states.into_iter().map(|(name, zone)| (name.to_owned(), zone)).collect()
+}
+
+/// Whether any of the servers has a value for this metadata key.
+pub(crate) fn is_tag_used(servers: &[&ServerState], key: &str) -> bool {
+    servers.iter().any(|server| tag(server, key).is_some())
 }
 
 /// Returns a server's metadata value, unless it is blank. Servers have few keys, mostly of different lengths, so
