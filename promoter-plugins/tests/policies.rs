@@ -145,16 +145,6 @@ fn leader_of_unknown_status_is_kept() {
 }
 
 #[test]
-fn repair_skips_standby_that_failed_latest_check() {
-    let suspect = six_servers().failed("n3").with(|inputs| {
-        inputs.capabilities.atomic = true;
-        inputs.view.stats.get_mut(&ServerId::from("n6")).unwrap().last_contact = Some(Duration::from_secs(1));
-    });
-    let changes = suspect.ask(&zones(), |input| zones().changes(input));
-    assert_eq!(changes.promotions[0].server, "n4".into());
-}
-
-#[test]
 fn min_quorum_raises_voter_target() {
     let mut policies = zones();
     policies.target = Some(3);

@@ -9,13 +9,16 @@ use promoter_plugins::{ReadReplicas, Selector, Spread};
 
 use super::*;
 
-/// `+n4` is a promotion, `-n3` a demotion and `>n2` a leadership transfer.
 fn proposed(promoter: &impl Promoter, cluster: &Situation) -> String {
     let changes = cluster.ask(promoter, |input| promoter.changes(input));
-    let groups = [('+', changes.promotions), ('-', changes.demotions), ('>', Vec::from_iter(changes.leader))];
+    let groups = [
+        ("promote", changes.promotions),
+        ("demote", changes.demotions),
+        ("transfer to", Vec::from_iter(changes.leader)),
+    ];
     let words =
-        groups.iter().flat_map(|(sign, group)| group.iter().map(move |it| format!("{sign}{}", it.server)));
-    words.collect::<Vec<_>>().join(" ")
+        groups.iter().flat_map(|(verb, group)| group.iter().map(move |it| format!("{verb} {}", it.server)));
+    words.collect::<Vec<_>>().join(", ")
 }
 
 fn first_reason(promoter: &impl Promoter, cluster: &Situation) -> String {
@@ -28,17 +31,17 @@ fn number_of_voters_follows_the_policy() {
     check(
         proposed,
         &[
-            (&[ZONES], "Va Vb Vc S S", "+n4 +n5"),
+            (&[ZONES], "Va Vb Vc S S", "promote n4, promote n5"),
             (&[SPREAD], "V V V S S", ""),
             (&[REPLICAS], "V* V* V*", ""),
             // A fourth voter is not added, and goes only if it has failed and was replaced.
             (&[FIVE], "V V V S", ""),
-            (&[FIVE], "V V S", "+n3"),
+            (&[FIVE], "V V S", "promote n3"),
             (&[FIVE], "V V V V =3", ""),
             (&[FIVE], "V V V v =4", ""),
-            (&[FIVE], "V V V v =3", "-n4"),
+            (&[FIVE], "V V V v =3", "demote n4"),
             // Without a target, the failed voter is the only record of the size.
-            (&[ZERO], "V V v S", "+n4"),
+            (&[ZERO], "V V v S", "promote n4"),
             // Autopilot itself demotes a drained server.
             (&[THREE], "V V V- V", ""),
             (&[THREE], "V- V V V", ""),
@@ -51,11 +54,11 @@ fn outliers_vote_last_and_suspects_are_skipped_only_in_a_repair() {
     check(
         proposed,
         &[
-            (&[THREE], "V V S~ S", "+n4"),
-            (&[THREE], "V V~ V V", "-n2"),
-            (&[THREE], "V V S? S", "+n3"),
-            (&[THREE], "V V? v S? S", "+n5 -n3"),
-            (&[THREE], "V V v S? s", "+n4 -n3"),
+            (&[THREE], "V V S~ S", "promote n4"),
+            (&[THREE], "V V~ V V", "demote n2"),
+            (&[THREE], "V V S? S", "promote n3"),
+            (&[THREE], "V V? v S? S", "promote n5, demote n3"),
+            (&[THREE], "V V v S? s", "promote n4, demote n3"),
         ],
     );
 }
@@ -65,15 +68,15 @@ fn vacancy_goes_to_the_current_version_then_the_new_then_a_retired_then_an_untri
     check(
         proposed,
         &[
-            (&[UPGRADE], "V2 V2 v2 S1 S3 S2 =3", "+n6 -n3"),
-            (&[UPGRADE], "V2 V2 v2 S1 S3 =3", "+n5 -n3"),
-            (&[CANARY], "V2 V2 v2 V3 V3 S3 S1 =5", "+n7 -n3"),
-            (&[CANARY], "V2 V2 V2 v2 v2 S3 S1 =5", "+n7 -n5"),
-            (&[HALTED_3], "V2 V2 v2 V3 S1 =3", "+n5 -n3"),
+            (&[UPGRADE], "V2 V2 v2 S1 S3 S2 =3", "promote n6, demote n3"),
+            (&[UPGRADE], "V2 V2 v2 S1 S3 =3", "promote n5, demote n3"),
+            (&[CANARY], "V2 V2 v2 V3 V3 S3 S1 =5", "promote n7, demote n3"),
+            (&[CANARY], "V2 V2 V2 v2 v2 S3 S1 =5", "promote n7, demote n5"),
+            (&[HALTED_3], "V2 V2 v2 V3 S1 =3", "promote n5, demote n3"),
             // The canary is an extra voter. Once it votes, no retired server is brought back.
-            (&[CANARY], "V2 V2 v2 S3 S1 =3", "+n5 +n4 -n3"),
-            (&[CANARY], "V2 V2 v2 V3 S2 =3", "+n5 -n3"),
-            (&[CANARY], "V2 V2 v2 V3 S1 =3", "-n3"),
+            (&[CANARY], "V2 V2 v2 S3 S1 =3", "promote n5, promote n4, demote n3"),
+            (&[CANARY], "V2 V2 v2 V3 S2 =3", "promote n5, demote n3"),
+            (&[CANARY], "V2 V2 v2 V3 S1 =3", "demote n3"),
         ],
     );
 }
@@ -87,8 +90,8 @@ fn interrupted_cutover_keeps_its_voters() {
             (&[UPGRADE, ZONES], "V1a V1b V1c V2a V2b =3", ""),
             (&[CANARY, ZONES], "V1a V1b V2c V2a =3", ""),
             // These surplus voters are no sign of a cutover.
-            (&[UPGRADE, THREE], "V1 V1 V1 V1 S2 =3", "-n4"),
-            (&[UPGRADE, ZONES], "V1a V1b V1c V2a =3", "-n4"),
+            (&[UPGRADE, THREE], "V1 V1 V1 V1 S2 =3", "demote n4"),
+            (&[UPGRADE, ZONES], "V1a V1b V1c V2a =3", "demote n4"),
         ],
     );
 }
@@ -98,11 +101,11 @@ fn leadership_moves_last_and_never_to_an_older_version() {
     check(
         proposed,
         &[
-            (&[PREFER_N2, THREE], "V V V V", "-n4"),
-            (&[PREFER_N2, UPGRADE], "V1 V1 V2 =3", ">n2"),
+            (&[PREFER_N2, THREE], "V V V V", "demote n4"),
+            (&[PREFER_N2, UPGRADE], "V1 V1 V2 =3", "transfer to n2"),
             (&[PREFER_N2, UPGRADE], "V2 V1 V1 =3", ""),
             (&[UPGRADE], "V1 V2 V2 =3", ""),
-            (&[ROLLING], "V1 V2 V2", ">n2"),
+            (&[ROLLING], "V1 V2 V2", "transfer to n2"),
         ],
     );
     let policies = policies(&[PREFER_N2]);
@@ -120,7 +123,7 @@ fn future_maintenance_does_not_protect_a_failed_voter() {
     let (mut cluster, lasts) = (cluster("V V v S"), Duration::from_secs(60));
     let (server, why) = (Some("n3".into()), String::new());
     cluster.apply_override(OverrideRequest::Schedule { server, starts_in: lasts, lasts, why });
-    assert_eq!(proposed(&policies(&[THREE]), &cluster), "+n4 -n3");
+    assert_eq!(proposed(&policies(&[THREE]), &cluster), "promote n4, demote n3");
 }
 
 #[test]
