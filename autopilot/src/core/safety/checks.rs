@@ -72,9 +72,7 @@ impl<'a> Safety<'a> {
                 .values()
                 .filter(|server| is_reliable(overrides, server, now))
                 .count(),
-            unready_voters: unready()
-                .filter(|it| overrides.stop_hold_remaining(&it.id, now).is_none())
-                .count(),
+            unready_voters: unready().filter(|it| !overrides.is_held(&it.id, now)).count(),
         }
     }
 
@@ -200,7 +198,7 @@ impl<'a> Safety<'a> {
 
     /// Returns how many voters count for a step that takes this one's vote: with it, and without it.
     fn counted(&self, outgoing: &ServerState) -> (usize, usize) {
-        let is_held = self.overrides.stop_hold_remaining(&outgoing.id, self.now).is_some();
+        let is_held = self.overrides.is_held(&outgoing.id, self.now);
         let all = self.reliable_voters + if outgoing.health.healthy { 0 } else { self.unready_voters };
         let counts = self.is_reliable(outgoing) || (outgoing.is_unready_voter() && !is_held);
         (all, all.saturating_sub(usize::from(counts)))
@@ -278,9 +276,7 @@ pub(crate) fn stabilization_wait(config: &Config, server: &ServerState, now: Tim
 }
 
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
-    server.is_healthy_voter()
-        && !server.health.is_suspect()
-        && overrides.stop_hold_remaining(&server.id, now).is_none()
+    server.is_undoubted_voter() && !overrides.is_held(&server.id, now)
 }
 
 fn check_health(server: &ServerState) -> Result<(), Reason> {

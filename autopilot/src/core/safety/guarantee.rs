@@ -11,7 +11,10 @@ use crate::model::{Change, NodeStatus};
 impl Gate<'_> {
     /// Panics if the change would break the guarantee or its row of the checklist.
     pub(crate) fn assert_kept(&self, origin: Origin, change: &Change, probe: Option<&Probe>) {
-        let (true, Some((inputs, evidence))) = (cfg!(debug_assertions), self.round) else { return };
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Some((inputs, evidence)) = self.round else { return };
         let (Self { now, state, overrides, .. }, view) = (*self, &inputs.view);
         assert!(view.is_leader && view.term == inputs.term, "{change}: only this term's leader decides");
         let is_settled = view.configuration_committed && !view.configuration.is_joint();
@@ -34,7 +37,7 @@ impl Gate<'_> {
         let promoted = incoming.filter(|id| !before.contains(id));
         let lost = outgoing.filter(|id| before.contains(id));
         let after: Vec<_> = state.voters.iter().filter(|id| Some(*id) != outgoing).chain(promoted).collect();
-        let is_held = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
+        let is_held = |id: &ServerId| overrides.is_held(id, now);
         // A leader that leaves asks for a permit only to learn that the others can spare it.
         let may_remove_leader = matches!(origin, Origin::RemoveServer | Origin::Leave);
         assert!(outgoing != Some(&view.id) || may_remove_leader, "{change}: the leader keeps its vote");

@@ -210,7 +210,7 @@ impl Probe {
         let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
         let (mut confirmed, mut unproven, mut slow) = (0_usize, Vec::new(), Vec::new());
         for ServerState { id, .. } in dependable_voters(state, server) {
-            if id == server || overrides.stop_hold_remaining(id, now).is_some() {
+            if id == server || overrides.is_held(id, now) {
                 continue;
             }
             if !self.has_persisted(id) {
