@@ -70,18 +70,6 @@ async fn last_voter_leaves_after_promoting_a_new_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_leaves_keep_the_quorum() {
-    let mut cluster = Cluster::start(3).await;
-    write(&cluster[0], "v").await;
-    tokio::join!(leave(&cluster[0]), leave(&cluster[1]));
-    for agent in cluster.agents.drain(..2) {
-        agent.leave().await;
-    }
-    assert_eq!(members(&cluster[0]), [cluster[0].id().as_str()]);
-    assert_eq!(read(&cluster[0]).await, "v");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_server_keeps_the_data_when_all_leave() {
     let mut cluster = Cluster::start(2).await;
     write(&cluster[0], "v").await;

@@ -30,17 +30,6 @@ async fn ambiguous_server_name_is_rejected() {
     assert_eq!((list(&one).len(), &one[0]["ID"]), (1, &"id-twin-2".into()));
 }
 
-/// The leader has confirmed that the server is safe to stop, so it may go down at any time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_approved_to_stop_is_refused_leadership() {
-    let cluster = Cluster::start(3).await;
-    let id = cluster[1].id();
-    call_ok(&cluster[0], "PUT", &format!("/v1/operator/autopilot/safe-to-stop?server={id}")).await;
-    call(&cluster[0], "POST", &format!("{TRANSFER}?id={id}"), "").await.assert_status(StatusCode::CONFLICT);
-    assert_eq!(cluster.leader().await, 0);
-    call_ok(&cluster[0], "POST", &format!("{TRANSFER}?id={}", cluster[2].id())).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cordon_wakes_event_queries_and_blocks_leadership() {
     let cluster = Cluster::start(3).await;

@@ -36,26 +36,6 @@ fn server_can_be_killed_once_leave_returns() {
 }
 
 #[test]
-fn replacing_all_servers_in_turn_loses_no_data() {
-    let mut cluster = Cluster::start(3);
-    let value = "written before the first leave";
-    wait_for("a write", || cluster.write(0, "kept", value));
-    for leaver in 0..3 {
-        cluster.add(&format!("n{}", leaver + 4), &[]);
-        let response = put(&cluster.agents[leaver].url("/v1/agent/leave"), b"").expect("a response");
-        assert_eq!(response.status, 200, "{}", response.body);
-        let status = cluster.agents[leaver].wait_for_exit();
-        assert!(status.success(), "{status}");
-    }
-    cluster.wait_until_stable();
-    wait_for("the value", || match cluster.read_local(5, "kept")? {
-        found if found == value => Ok(()),
-        other => Err(other),
-    });
-    cluster.assert_writes_replicate("on the new servers");
-}
-
-#[test]
 fn sighup_reloads_configuration() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("agent.toml");

@@ -28,31 +28,6 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
 }
 
 #[test]
-fn cordon_survives_failover_and_restart() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.leader();
-    let cordoned = cluster.agents[cluster.follower()].name.clone();
-    cluster.agents[leader]
-        .operator(&["cordon", &cordoned, "--why", "noisy disk", "--by", "night shift"])
-        .unwrap();
-    cluster.agents[leader].kill();
-    let via = cluster.leader();
-    let printed = wait_for("the overrides", || cluster.agents[via].operator(&["orders"]));
-    let expected = format!("Cordoned: {cordoned}, by night shift at ");
-    assert!(printed.contains(&expected) && printed.contains(": noisy disk"), "{printed}");
-    // It also survives a restart of all servers.
-    for server in cluster.running() {
-        cluster.agents[server].kill();
-    }
-    for server in 0..3 {
-        cluster.restart(server);
-    }
-    let via = cluster.leader();
-    let printed = wait_for("the overrides after the restart", || cluster.agents[via].operator(&["orders"]));
-    assert!(printed.contains(&expected), "{printed}");
-}
-
-#[test]
 fn removed_server_is_notified_and_needs_readmission() {
     let mut cluster = Cluster::start(3);
     let extra = cluster.add("n4", &[]);

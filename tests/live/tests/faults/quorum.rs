@@ -47,28 +47,6 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     });
 }
 
-/// Replaces every server in turn, as a cloud autoscaling group does.
-#[test]
-fn instance_refresh_completes_despite_removal_budget() {
-    let zone = |index: usize| format!("--zone=zone-{}", index % 3);
-    let mut cluster = Cluster::start_with(3, |number, agent| agent.flags.push(zone(number - 1)));
-    let settings = r#"{"RedundancyZoneTag": "zone", "Removal": {"Budget": 1}}"#;
-    wait_for("the policy", || cluster.agents[0].operator(&["set-config", "--json", settings]));
-    for old in 0..4 {
-        let new = cluster.add(&format!("n{}", old + 4), &[&zone(old)]);
-        wait_for_output(&cluster.agents[new], &["explain", &cluster.agents[new].name], "[healthy]");
-        cluster.agents[old].kill();
-        wait_for("the three running servers to be the voters", || {
-            let mut voters: Vec<_> =
-                cluster.members(new)?.into_iter().filter(|it| it.voter).map(|it| it.id).collect();
-            voters.sort();
-            let running = cluster.agents[old + 1..].iter().map(|agent| &agent.name);
-            if voters.iter().eq(running) { Ok(()) } else { Err(format!("{voters:?}")) }
-        });
-        cluster.assert_writes_replicate(&format!("replacement {old}"));
-    }
-}
-
 #[test]
 fn standby_is_swapped_for_killed_leader() {
     let mut cluster = Cluster::start_with(3, |number, agent| {

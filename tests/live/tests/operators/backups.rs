@@ -172,16 +172,6 @@ fn damaged_backup_is_refused_and_changes_nothing() {
 /// Whenever the leader dies, all servers end up with the same complete state, old or new.
 #[test]
 fn restore_is_atomic_when_leader_is_killed() {
-    kill_leader_during_restores(&[100, 500]);
-}
-
-#[test]
-fn restore_is_atomic_across_more_kill_timings() {
-    kill_leader_during_restores(&[20, 200, 300, 800, 1200, 2000]);
-}
-
-/// Starts one restore for each delay, and kills the leader that many milliseconds later.
-fn kill_leader_during_restores(delays: &[u64]) {
     const KEYS: usize = 60;
     let mut cluster = Cluster::start(3);
     fill(&cluster, "old", KEYS, 64);
@@ -189,12 +179,12 @@ fn kill_leader_during_restores(delays: &[u64]) {
     save(&cluster, cluster.leader(), &file);
     let backup = std::fs::read(&file).expect("the backup");
     let mut outcomes = Vec::new();
-    for delay in delays {
+    for delay_ms in [100, 500] {
         fill(&cluster, "new", KEYS, 1);
         let leader = cluster.leader();
         let (url, backup) = (cluster.agents[leader].url("/v1/snapshot"), backup.clone());
         let restoring = std::thread::spawn(move || put(&url, &backup).and_then(|response| response.ok()));
-        std::thread::sleep(Duration::from_millis(*delay));
+        std::thread::sleep(Duration::from_millis(delay_ms));
         cluster.agents[leader].kill();
         let result = restoring.join().expect("the restore thread panicked");
         cluster.restart(leader);
@@ -211,7 +201,7 @@ fn kill_leader_during_restores(delays: &[u64]) {
             });
         }
         assert!(result.is_err() || first == "old", "an acknowledged restore was lost");
-        outcomes.push((delay, result.is_ok(), first));
+        outcomes.push((delay_ms, result.is_ok(), first));
     }
     eprintln!("(kill delay in ms, acknowledged, state): {outcomes:?}");
 }

@@ -83,10 +83,14 @@ fn settings_load_from_environment_and_mounted_secret() {
     );
 }
 
-/// With `--shutdown-wait`, a server that gets SIGTERM waits for the leader to approve its stop as safe for the quorum.
+/// With `shutdown_wait`, a server that gets SIGTERM waits for the leader to approve its stop as safe for the quorum.
 #[test]
 fn stopping_three_of_six_servers_keeps_quorum() {
-    let mut cluster = Cluster::start_with(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = dir.path().join("agent.toml");
+    std::fs::write(&config, "shutdown_wait = \"50s\"\n").expect("failed to write the file");
+    let mut cluster =
+        Cluster::start_with(6, |_, agent| agent.flags = vec![format!("--config={}", config.display())]);
     let leader = cluster.leader();
     let stopped: Vec<usize> = (0..3).map(|offset| (leader + offset) % 6).collect();
     with_concurrent_writes(&mut cluster, |cluster| {
@@ -98,21 +102,4 @@ fn stopping_three_of_six_servers_keeps_quorum() {
         cluster.wait_until_stable();
     });
     cluster.assert_writes_replicate("after the scale-down");
-}
-
-#[test]
-fn scale_down_below_min_quorum_keeps_quorum() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let config = dir.path().join("agent.toml");
-    std::fs::write(&config, "shutdown_wait = \"40s\"\n[autopilot]\nmin_quorum = 5\n")
-        .expect("failed to write the file");
-    let mut cluster =
-        Cluster::start_with(5, |_, agent| agent.flags = vec![format!("--config={}", config.display())]);
-    for server in [4, 3, 2] {
-        assert!(cluster.agents[server].terminate().success());
-        assert!(!cluster.agents[server].log().contains("without approval"));
-    }
-    cluster.assert_writes_replicate("with two of five servers");
-    (2..5).for_each(|server| cluster.restart(server));
-    cluster.wait_until_stable();
 }

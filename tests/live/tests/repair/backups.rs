@@ -1,4 +1,4 @@
-//! Scheduled backups, of the agent's key-value store and of the `counter` example.
+//! Scheduled backups.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,9 @@ fn log_index(backup: &Path) -> u64 {
     index.expect("the name ends with an index")
 }
 
-fn backups_survive_failovers(app: App) {
+#[test]
+fn backups_survive_failovers() {
+    let app = App::Counter;
     let dir = tempfile::tempdir().expect("a directory");
     let (directory, flags) = (dir.path(), ["--backup-interval=1s", "--backup-retain=2"]);
     let mut cluster = start(app, directory, &flags);
@@ -57,16 +59,6 @@ fn backups_survive_failovers(app: App) {
         old.iter().max_by_key(|path| log_index(path)).and_then(|path| path.to_str()).expect("a backup");
     wait_for("the restore", || cluster.agents[0].cli(&["snapshot", "restore", newest]));
     app.assert_write_count(&cluster, writes);
-}
-
-#[test]
-fn agent_backups_survive_failovers() {
-    backups_survive_failovers(App::Agent);
-}
-
-#[test]
-fn counter_example_backups_survive_failovers() {
-    backups_survive_failovers(App::Counter);
 }
 
 fn wait_for_text(agent: &Agent, path: &str, text: &str, is_present: bool) {

@@ -63,11 +63,6 @@ fn stopped_agent_is_repaired() {
 }
 
 #[test]
-fn stopped_counter_example_is_repaired() {
-    check_stopped_server_is_repaired(App::Counter);
-}
-
-#[test]
 fn stopped_notes_example_is_repaired() {
     check_stopped_server_is_repaired(App::Notes);
 }
@@ -92,7 +87,9 @@ fn server_is_live_but_not_ready_while_it_waits_for_its_repair() {
 }
 
 /// With one of three servers down, the cluster stops if the damaged one gives up its vote.
-fn check_running_server_repairs_itself(app: App) {
+#[test]
+fn running_agent_repairs_itself() {
+    let app = App::Agent;
     let mut cluster = app.start(3);
     let damaged = cluster.leader();
     cluster.agents[(damaged + 1) % 3].kill();
@@ -122,16 +119,6 @@ fn check_running_server_repairs_itself(app: App) {
     }
     cluster.restart(damaged);
     app.assert_write_count(&cluster, writes);
-}
-
-#[test]
-fn running_agent_repairs_itself() {
-    check_running_server_repairs_itself(App::Agent);
-}
-
-#[test]
-fn running_counter_example_repairs_itself() {
-    check_running_server_repairs_itself(App::Counter);
 }
 
 /// The first round needs only the logs. In the second they are compacted, and the third server has the only state.

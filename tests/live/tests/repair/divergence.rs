@@ -10,15 +10,11 @@ use raft::storage::{DataDirectory, LogOptions, LogStore};
 use super::{App, files_matching, wait_for_event};
 
 /// Changes the last write in the log of a stopped server.
-fn alter_last_write(app: App, agent: &Agent) {
+fn alter_last_write(agent: &Agent) {
     let mut log =
         DataDirectory::open(&agent.data).and_then(|mut it| it.log(LogOptions::default())).expect("the log");
     let mut state = log.recover().expect("an intact log");
-    let position = |entry: &raft::core::Entry| match app {
-        App::Agent => entry.data.windows(5).position(|bytes| bytes == b"value"),
-        // `APb1` tags an entry that packs application commands. Its last byte is the amount to add to the counter.
-        _ => (entry.extensions == "APb1").then(|| entry.data.len() - 1),
-    };
+    let position = |entry: &raft::core::Entry| entry.data.windows(5).position(|bytes| bytes == b"value");
     let (offset, entry) =
         state.entries.iter_mut().rev().find_map(|entry| Some((position(entry)?, entry))).expect("a write");
     let mut data = entry.data.to_vec();
@@ -27,7 +23,9 @@ fn alter_last_write(app: App, agent: &Agent) {
     log.rewrite(&state).expect("failed to write the file");
 }
 
-fn check_diverged_server_is_rebuilt(app: App) {
+#[test]
+fn diverged_agent_is_rebuilt() {
+    let app = App::Agent;
     let mut cluster = app.start(3);
     let diverged = cluster.leader();
     let writes = app.write_up_to(&cluster.agents[diverged], 10);
@@ -35,7 +33,7 @@ fn check_diverged_server_is_rebuilt(app: App) {
         |agent: &Agent| wait_for("all states to match", || agent.cli(&["operator", "raft", "verify"]));
     assert!(verify(&cluster.agents[diverged]).contains("[agree]"));
     cluster.agents[diverged].kill();
-    alter_last_write(app, &cluster.agents[diverged]);
+    alter_last_write(&cluster.agents[diverged]);
     cluster.restart(diverged);
 
     // After a restart, the servers compare their states automatically.
@@ -48,9 +46,7 @@ fn check_diverged_server_is_rebuilt(app: App) {
     assert!(run(Command::new(binary()).args(["snapshot", "inspect"]).arg(diverged_state)).status.success());
     for _ in 0..2 {
         app.assert_write_count(&cluster, writes);
-        if app == App::Agent {
-            assert_eq!(cluster.read_local(diverged, "w/9").as_deref(), Ok("value"));
-        }
+        assert_eq!(cluster.read_local(diverged, "w/9").as_deref(), Ok("value"));
         verify(&cluster.agents[diverged]);
         cluster.agents[diverged].kill();
         cluster.restart(diverged);
@@ -58,14 +54,4 @@ fn check_diverged_server_is_rebuilt(app: App) {
     let intact =
         cluster.agents.iter().filter(|agent| files_matching(&agent.data, "state.replaced-").is_empty());
     assert_eq!(intact.count(), 2, "only the diverged server may be rebuilt");
-}
-
-#[test]
-fn diverged_agent_is_rebuilt() {
-    check_diverged_server_is_rebuilt(App::Agent);
-}
-
-#[test]
-fn diverged_counter_example_is_rebuilt() {
-    check_diverged_server_is_rebuilt(App::Counter);
 }

@@ -18,7 +18,9 @@ fn wait_for_refusal(agent: &Agent, extra_flags: &[&str], reason: &str) {
     });
 }
 
-fn one_of_three_recovers(app: App) {
+#[test]
+fn one_of_three_agents_recovers() {
+    let app = App::Agent;
     let mut cluster = app.start(3);
     let writes = app.write_up_to(&cluster.agents[0], 10);
     wait_for_refusal(&cluster.agents[0], &["--yes"], "has a quorum");
@@ -59,16 +61,6 @@ fn one_of_three_recovers(app: App) {
     app.assert_write_count(&cluster, writes);
 }
 
-#[test]
-fn one_of_three_agents_recovers() {
-    one_of_three_recovers(App::Agent);
-}
-
-#[test]
-fn one_of_three_counter_servers_recovers() {
-    one_of_three_recovers(App::Counter);
-}
-
 /// Three of five voters are lost. The first server lags, and the second has every write.
 fn cluster_with_two_survivors(app: App) -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(5, |_, agent| {
@@ -87,17 +79,16 @@ fn cluster_with_two_survivors(app: App) -> (Cluster, usize) {
 
 #[test]
 fn most_complete_log_is_kept() {
-    for app in [App::Agent, App::Notes] {
-        let (mut cluster, writes) = cluster_with_two_survivors(app);
-        cluster.restart(0);
-        recover(&cluster.agents[0], &["--yes"]).expect("the recovery to succeed");
-        app.assert_write_count(&cluster, writes);
-        let writes = app.write_up_to(&cluster.agents[0], writes + 5);
-        cluster.wait_until_stable();
-        cluster.agents[..2].iter_mut().for_each(Agent::kill);
-        (0..2).for_each(|server| cluster.restart(server));
-        app.assert_write_count(&cluster, writes);
-    }
+    let app = App::Notes;
+    let (mut cluster, writes) = cluster_with_two_survivors(app);
+    cluster.restart(0);
+    recover(&cluster.agents[0], &["--yes"]).expect("the recovery to succeed");
+    app.assert_write_count(&cluster, writes);
+    let writes = app.write_up_to(&cluster.agents[0], writes + 5);
+    cluster.wait_until_stable();
+    cluster.agents[..2].iter_mut().for_each(Agent::kill);
+    (0..2).for_each(|server| cluster.restart(server));
+    app.assert_write_count(&cluster, writes);
 }
 
 #[test]

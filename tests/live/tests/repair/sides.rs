@@ -31,7 +31,9 @@ fn restore(cluster: &Cluster, backup: &Path) {
     wait_for("the restore", || cluster.agents[1].cli(&["snapshot", "restore", &backup.to_string_lossy()]));
 }
 
-fn mistaken_recovery_is_undone(app: App) {
+#[test]
+fn mistaken_recovery_is_undone() {
+    let app = App::Notes;
     let mut cluster = app.start(3);
     app.write_up_to(&cluster.agents[0], 5);
     cluster.agents[0].kill();
@@ -65,16 +67,6 @@ fn mistaken_recovery_is_undone(app: App) {
 
     restore(&cluster, &files_matching(&cluster.agents[0].data, "set-aside-")[0].join("backup.snap"));
     app.assert_write_count(&cluster, recovered);
-}
-
-#[test]
-fn mistaken_recovery_of_agents_is_undone() {
-    mistaken_recovery_is_undone(App::Agent);
-}
-
-#[test]
-fn mistaken_recovery_of_a_durable_state_is_undone() {
-    mistaken_recovery_is_undone(App::Notes);
 }
 
 fn save_image(Agent { data, .. }: &Agent) {

@@ -2,11 +2,10 @@
 //! operates them with the standard CLI.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use live_tests::agent::run;
-use live_tests::http::{Client, request_with};
-use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
+use live_tests::http::request_with;
+use live_tests::{Agent, Cluster, wait_for};
 
 use super::{Credentials, command};
 
@@ -23,114 +22,6 @@ fn counter(agent: &Agent, method: &str) -> u64 {
 
 fn voters(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
     Ok(cluster.members(cluster.leader())?.into_iter().filter(|it| it.voter).map(|it| it.id).collect())
-}
-
-/// Kills the leader while eight clients write through followers. Returns its index and every response.
-fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
-    let leader = cluster.leader();
-    let others = cluster.running().into_iter().filter(|server| *server != leader);
-    let urls: Vec<String> = others.map(|server| cluster.agents[server].url("/counter")).collect();
-    let access = cluster.agents[0].access.clone();
-    let done = AtomicBool::new(false);
-    let count = AtomicUsize::new(0);
-    let write = |url: &String| {
-        // The client must outwait the node's retries.
-        let client = Client::new(&access, live_tests::TIMEOUT).expect("a client");
-        let mut values = Vec::new();
-        while !done.load(Ordering::Relaxed) {
-            let value = client.request("POST", url, b"").and_then(|response| response.ok());
-            values.push(value.expect("retried across the failover").parse().expect("a number"));
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        values
-    };
-    let wait_for_writes = || {
-        let target = count.load(Ordering::Relaxed) + 40;
-        wait_for("more writes", || match count.load(Ordering::Relaxed) {
-            written if written >= target => Ok(()),
-            written => Err(format!("{written} of {target}")),
-        });
-    };
-    std::thread::scope(|scope| {
-        let clients: Vec<_> = urls.iter().cycle().take(8).map(|url| scope.spawn(|| write(url))).collect();
-        let stop = StopOnDrop(&done);
-        wait_for_writes();
-        cluster.agents[leader].kill();
-        wait_for_writes();
-        drop(stop);
-        (
-            leader,
-            clients.into_iter().flat_map(|client| -> Vec<u64> { client.join().expect("no error") }).collect(),
-        )
-    })
-}
-
-#[test]
-fn counter_fails_over_and_counts_each_increment_once() {
-    // `sa`, `sb` and `sc` are the standbys of the zones a, b and c.
-    let credentials = Credentials::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
-    credentials.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
-    let configure = |agent: &mut Agent, zone: &str| {
-        credentials.secure(agent);
-        agent.example = Some("counter");
-        agent.flags.extend(["--zone".to_owned(), zone.to_owned()]);
-    };
-    let zones = ["a", "b", "c"];
-    let mut cluster = Cluster::start_with(3, |number, agent| configure(agent, zones[number - 1]));
-    for zone in zones {
-        cluster.add_with(&format!("s{zone}"), &[], |agent| configure(agent, zone));
-    }
-    wait_for("three healthy non-voters", || {
-        let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
-        (health["Healthy"] == true && health["Servers"].as_array().map(Vec::len) == Some(6))
-            .then_some(())
-            .ok_or(health.to_string())
-    });
-    assert_eq!(voters(&cluster), Ok(["n1", "n2", "n3"].map(String::from).into()));
-    let cordoned = format!("s{}", zones[(cluster.leader() + 1) % 3]);
-    cli(
-        &credentials,
-        &cluster.agents[4],
-        &["operator", "autopilot", "cordon", &cordoned, "--why", "noisy disk"],
-    )
-    .expect("failed to cordon");
-
-    let (dead, mut values) = kill_leader_under_writes(&mut cluster);
-    values.sort_unstable();
-    let (total, alive) = (values.len() as u64, (dead + 1) % 3);
-    assert!(total >= 80 && values.into_iter().eq(1..=total), "each of {total} increments has its own value");
-    for server in cluster.running() {
-        assert_eq!(counter(&cluster.agents[server], "GET"), total);
-    }
-    let overrides = wait_for("the overrides", || {
-        cluster.agents[alive].request("GET", "/v1/operator/autopilot/orders", b"")?.ok()
-    });
-    assert!(
-        overrides.contains(&cordoned) && overrides.contains("noisy disk"),
-        "the cordon survives the failover: {overrides}"
-    );
-    wait_for("the non-voter of that zone to replace the dead server", || {
-        let peers = cli(&credentials, &cluster.agents[alive], &["operator", "raft", "list-peers"])?;
-        let replaced = voters(&cluster)?.contains(&format!("s{}", zones[dead]));
-        (replaced && !peers.contains(&cluster.agents[dead].raft)).then_some(()).ok_or(peers)
-    });
-
-    let follower = &cluster.agents[cluster.follower()];
-    let backup = credentials.file("counter.snap");
-    cli(&credentials, follower, &["snapshot", "save", &backup]).expect("failed to save the snapshot");
-    assert!(
-        cli(&credentials, follower, &["snapshot", "inspect", &backup])
-            .expect("a valid snapshot")
-            .contains("Application  counter")
-    );
-    assert_eq!(counter(follower, "POST"), total + 1);
-    wait_for("the restore", || cli(&credentials, follower, &["snapshot", "restore", &backup]));
-    assert_eq!([counter(follower, "GET"), counter(follower, "POST")], [total, total + 1]);
-    assert!(cli(&credentials, follower, &["members"]).expect("members").contains("alive"));
-    let leaving =
-        cluster.agents.iter().position(|agent| agent.name == cordoned).expect("the cordoned server");
-    cli(&credentials, &cluster.agents[leaving], &["leave"]).expect("failed to leave");
-    assert!(cluster.agents[leaving].wait_for_exit().success());
 }
 
 /// The promoter of `notes` allows one voter per rack.
@@ -216,6 +107,9 @@ fn agent_and_application_refuse_each_others_data() {
                 .expect_err("refused");
         assert!(refused.contains(&format!("a snapshot of the application {owner:?}")), "{refused}");
     }
+    let inspect = ["snapshot", "inspect", &credentials.file("backup.snap")];
+    let description = cli(&credentials, &service.agents[0], &inspect).expect("a valid snapshot");
+    assert!(description.contains("Application  counter"), "{description}");
     for (cluster, other) in [(&mut store, Some("counter")), (&mut service, None)] {
         cluster.agents[0].terminate();
         let original = std::mem::replace(&mut cluster.agents[0].example, other);

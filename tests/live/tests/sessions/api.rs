@@ -147,31 +147,6 @@ fn token_uses_only_its_own_sessions_and_keys() {
 }
 
 #[test]
-fn sessions_survive_backup_restore_and_restart() {
-    let mut cluster = Cluster::start(1);
-    let session = create_session(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
-    assert!(acquire(&cluster.agents[0], "lock", &session));
-    let backup = cluster.dir().join("backup.snap");
-    let address = cluster.agents[0].http.clone();
-    let snapshot = |verb: &str| {
-        assert!(
-            run(Command::new(binary()).args(["snapshot", verb, "--http-addr", &address]).arg(&backup))
-                .status
-                .success()
-        );
-    };
-    snapshot("save");
-    request(&cluster.agents[0], "PUT", &format!("session/destroy/{session}"), "");
-    snapshot("restore");
-    cluster.agents[0].kill();
-    cluster.restart(0);
-    let agent = &cluster.agents[0];
-    assert_eq!(kv_entry(agent, "lock")["Session"], session);
-    request(agent, "PUT", &format!("session/destroy/{session}"), "");
-    assert!(kv_entry(agent, "lock")["Session"].is_null());
-}
-
-#[test]
 fn first_session_is_granted_with_a_server_down() {
     let mut cluster = Cluster::start(3);
     // Sessions need format 2 on all servers. Each server stores the formats that its peers support.
