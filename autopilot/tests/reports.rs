@@ -128,11 +128,13 @@ impl Leader {
     }
 }
 
-fn zoned(zones: &str, voters: usize) -> Situation {
-    let tag = |it: Situation, (number, zone): (u32, char)| {
-        it.meta(&format!("n{number}"), "zone", &zone.to_string())
-    };
-    (1..).zip(zones.chars()).fold(healthy(voters, zones.len() - voters), tag)
+/// Healthy servers n1, n2 and so on in these zones. The voters come first.
+fn zoned(zones: &[&str], voters: usize) -> Situation {
+    let mut situation = healthy(voters, zones.len() - voters);
+    for (number, zone) in (1..).zip(zones) {
+        situation = situation.meta(&format!("n{number}"), "zone", zone);
+    }
+    situation
 }
 
 #[test]
@@ -215,9 +217,12 @@ fn promotion_that_a_broken_link_makes_harmful_is_refused() {
 
 #[test]
 fn swap_of_slow_voter_keeps_the_zone_tolerance() {
-    let step = |zones| Leader::of(zoned(zones, 5)).sync_time("n4", ms(400)).after(40, &Zoned(take(5))).step();
-    assert_eq!(step("aabbca"), None);
-    assert_eq!(step("aabbcb"), swap("n4", "n6"));
+    let step_with_standby_in = |zone| {
+        let leader = Leader::of(zoned(&["a", "a", "b", "b", "c", zone], 5));
+        leader.sync_time("n4", ms(400)).after(40, &Zoned(take(5))).step()
+    };
+    assert_eq!(step_with_standby_in("a"), None);
+    assert_eq!(step_with_standby_in("b"), swap("n4", "n6"));
 }
 
 #[test]
@@ -232,7 +237,7 @@ fn slow_majority_is_swapped_for_fast_standbys() {
 #[test]
 fn slow_leader_steps_down_if_only_its_own_swap_makes_writes_faster() {
     let promoter = Zoned(take(3));
-    let slow_leader = || Leader::of(zoned("abca", 3)).sync_time("n1", ms(400));
+    let slow_leader = || Leader::of(zoned(&["a", "b", "c", "a"], 3)).sync_time("n1", ms(400));
     assert_eq!(slow_leader().after(40, &promoter).step(), None, "no write waits for it");
     let outcome = slow_leader().sync_time("n2", ms(400)).after(40, &promoter);
     assert_eq!(outcome.step(), transfer("n3"));

@@ -38,16 +38,17 @@ impl Fleet {
             .unwrap_or_default()
     }
 
-    /// The wanted size, `+ID` for a server to start in place of that one, and `-ID` for one to terminate.
+    /// The wanted size, the missing servers, and the terminable ones with their cause.
     pub(super) fn capacity(&self) -> String {
         let capacity = self.autopilot.capacity().expect("a leader with a quorum");
-        let missing = capacity
-            .missing
-            .iter()
-            .map(|it| format!(" +{}", it.replaces.as_ref().map_or("", |it| it.id.as_str())));
-        let terminable =
-            capacity.terminable.iter().map(|it| format!(" -{}:{}", it.machine.id, it.cause.code()));
-        [capacity.wanted.to_string()].into_iter().chain(missing).chain(terminable).collect()
+        let mut parts = vec![format!("size {}", capacity.wanted)];
+        for missing in &capacity.missing {
+            parts.push(format!("missing {}", missing.replaces.as_ref().map_or("one", |it| it.id.as_str())));
+        }
+        for terminable in &capacity.terminable {
+            parts.push(format!("{} {}", terminable.cause.code(), terminable.machine.id));
+        }
+        parts.join(", ")
     }
 }
 
@@ -56,18 +57,18 @@ async fn server_that_returns_after_its_replacement_is_surplus() {
     let mut fleet = Fleet::start(3, 0, take(3)).await.without_delay();
     fleet.kill("n3", 4).await;
     fleet.fail_over().await;
-    assert_eq!(fleet.capacity(), "3 +n3");
+    assert_eq!(fleet.capacity(), "size 3, missing n3");
     fleet.add("n4", 6).await;
-    assert_eq!(fleet.capacity(), "3", "n3 still votes");
+    assert_eq!(fleet.capacity(), "size 3", "n3 still votes");
     sleep_secs(60).await;
-    assert_eq!(fleet.capacity(), "3 -n3:replaced");
+    assert_eq!(fleet.capacity(), "size 3, replaced n3");
     fleet.revive("n3", 20).await;
     fleet.fail_over().await;
     sleep_secs(12).await;
-    assert_eq!(fleet.capacity(), "3 -n3:surplus");
+    assert_eq!(fleet.capacity(), "size 3, surplus n3");
     assert!(fleet.autopilot.safe_to_stop("n3").await.unwrap().safe);
     sleep_secs(3).await;
-    assert_eq!(fleet.capacity(), "3", "n3 is held");
+    assert_eq!(fleet.capacity(), "size 3", "n3 is held");
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,18 +78,18 @@ async fn server_is_missing_after_two_minutes_across_a_failover() {
     assert!(fleet.votes("n4") && !fleet.has("n3"));
     fleet.fail_over().await;
     sleep_secs(55).await;
-    assert_eq!(fleet.capacity(), "4");
+    assert_eq!(fleet.capacity(), "size 4");
     sleep_secs(25).await;
-    assert_eq!(fleet.capacity(), "4 +n3");
+    assert_eq!(fleet.capacity(), "size 4, missing n3");
 }
 
 #[tokio::test(start_paused = true)]
 async fn server_that_joins_during_an_outage_replaces_only_one_that_becomes_missing() {
-    for (returns, expected) in [(true, "4"), (false, "3 -n3:replaced")] {
+    for (returns, expected) in [(true, "size 4"), (false, "size 3, replaced n3")] {
         let fleet = Fleet::start(3, 0, take(3)).await;
         fleet.kill("n3", 4).await;
         fleet.add("n4", 60).await;
-        assert_eq!(fleet.capacity(), "3");
+        assert_eq!(fleet.capacity(), "size 3");
         if returns {
             fleet.revive("n3", 0).await;
         }
@@ -99,7 +100,7 @@ async fn server_that_joins_during_an_outage_replaces_only_one_that_becomes_missi
 
 #[tokio::test(start_paused = true)]
 async fn late_replacement_is_surplus_only_under_a_stated_size() {
-    for (is_stated, expected) in [(true, "3 -n4:surplus"), (false, "4")] {
+    for (is_stated, expected) in [(true, "size 3, surplus n4"), (false, "size 4")] {
         let fleet = Fleet::start(3, 0, take(3)).await;
         if is_stated {
             fleet.state_size(3).await;
@@ -115,18 +116,18 @@ async fn late_replacement_is_surplus_only_under_a_stated_size() {
 async fn stated_size_outlasts_joins_and_departures() {
     let fleet = Fleet::start(3, 2, take(3)).await;
     fleet.state_size(4).await;
-    assert_eq!(fleet.capacity(), "4 -n5:surplus");
+    assert_eq!(fleet.capacity(), "size 4, surplus n5");
     for server in ["n4", "n5"] {
         fleet.autopilot.leave(server).await.unwrap();
     }
     sleep_secs(3).await;
-    assert_eq!(fleet.capacity(), "4 +");
+    assert_eq!(fleet.capacity(), "size 4, missing one");
     fleet.add("n6", 20).await;
     fleet.add("n7", 600).await;
-    assert_eq!(fleet.capacity(), "4", "a refresh may be waiting for n7");
+    assert_eq!(fleet.capacity(), "size 4", "a refresh may be waiting for n7");
     assert!(fleet.finding("surplus-servers").contains("--wanted-servers 5"));
     fleet.stop_with_approval("n3", 200).await;
-    assert_eq!(fleet.capacity(), "4 -n3:replaced");
+    assert_eq!(fleet.capacity(), "size 4, replaced n3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,7 +135,7 @@ async fn stated_size_moves_no_vote_and_lowers_no_floor() {
     let fleet = Fleet::start(5, 0, StablePromoter).await;
     fleet.state_size(1).await;
     fleet.kill("n5", 300).await;
-    assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("1", 5));
+    assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("size 1", 5));
     fleet.set_min_quorum(5);
     sleep_secs(3).await;
     assert!(fleet.finding("size-too-small").contains("needs 5 servers"));
@@ -149,10 +150,10 @@ async fn surplus_voter_needs_no_replacement() {
     fleet.kill("n3", 4).await;
     fleet.add("n4", 60).await;
     fleet.revive("n3", 40).await;
-    assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("3", 4));
+    assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("size 3", 4));
     assert!(fleet.finding("surplus-voters").contains("`autopilot leave` on n3"));
     fleet.kill("n2", 50).await;
-    assert_eq!((fleet.capacity().as_str(), fleet.cluster.ids().len()), ("3 -n2:replaced", 3));
+    assert_eq!((fleet.capacity().as_str(), fleet.cluster.ids().len()), ("size 3, replaced n2", 3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,9 +163,9 @@ async fn joining_server_counts_for_a_bounded_time() {
     fleet.application.know(alive("n4"));
     fleet.autopilot.add_server("n4", address("n4")).await.unwrap();
     sleep_secs(290).await;
-    assert_eq!(fleet.capacity(), "3");
+    assert_eq!(fleet.capacity(), "size 3");
     sleep_secs(20).await;
-    assert_eq!(fleet.capacity(), "3 +n3");
+    assert_eq!(fleet.capacity(), "size 3, missing n3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,10 +185,10 @@ async fn refresh_without_a_stated_size_gets_no_advice_and_keeps_three_voters() {
             fleet.stop_with_approval(old, pause).await;
         }
         sleep_secs(600).await;
-        assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("4", 3), "{pause}");
+        assert_eq!((fleet.capacity().as_str(), fleet.cluster.voters().len()), ("size 4", 3), "{pause}");
         assert!(fleet.finding("size-not-stated").contains("--wanted-servers"));
         fleet.state_size(3).await;
-        assert_eq!(fleet.capacity(), "3 -n2:replaced -n3:replaced -n4:replaced");
+        assert_eq!(fleet.capacity(), "size 3, replaced n2, replaced n3, replaced n4");
     }
 }
 
@@ -199,7 +200,7 @@ async fn replacement_of_an_evicted_server_is_not_surplus_after_a_reboot() {
     fleet.kill("n3", 4).await;
     fleet.autopilot.add_server("n5", address("n3")).await.unwrap();
     fleet.revive("n5", 30).await;
-    assert_eq!(fleet.capacity(), "4");
+    assert_eq!(fleet.capacity(), "size 4");
 }
 
 #[tokio::test(start_paused = true)]
@@ -220,9 +221,11 @@ async fn promoter_sets_the_size_and_the_tags() {
         .without_delay();
     fleet.set_zone("n3", "c");
     fleet.kill("n3", 4).await;
-    assert_eq!(fleet.capacity(), "5 +n3 + +");
+    assert_eq!(fleet.capacity(), "size 5, missing n3, missing one, missing one");
     assert_eq!(fleet.autopilot.capacity().unwrap().missing[0].tags["zone"], "c");
-    for (server, zone, expected) in [("n4", "a", "5 + +"), ("n5", "c", "5 + -n3:replaced")] {
+    for (server, zone, expected) in
+        [("n4", "a", "size 5, missing one, missing one"), ("n5", "c", "size 5, missing one, replaced n3")]
+    {
         fleet.add(server, 0).await;
         fleet.set_zone(server, zone);
         sleep_secs(6).await;
@@ -237,7 +240,7 @@ async fn server_that_starts_within_a_long_delay_is_not_missing() {
     fleet.kill("n3", 400).await;
     fleet.application.report("n3", autopilot::health::MemberReport::not_ready("it is starting"));
     fleet.revive("n3", 10).await;
-    assert_eq!(fleet.capacity(), "3");
+    assert_eq!(fleet.capacity(), "size 3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -250,5 +253,5 @@ async fn frequent_elections_do_not_keep_a_server_from_becoming_missing() {
         fleet.application.set_ledger(Some(autopilot::ledger::StoredLedger { ledger, age, age_min: age }));
         fleet.fail_over().await;
     }
-    assert_eq!(fleet.capacity(), "3 +n3");
+    assert_eq!(fleet.capacity(), "size 3, missing n3");
 }

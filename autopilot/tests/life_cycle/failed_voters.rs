@@ -108,33 +108,29 @@ async fn promotion_waits_while_the_failed_voter_must_keep_its_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_voters_are_demoted_if_that_helps_and_their_removal_would_be_allowed() {
-    type Edit = fn(&mut Config);
-    let cases: [(usize, usize, Edit, usize); 10] = [
-        (4, 1, |_| {}, 3),
-        (4, 1, |it| it.min_quorum = 4, 4),
-        (4, 1, |it| it.removal.only_when_replaced = true, 4),
-        (4, 1, |it| it.cleanup_dead_servers = false, 4),
-        (4, 1, |it| it.removal.swap = false, 4),
-        (4, 1, |it| it.health = Config::reference().health, 4),
-        (5, 1, |it| it.min_quorum = 3, 5),
-        (5, 2, |_| {}, 5),
-        (5, 2, |it| it.min_quorum = 4, 5),
-        (5, 2, |it| it.min_quorum = 3, 3),
-    ];
-    for (row, (voters, dead, edit, expected)) in cases.into_iter().enumerate() {
+    async fn voters_left(voters: usize, dead: &[&str], edit: fn(&mut Config)) -> usize {
         let fleet = Fleet::start(voters, 0, StablePromoter).await;
         fleet.configure(edit);
-        for number in voters - dead + 1..=voters {
-            kill(&fleet.cluster, &fleet.application, &format!("n{number}"));
+        for server in dead {
+            kill(&fleet.cluster, &fleet.application, server);
         }
         sleep_secs(2).await;
-        assert_eq!(
-            (fleet.cluster.voters().len(), fleet.cluster.ids().len()),
-            (expected, voters),
-            "row {row}"
-        );
-        assert_eq!(fleet.autopilot.state().stable_size, Some(voters), "row {row}");
+        assert_eq!(fleet.cluster.ids().len(), voters, "no server is removed yet");
+        assert_eq!(fleet.autopilot.state().stable_size, Some(voters));
+        fleet.cluster.voters().len()
     }
+
+    assert_eq!(voters_left(4, &["n4"], |_| {}).await, 3);
+    assert_eq!(voters_left(4, &["n4"], |it| it.min_quorum = 4).await, 4);
+    assert_eq!(voters_left(4, &["n4"], |it| it.removal.only_when_replaced = true).await, 4);
+    assert_eq!(voters_left(4, &["n4"], |it| it.cleanup_dead_servers = false).await, 4);
+    assert_eq!(voters_left(4, &["n4"], |it| it.removal.swap = false).await, 4);
+    assert_eq!(voters_left(4, &["n4"], |it| it.health = Config::reference().health).await, 4);
+
+    assert_eq!(voters_left(5, &["n5"], |it| it.min_quorum = 3).await, 5, "four voters tolerate no more");
+    assert_eq!(voters_left(5, &["n4", "n5"], |_| {}).await, 5, "the floor keeps them");
+    assert_eq!(voters_left(5, &["n4", "n5"], |it| it.min_quorum = 4).await, 5);
+    assert_eq!(voters_left(5, &["n4", "n5"], |it| it.min_quorum = 3).await, 3);
 }
 
 #[tokio::test(start_paused = true)]

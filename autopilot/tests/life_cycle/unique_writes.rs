@@ -27,12 +27,12 @@ async fn report_outlasts_silence_and_a_failover_until_the_server_withdraws_it() 
         fleet.fail_over().await;
         fleet.kill("n3", 4).await;
         fleet.add("n4", 60).await;
-        assert_eq!(fleet.capacity(), "3");
+        assert_eq!(fleet.capacity(), "size 3");
         fleet.revive("n3", 30).await;
         assert!(fleet.finding("unique-writes").starts_with("n3 was reported"));
         fleet.application.report("n3", naming(&[]));
         sleep_secs(3).await;
-        assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["3 -n3:surplus", ""]);
+        assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["size 3, surplus n3", ""]);
     }
 }
 
@@ -47,14 +47,14 @@ async fn servers_that_a_recovery_drops_are_kept_until_an_operator_removes_them()
             Configuration::new(view.configuration.servers()[..1].to_vec()).with_raw_cluster_id(1 << 63 | 7);
     });
     fleet.fail_over().await;
-    assert_eq!(fleet.capacity(), "3 +n3 +n2");
+    assert_eq!(fleet.capacity(), "size 3, missing n3, missing n2");
     fleet.add("n4", 0).await;
     fleet.add("n5", 60).await;
     fleet.kill("n5", 4).await;
     fleet.add("n6", 60).await;
     fleet.fail_over().await;
     for server in ["n2", "n3"] {
-        assert_eq!(fleet.capacity(), "3 -n5:replaced");
+        assert_eq!(fleet.capacity(), "size 3, replaced n5");
         assert!(fleet.finding("unique-writes").starts_with(&format!("{server} was dropped")));
         fleet.autopilot.remove_server(server).await.unwrap();
     }
@@ -75,7 +75,7 @@ async fn server_with_unique_writes_is_not_told_to_leave_and_is_remembered_if_it_
     sleep_secs(20).await;
     assert!(!fleet.has("n3") && fleet.finding("unique-writes").starts_with("n3 "));
     fleet.autopilot.remove_server("n3").await.unwrap();
-    assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["3", ""]);
+    assert_eq!([fleet.capacity(), fleet.finding("unique-writes")], ["size 3", ""]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,28 +4,36 @@ use autopilot::core::{Departure, Evidence, make_room, may_evict, safe_to_stop};
 use autopilot::testing::Situation;
 use autopilot::{NodeStatus, Reason};
 
-use super::{Edit, NOW, Scripted, decides};
+use super::{Edit, NOW, decides, scripted};
 use crate::support::id;
 use crate::support::rounds::{healthy, run, stable};
 
 #[test]
 fn hold_protects_a_nonvoter_until_it_has_left() {
     let held = healthy(3, 1).failed("n4").held("n4");
-    decides(&held, "", "remove n4 leaving");
-    decides(&held.status("n4", NodeStatus::Left), "", "remove n4 failed");
+    decides(&held, &scripted(), "remove n4 leaving");
+    decides(&held.status("n4", NodeStatus::Left), &scripted(), "remove n4 failed");
 }
 
 #[test]
 fn limits_spare_only_a_dead_voter_that_is_replaced_or_surplus() {
     let spent =
         |it: Situation| it.config(|it| it.min_quorum = 2).with(|it| it.memory.removals = vec![NOW; 5]);
-    decides(&spent(stable(3, 0).failed("n3")), "", "remove n3 removal-budget");
-    decides(&spent(stable(4, 1).failed("n4").failed("n5")), "", "remove n5 removal-budget, remove n4 failed");
+    decides(&spent(stable(3, 0).failed("n3")), &scripted(), "remove n3 removal-budget");
+    decides(
+        &spent(stable(4, 1).failed("n4").failed("n5")),
+        &scripted(),
+        "remove n5 removal-budget, remove n4 failed",
+    );
     let strict = stable(4, 0).config(|it| it.removal.only_when_replaced = true);
-    decides(&strict.failed("n4"), "", "remove n4 not-replaced");
+    decides(&strict.failed("n4"), &scripted(), "remove n4 not-replaced");
     let replaced = || stable(3, 0).voter("n4").failed("n3");
-    decides(&replaced().config(|it| it.min_quorum = 4), "", "remove n3 failed");
-    decides(&healthy(4, 0).with(|it| it.memory.changes = vec![NOW; 30]), "-n4 =3", "demote n4 rate-limit");
+    decides(&replaced().config(|it| it.min_quorum = 4), &scripted(), "remove n3 failed");
+    decides(
+        &healthy(4, 0).with(|it| it.memory.changes = vec![NOW; 30]),
+        &scripted().demote("n4").require_voters(3),
+        "demote n4 rate-limit",
+    );
 }
 
 #[test]
@@ -53,7 +61,7 @@ fn unready_voter_counts_only_for_the_stop_of_an_unhealthy_one() {
 fn only_an_eligible_standby_replaces_a_leaving_voter() {
     let reason = |rule| {
         let cluster = healthy(3, 1).meta("n4", "rule", rule);
-        let state = cluster.state(&Scripted("+n4"));
+        let state = cluster.state(&scripted().promote("n4"));
         make_room(&cluster.inputs, &Evidence::default(), &state, &id("n3"), Departure::Removal)
             .map(|it| it.reason)
     };

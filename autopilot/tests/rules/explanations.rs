@@ -4,9 +4,9 @@ use autopilot::core::{Conditions, Evidence, Mode, Round, UnresponsivePromoter, e
 use autopilot::overrides::Actor;
 use autopilot::plan::{Fact, Topic};
 use autopilot::testing::Situation;
-use autopilot::{EventKind, NodeStatus, Reason};
+use autopilot::{EventKind, NodeStatus, Promoter, Reason};
 
-use super::{Edit, MINUTE, NOW, Scripted, ms};
+use super::{Edit, MINUTE, NOW, ms, scripted};
 use crate::support::id;
 use crate::support::promoters::KeepThreeVoters;
 use crate::support::rounds::{findings, healthy, run, stable};
@@ -19,13 +19,14 @@ fn says(round: &Round, server: &str, text: &str) -> Fact {
     fact.unwrap_or_else(|| panic!("{text:?} is not in {explanation}")).clone()
 }
 
-fn found(situation: &Situation, script: &'static str, code: &str) -> Option<String> {
-    findings(situation, &Scripted(script)).into_iter().find(|it| it.code == code).map(|it| it.text)
+fn found(situation: &Situation, promoter: &dyn Promoter, code: &str) -> Option<String> {
+    findings(situation, promoter).into_iter().find(|it| it.code == code).map(|it| it.text)
 }
 
 #[test]
 fn explanation_tells_roles_and_causes_apart() {
-    let mut round = healthy(3, 3).stale("n4").status("n5", NodeStatus::Left).round(&Scripted(">n2"));
+    let mut round =
+        healthy(3, 3).stale("n4").status("n5", NodeStatus::Left).round(&scripted().transfer_to("n2"));
     round
         .state
         .servers
@@ -46,7 +47,7 @@ fn explanation_tells_roles_and_causes_apart() {
 
 #[test]
 fn explanation_of_a_swap_says_what_is_wrong_with_the_voter() {
-    let round = healthy(4, 1).drained("n3").round(&Scripted("+n5 -n4"));
+    let round = healthy(4, 1).drained("n3").round(&scripted().promote("n5").demote("n4"));
     says(&round, "n3", "Next step: replace drained voter n3 with standby n5.");
     says(&round, "n4", "Demotion pending");
     says(&run(&healthy(3, 1).stale("n3")), "n4", "replace stale voter n3");
@@ -69,7 +70,7 @@ fn waits_say_when_they_end() {
 
 #[test]
 fn verdict_of_the_promoter_explains_a_nonvoter_before_its_health() {
-    let code = |it: Situation| says(&it.hung("n4").round(&Scripted("")), "n4", "Non-voter").reason.code();
+    let code = |it: Situation| says(&it.hung("n4").round(&scripted()), "n4", "Non-voter").reason.code();
     assert_eq!(code(healthy(3, 1).meta("n4", "rule", "barred")), "never-votes");
     assert_eq!(code(healthy(3, 1).meta("n4", "rule", "no-vote")), "ineligible");
     let silent = UnresponsivePromoter { name: "scripted".into(), fault: "timeout".into() };
@@ -78,22 +79,26 @@ fn verdict_of_the_promoter_explains_a_nonvoter_before_its_health() {
 
 #[test]
 fn only_health_changes_and_refusals_are_events() {
-    let round = healthy(3, 2).status("n5", NodeStatus::Left).round(&Scripted("+n2 +n4"));
+    let round = healthy(3, 2).status("n5", NodeStatus::Left).round(&scripted().promote("n2").promote("n4"));
     let events: Vec<_> = round.events.iter().map(|it| (it.what, it.server.as_str())).collect();
     assert_eq!(events, [(EventKind::BecameUnhealthy, "n5"), (EventKind::Refused, "n2")]);
 }
 
 #[test]
 fn unwanted_standbys_count_only_for_vacancies() {
-    assert_eq!(found(&healthy(3, 2), "", "low-tolerance"), None);
-    for (cluster, script) in
-        [(healthy(4, 1), ""), (healthy(5, 1).hung("n5"), ""), (healthy(3, 4).paused(), "+n4 +n5 +n6")]
-    {
-        let text = found(&cluster, script, "low-tolerance").unwrap();
+    assert_eq!(found(&healthy(3, 2), &scripted(), "low-tolerance"), None);
+    for (cluster, promoter) in [
+        (healthy(4, 1), scripted()),
+        (healthy(5, 1).hung("n5"), scripted()),
+        (healthy(3, 4).paused(), scripted().promote("n4").promote("n5").promote("n6")),
+    ] {
+        let text = found(&cluster, &promoter, "low-tolerance").unwrap();
         assert!(text.starts_with("failure tolerance is 1 and could be 2: "), "{text}");
     }
-    assert!(found(&healthy(4, 1), "", "low-tolerance").unwrap().contains("standby n5 is not promoted"));
-    assert!(found(&healthy(1, 1), "", "few-voters").unwrap().starts_with("only one server votes"));
+    assert!(
+        found(&healthy(4, 1), &scripted(), "low-tolerance").unwrap().contains("standby n5 is not promoted")
+    );
+    assert!(found(&healthy(1, 1), &scripted(), "few-voters").unwrap().starts_with("only one server votes"));
 }
 
 #[test]
@@ -129,18 +134,21 @@ fn remedy_for_low_tolerance_fits_the_obstacle() {
 #[test]
 fn ineligible_voter_is_no_finding_while_a_replacement_stabilizes() {
     let cluster = healthy(3, 1).meta("n3", "rule", "no-vote");
-    assert!(found(&cluster, "", "too-few-eligible").is_some());
-    assert_eq!(found(&cluster.recovered("n4"), "", "too-few-eligible"), None);
+    assert!(found(&cluster, &scripted(), "too-few-eligible").is_some());
+    assert_eq!(found(&cluster.recovered("n4"), &scripted(), "too-few-eligible"), None);
 }
 
 #[test]
 fn server_is_distant_only_if_its_round_trip_explains_its_silence() {
-    let is_distant = |(round_trip, silence)| {
-        let cluster = healthy(3, 0).hung("n3").silent("n3", silence).latency("n3", "round-trip", round_trip);
-        found(&cluster, "", "distant-server").is_some()
+    let is_distant = |round_trip, silence_ms| {
+        let cluster =
+            healthy(3, 0).hung("n3").silent("n3", silence_ms).latency("n3", "round-trip", round_trip);
+        found(&cluster, &scripted(), "distant-server").is_some()
     };
     // To recover, it must respond within 150 ms plus its round trip.
-    assert_eq!([("150ms", 350), ("151ms", 351), ("151ms", 352)].map(is_distant), [false, true, false]);
+    assert!(is_distant("151ms", 351));
+    assert!(!is_distant("150ms", 350), "the round trip is too short");
+    assert!(!is_distant("151ms", 352), "the silence is too long");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use autopilot::testing::Situation;
 use autopilot::{Changes, Config, Promoter};
 
-use super::{Edit, Scripted, decides, decisions};
+use super::{Edit, decides, scripted};
 use crate::support::promoters::{KeepThreeVoters, proposing};
 use crate::support::rounds::healthy;
 
@@ -17,17 +17,17 @@ fn timed(outlier: &str, times: &[u64]) -> Situation {
 
 #[track_caller]
 fn keeping_three(situation: &Situation, expected: &str) {
-    assert_eq!(decisions(situation, &KeepThreeVoters), expected);
+    decides(situation, &KeepThreeVoters, expected);
 }
 
 #[test]
 fn hung_voter_is_left_to_the_operator_or_promoter_that_handles_it() {
     let hung = || healthy(4, 0).hung("n4");
-    decides(&hung(), "", "demote n4 hung");
-    decides(&hung(), "-n4", "demote n4 policy");
-    decides(&hung().in_maintenance("n4"), "", "");
-    decides(&hung().held("n4"), "", "");
-    decides(&hung().config(|it| *it = Config::reference()), "", "");
+    decides(&hung(), &scripted(), "demote n4 hung");
+    decides(&hung(), &scripted().demote("n4"), "demote n4 policy");
+    decides(&hung().in_maintenance("n4"), &scripted(), "");
+    decides(&hung().held("n4"), &scripted(), "");
+    decides(&hung().config(|it| *it = Config::reference()), &scripted(), "");
 }
 
 #[test]
@@ -38,9 +38,9 @@ fn slow_voter_is_replaced_only_atomically_and_by_a_faster_standby() {
     keeping_three(&slow().with(|it| it.capabilities.atomic = false), "");
     let insists_on_n4 = proposing(|input| match input.state.voters.len() {
         3 => Changes::default(),
-        _ => Scripted("+n4").changes(input),
+        _ => scripted().promote("n4").changes(input),
     });
-    assert_eq!(decisions(&slow(), &insists_on_n4), "");
+    decides(&slow(), &insists_on_n4, "");
 }
 
 #[test]

@@ -104,13 +104,42 @@ trait Edit: Into<Situation> {
 
 impl Edit for Situation {}
 
-/// Proposes promotions (`+n4`), demotions (`-n3`) and a transfer (`>n2`). `=3` requires three voters, and `~3` migrates
-/// to three. A server's metadata key `rule` selects how the other methods treat it.
-struct Scripted(&'static str);
+/// A promoter that proposes the same changes in every round. A server's metadata key `rule` selects how the other
+/// methods treat it.
+#[derive(Default)]
+struct Scripted {
+    changes: Changes,
+    requirements: Requirements,
+    voters_after_migration: Option<usize>,
+}
+
+/// Proposes nothing, until changes are added.
+fn scripted() -> Scripted {
+    Scripted::default()
+}
 
 impl Scripted {
-    fn words(&self, prefix: char) -> impl Iterator<Item = &'static str> {
-        self.0.split(' ').filter_map(move |word| word.strip_prefix(prefix))
+    fn promote(mut self, server: &str) -> Self {
+        self.changes.promote(&id(server), "scripted");
+        self
+    }
+
+    fn demote(mut self, server: &str) -> Self {
+        self.changes.demote(&id(server), "scripted");
+        self
+    }
+
+    fn transfer_to(mut self, server: &str) -> Self {
+        self.changes.transfer_to(&id(server), "scripted");
+        self
+    }
+
+    fn require_voters(self, voters: usize) -> Self {
+        Self { requirements: self.requirements.with_voters(voters), ..self }
+    }
+
+    fn migrate_to_voters(self, voters: usize) -> Self {
+        Self { voters_after_migration: Some(voters), ..self }
     }
 }
 
@@ -124,11 +153,7 @@ impl Promoter for Scripted {
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
-        let mut changes = Changes::default();
-        self.words('+').for_each(|it| changes.promote(&id(it), "scripted"));
-        self.words('-').for_each(|it| changes.demote(&id(it), "scripted"));
-        self.words('>').for_each(|it| changes.transfer_to(&id(it), "scripted"));
-        changes
+        self.changes.clone()
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
@@ -154,11 +179,14 @@ impl Promoter for Scripted {
     }
 
     fn requirements(&self) -> Requirements {
-        self.words('=').fold(Requirements::default(), |it, voters| it.with_voters(voters.parse().unwrap()))
+        self.requirements.clone()
     }
 
     fn state_details(&self, _: &State) -> BTreeMap<String, String> {
-        self.words('~').map(|voters| (State::VOTERS_WANTED.into(), voters.into())).collect()
+        self.voters_after_migration
+            .iter()
+            .map(|voters| (State::VOTERS_WANTED.into(), voters.to_string()))
+            .collect()
     }
 
     fn optimistic_failure_tolerance(&self, _: &State) -> Option<usize> {
@@ -172,17 +200,12 @@ impl Promoter for Scripted {
     }
 }
 
-/// Returns the action, the server and the reason code of each decision of a round.
-fn decisions(situation: &Situation, promoter: &dyn Promoter) -> String {
-    let all = situation.round(promoter).plan.decisions;
-    all.iter()
-        .map(|it| format!("{} {} {}", it.action, it.server, it.reason.code()))
-        .collect::<Vec<_>>()
-        .join(", ")
-}
-
-/// Asserts the [`decisions`] under a [`Scripted`] promoter.
+/// Asserts the action, the server and the reason code of each decision of a round.
 #[track_caller]
-fn decides(situation: &Situation, script: &'static str, expected: &str) {
-    assert_eq!(decisions(situation, &Scripted(script)), expected);
+fn decides(situation: &Situation, promoter: &dyn Promoter, expected: &str) {
+    let mut decisions = Vec::new();
+    for decision in situation.round(promoter).plan.decisions {
+        decisions.push(format!("{} {} {}", decision.action, decision.server, decision.reason.code()));
+    }
+    assert_eq!(decisions.join(", "), expected);
 }

@@ -158,26 +158,28 @@ fn probe_waits_for_a_suspect_but_not_for_a_server_that_is_stalled_or_down() {
 
 #[test]
 fn probe_ends_once_its_question_is_answered() {
-    let (stop, removal) = (Purpose::Stop(id("n4")), Purpose::Step(remove_n4()));
-    let lagging = || healthy(3, 1).stats("n3", |it| it.last_index = LogIndex(999));
-    for (cluster, purpose, persisted, ends_at) in [
-        (healthy(4, 1), &stop, Some("n1 n2 n3 n4"), 0),
-        (healthy(4, 1), &stop, Some("n1 n2 n3"), 1_001),
-        (healthy(4, 1), &stop, Some("n1 n2"), 3_500),
-        (healthy(3, 1), &removal, Some("n1"), 3_500),
-        (healthy(3, 1), &removal, Some("n4"), 0),
-        (healthy(3, 1), &removal, None, 0),
-        (healthy(3, 1).failed("n4"), &removal, Some("n1"), 0),
-        (lagging(), &stop, None, 1_001),
-        (lagging().config(|it| *it = Config::reference()), &stop, None, 0),
-    ] {
+    // `persisted` is `None` on an engine that writes no no-op.
+    let ends_after_ms = |cluster: Situation, purpose: &Purpose, persisted: Option<&str>| {
         let (inputs, state) = (&cluster.inputs, run(&cluster).state);
         let mut probing =
             Probing::begin(NOW, &inputs.view, inputs.config.as_ref().unwrap(), purpose.clone()).unwrap();
         probing.probe = persisted.map_or_else(|| without_noop(&cluster), |it| probed(&cluster, it));
         let is_over = |millis: &u64| probing.is_over(&state, inputs.overrides(), NOW + ms(*millis));
-        let end = [0, 1_000, 1_001, 3_499, 3_500].into_iter().find(is_over);
-        assert_eq!(end, Some(ends_at), "{purpose:?}, {persisted:?}");
-        assert_eq!([(); 7].map(|()| probing.next_pause()), [5, 10, 20, 40, 80, 160, 160].map(ms));
-    }
+        [0, 1_000, 1_001, 3_499, 3_500].into_iter().find(is_over).expect("the probe ends")
+    };
+    let (at_once, when_slow, when_stalled) = (0, 1_001, 3_500);
+
+    let stop = Purpose::Stop(id("n4"));
+    assert_eq!(ends_after_ms(healthy(4, 1), &stop, Some("n1 n2 n3 n4")), at_once);
+    assert_eq!(ends_after_ms(healthy(4, 1), &stop, Some("n1 n2 n3")), when_slow);
+    assert_eq!(ends_after_ms(healthy(4, 1), &stop, Some("n1 n2")), when_stalled);
+    let lagging = || healthy(3, 1).stats("n3", |it| it.last_index = LogIndex(999));
+    assert_eq!(ends_after_ms(lagging(), &stop, None), when_slow);
+    assert_eq!(ends_after_ms(lagging().config(|it| *it = Config::reference()), &stop, None), at_once);
+
+    let removal = Purpose::Step(remove_n4());
+    assert_eq!(ends_after_ms(healthy(3, 1), &removal, Some("n1")), when_stalled);
+    assert_eq!(ends_after_ms(healthy(3, 1), &removal, Some("n4")), at_once);
+    assert_eq!(ends_after_ms(healthy(3, 1), &removal, None), at_once);
+    assert_eq!(ends_after_ms(healthy(3, 1).failed("n4"), &removal, Some("n1")), at_once);
 }

@@ -10,7 +10,7 @@ use autopilot::{
     Term, Time,
 };
 
-use super::{Edit, MINUTE, NOW, Scripted, decides, ms};
+use super::{Edit, MINUTE, NOW, decides, ms, scripted};
 use crate::support::id;
 use crate::support::promoters::KeepThreeVoters;
 use crate::support::rounds::{healthy, run, stable};
@@ -27,35 +27,44 @@ fn returned(situation: Situation, server: &str) -> Situation {
     situation.with(|it| it.memory.tombstones.extend([(tombstone.id.clone(), tombstone)]))
 }
 
+/// Returns the codes of the health checks that the server fails.
+#[track_caller]
+fn failed_checks(situation: &Situation, name: &str) -> String {
+    let server = server(situation, name);
+    assert_eq!(server.stable_at == Time::NEVER, !server.health.reasons.is_empty());
+    server.health.reasons.iter().map(HealthReason::code).collect()
+}
+
 #[test]
 fn health_names_the_check_that_failed() {
-    let three = || healthy(3, 0);
-    let missed = |ago| three().history("n3", |it| (it.samples, it.sampled_at) = (1, Some(NOW - ms(ago))));
-    let accused =
-        |server| three().with(|it| it.witnesses = [(id(server), Witnesses { dead: 2, alive: 0 })].into());
-    for (row, (cluster, name, expected)) in [
-        (three().with(|it| it.view.last.index = LogIndex::ZERO), "n3", "no-leader"),
-        (three().status("n3", NodeStatus::Unknown), "n3", "not-alive"),
-        (three().broken(&[("n1", "n3"), ("n2", "n3")]), "n3", "unreachable"),
-        (accused("n1"), "n1", "unreachable"),
-        (accused("n3"), "n3", ""),
-        // Two misses within half an update interval count as one.
-        (missed(999).silent("n3", 300), "n3", ""),
-        (missed(1_000).silent("n3", 300), "n3", "last-contact"),
-        (three().stalled("n1"), "n1", "stalled"),
-        (three().history("n3", |it| it.progress_at = Some(NOW - MINUTE)), "n3", ""),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let server = server(&cluster, name);
-        assert_eq!(
-            server.health.reasons.iter().map(HealthReason::code).collect::<String>(),
-            expected,
-            "row {row}"
-        );
-        assert_eq!(server.stable_at == Time::NEVER, !expected.is_empty(), "row {row}");
-    }
+    let empty_log = healthy(3, 0).with(|it| it.view.last.index = LogIndex::ZERO);
+    assert_eq!(failed_checks(&empty_log, "n3"), "no-leader");
+    assert_eq!(failed_checks(&healthy(3, 0).status("n3", NodeStatus::Unknown), "n3"), "not-alive");
+    assert_eq!(failed_checks(&healthy(3, 0).broken(&[("n1", "n3"), ("n2", "n3")]), "n3"), "unreachable");
+    assert_eq!(failed_checks(&healthy(3, 0).stalled("n1"), "n1"), "stalled");
+    let idle = healthy(3, 0).history("n3", |it| it.progress_at = Some(NOW - MINUTE));
+    assert_eq!(failed_checks(&idle, "n3"), "", "a server that lacks no entry is not stalled");
+}
+
+#[test]
+fn witnesses_make_only_the_leader_unreachable() {
+    let reported_dead = |server| {
+        healthy(3, 0).with(|it| it.witnesses = [(id(server), Witnesses { dead: 2, alive: 0 })].into())
+    };
+    assert_eq!(failed_checks(&reported_dead("n1"), "n1"), "unreachable");
+    assert_eq!(failed_checks(&reported_dead("n3"), "n3"), "");
+}
+
+#[test]
+fn two_misses_within_half_an_update_interval_count_as_one() {
+    let second_miss_after = |interval| {
+        healthy(3, 0).silent("n3", 300).history("n3", |it| {
+            it.samples = 1;
+            it.sampled_at = Some(NOW - interval);
+        })
+    };
+    assert_eq!(failed_checks(&second_miss_after(ms(999)), "n3"), "");
+    assert_eq!(failed_checks(&second_miss_after(ms(1_000)), "n3"), "last-contact");
 }
 
 #[test]
@@ -70,20 +79,30 @@ fn application_supplies_the_contact_and_the_engine_the_log_if_it_has_contact() {
 
 #[test]
 fn only_a_nonvoter_that_was_never_healthy_is_joining_and_keeps_its_timer() {
-    // The times are in milliseconds before and after now.
-    for (name, proven, previous_index, progress, expected) in [
-        ("n4", false, 1_000, 29_999, (Some(1), true)),
-        ("n4", false, 1_000, 30_000, (None, true)),
-        ("n4", false, 999, 30_000, (Some(30_000), true)),
-        ("n4", true, 999, 0, (None, false)),
-        ("n3", false, 999, 0, (None, false)),
+    let never_healthy = |name, since_progress| {
+        healthy(3, 1).hung(name).history(name, |it| {
+            it.proven = false;
+            it.progress_at = Some(NOW - since_progress);
+        })
+    };
+    let receiving_entries =
+        |name| never_healthy(name, ms(30_000)).history(name, |it| it.stats.last_index = LogIndex(999));
+    let has_timer = |cluster: &Situation, name| run(cluster).memory.servers[&id(name)].progress_at.is_some();
+
+    for (cluster, joining_until) in [
+        (never_healthy("n4", ms(29_999)), Some(NOW + ms(1))),
+        (never_healthy("n4", ms(30_000)), None),
+        (receiving_entries("n4"), Some(NOW + ms(30_000))),
     ] {
-        let round = run(&healthy(3, 1).hung(name).history(name, |it| {
-            (it.proven, it.progress_at) = (proven, Some(NOW - ms(progress)));
-            it.stats.last_index = LogIndex(previous_index);
-        }));
-        let left = round.state.servers[&id(name)].joining_until.map(|it| it.since(NOW).as_millis());
-        assert_eq!((left, round.memory.servers[&id(name)].progress_at.is_some()), expected, "{name}");
+        assert_eq!(server(&cluster, "n4").joining_until, joining_until);
+        assert!(has_timer(&cluster, "n4"));
+    }
+
+    let once_healthy = receiving_entries("n4").history("n4", |it| it.proven = true);
+    let voter = receiving_entries("n3");
+    for (cluster, name) in [(once_healthy, "n4"), (voter, "n3")] {
+        assert_eq!(server(&cluster, name).joining_until, None, "{name}");
+        assert!(!has_timer(&cluster, name), "{name}");
     }
 }
 
@@ -93,7 +112,8 @@ fn next_leader_inherits_decayed_flaps_but_no_stall_timer() {
     cluster.wait(MINUTE * 5);
     cluster.fail_over(&StablePromoter, "n2");
     let servers = cluster.inputs.memory.servers;
-    assert_eq!((servers[&id("n1")].progress_at, servers[&id("n3")].flaps), (None, 2_000));
+    assert_eq!(servers[&id("n1")].progress_at, None);
+    assert_eq!(servers[&id("n3")].flaps, 2_000, "half of four flaps, in thousandths");
 }
 
 #[test]
@@ -119,49 +139,70 @@ fn odd_number_of_voters_hurries_only_for_two_returning_servers() {
     let one = || returned(healthy(3, 0), "n4");
     let two = || returned(one(), "n5");
     assert_eq!(run(&two()).plan.step.unwrap().reason, Reason::Returned { before: 1, after: 2 });
-    decides(&two().cordoned("n5"), "+n4", "promote n4 probation");
-    decides(&two().healthy_for("n4", MINUTE), "+n4", "promote n4 policy");
-    for (cluster, millis, expected) in [(one(), 0, false), (two(), 4_999, true), (two(), 5_000, false)] {
-        let (mut leader, mut round) = (Run::new(Term(3), NOW, MINUTE, MINUTE), run(&cluster));
+    decides(&two().cordoned("n5"), &scripted().promote("n4"), "promote n4 probation");
+    decides(&two().healthy_for("n4", MINUTE), &scripted().promote("n4"), "promote n4 policy");
+
+    let awaits_vote = |cluster: Situation, elapsed| {
+        let mut leader = Run::new(Term(3), NOW, MINUTE, MINUTE);
+        let mut round = run(&cluster);
         leader.record_responses(NOW, Some(cluster.inputs.config), Ok(Vec::new()));
         leader.decided(&mut round);
-        assert_eq!(leader.awaits_vote(&round.state, NOW + ms(millis)), expected, "{millis}");
-    }
+        leader.awaits_vote(&round.state, NOW + elapsed)
+    };
+    assert!(!awaits_vote(one(), ms(0)));
+    assert!(awaits_vote(two(), ms(4_999)));
+    assert!(!awaits_vote(two(), ms(5_000)));
 }
 
 #[test]
 fn suspension_starts_extends_and_ends_on_time() {
-    let cause = SuspensionCause::TimeGap;
-    let after = |gap, left| {
-        healthy(3, 0).with(|it| {
-            it.memory.last_state_at = Some(NOW - ms(gap));
-            it.memory.suspended = Some(Suspension { until: NOW + ms(left), cause });
-        })
+    let last_round = |ago| healthy(3, 0).with(|it| it.memory.last_state_at = Some(NOW - ago));
+    let suspended_until = |cluster: Situation, until| {
+        cluster.with(|it| it.memory.suspended = Some(Suspension { until, cause: SuspensionCause::TimeGap }))
     };
-    let lost = |ago| healthy(1, 1).hung("n2").history("n2", |it| it.since = NOW - ms(ago));
-    let outcome = |cluster: Situation| {
-        let round = run(&cluster);
-        let is_reported = round.events.iter().any(|it| it.what == EventKind::Suspended);
-        round.memory.suspended.map(|it| (it.until.since(NOW).as_secs(), is_reported))
-    };
-    assert_eq!(outcome(after(6_000, 0)), None);
-    assert_eq!(outcome(after(6_001, 0)), Some((10, true)));
-    assert_eq!(outcome(after(6_001, 1)), Some((10, false)));
-    assert_eq!(
-        outcome(after(6_001, 1).with(|it| it.config.as_mut().unwrap().health.suspension = ms(0))),
-        None
-    );
-    assert_eq!([9_999, 10_000].map(lost).map(outcome), [Some((10, true)), None]);
+    let end = |cluster: &Situation| run(cluster).memory.suspended.map(|it| it.until);
+    let is_reported =
+        |cluster: &Situation| run(cluster).events.iter().any(|it| it.what == EventKind::Suspended);
+    let in_ten_seconds = Some(NOW + ms(10_000));
+
+    let ended = suspended_until(last_round(ms(6_000)), NOW);
+    assert_eq!(end(&ended), None);
+
+    // More than three update intervals have passed since the last round.
+    let restarted = suspended_until(last_round(ms(6_001)), NOW);
+    assert_eq!(end(&restarted), in_ten_seconds);
+    assert!(is_reported(&restarted));
+
+    let extended = suspended_until(last_round(ms(6_001)), NOW + ms(1));
+    assert_eq!(end(&extended), in_ten_seconds);
+    assert!(!is_reported(&extended));
+    assert_eq!(end(&extended.config(|it| it.health.suspension = ms(0))), None);
+
+    let only_follower_lost = |ago| healthy(1, 1).hung("n2").history("n2", |it| it.since = NOW - ago);
+    assert_eq!(end(&only_follower_lost(ms(9_999))), in_ten_seconds);
+    assert!(is_reported(&only_follower_lost(ms(9_999))));
+    assert_eq!(end(&only_follower_lost(ms(10_000))), None);
 }
 
 #[test]
 fn stable_size_is_as_much_of_the_wanted_number_as_was_reached() {
-    let size = |cluster: Situation, script| cluster.state(&Scripted(script)).stable_size;
-    assert_eq!([1, 2, 3, 4].map(|standbys| size(healthy(3, standbys), "~9")), [4, 5, 7, 7].map(Some));
-    assert_eq!(size(healthy(3, 0), "=5"), Some(3));
-    assert_eq!([3, 4].map(|voters| size(healthy(voters, 0).hung("n3"), "=3")), [None, Some(3)]);
-    assert_eq!(size(stable(3, 0).voter("n4").with(|it| it.view.is_leader = false), ""), Some(3));
-    assert_eq!(size(healthy(1, 0).with(|it| it.view.configuration = Configuration::default()), ""), None);
+    let migrating_to_nine = scripted().migrate_to_voters(9);
+    let size_with_standbys = |standbys| healthy(3, standbys).state(&migrating_to_nine).stable_size;
+    assert_eq!(size_with_standbys(1), Some(4));
+    assert_eq!(size_with_standbys(2), Some(5));
+    assert_eq!(size_with_standbys(3), Some(7));
+    assert_eq!(size_with_standbys(4), Some(7));
+
+    let size_requiring =
+        |voters, cluster: Situation| cluster.state(&scripted().require_voters(voters)).stable_size;
+    assert_eq!(size_requiring(5, healthy(3, 0)), Some(3));
+    assert_eq!(size_requiring(3, healthy(3, 0).hung("n3")), None, "three were never stable together");
+    assert_eq!(size_requiring(3, healthy(4, 0).hung("n3")), Some(3));
+
+    let follower = stable(3, 0).voter("n4").with(|it| it.view.is_leader = false);
+    assert_eq!(follower.state(&scripted()).stable_size, Some(3), "only a leader raises it");
+    let no_members = healthy(1, 0).with(|it| it.view.configuration = Configuration::default());
+    assert_eq!(no_members.state(&scripted()).stable_size, None);
 }
 
 #[test]
@@ -188,7 +229,7 @@ fn voter_without_a_zone_fails_alone_and_a_zone_without_voters_does_not_count() {
 fn state_has_the_descriptions_of_the_promoter() {
     for (min_quorum, shown) in [(0, None), (3, Some("3"))] {
         let cluster = healthy(3, 1).meta("n4", "rule", "replica").config(|it| it.min_quorum = min_quorum);
-        let state = cluster.state(&Scripted("~3"));
+        let state = cluster.state(&scripted().migrate_to_voters(3));
         assert_eq!(state.servers[&id("n4")].node_type, NodeType::READ_REPLICA);
         assert_eq!(state.optimistic_failure_tolerance, 7);
         assert_eq!(state.details.get(State::MIN_QUORUM).map(String::as_str), shown);
@@ -199,6 +240,6 @@ fn state_has_the_descriptions_of_the_promoter() {
 fn reused_buffers_leak_no_address_or_latency() {
     let Round { mut state, memory, .. } = run(&healthy(3, 0).latency("n2", "round-trip", "5ms"));
     state.servers.get_mut(&id("n2")).unwrap().address = "old:1".into();
-    let reused = Round::run_with(&healthy(3, 0).inputs, &Scripted(""), &mut RoundBuffers { state, memory });
-    assert_eq!(reused, healthy(3, 0).round(&Scripted("")));
+    let reused = Round::run_with(&healthy(3, 0).inputs, &scripted(), &mut RoundBuffers { state, memory });
+    assert_eq!(reused, healthy(3, 0).round(&scripted()));
 }

@@ -69,19 +69,30 @@ fn probe_measures_sync_times_if_the_engine_does_not() {
 
 #[test]
 fn link_is_broken_only_if_its_target_runs() {
-    for (from, silence, has_witness, expected) in [
-        ("n2", 10, false, (true, Some(0))),
-        ("n2", 5_000, false, (false, Some(0))),
-        ("n2", 5_000, true, (true, Some(1))),
-        ("n1", 10, true, (true, Some(0))),
-    ] {
-        let mut run = run_with_links(&[(from, false), ("n4", has_witness)]);
-        let situation = silent(cluster(4, 0), "n3", silence);
+    let evidence_of = |attempts: &[(&str, bool)], silence_ms| {
+        let mut run = run_with_links(attempts);
+        let situation = silent(cluster(4, 0), "n3", silence_ms);
         observe(&mut run, &situation);
-        let evidence = observe(&mut run, &situation.with(|it| it.now = NOW + SECOND * 4)).1;
-        let is_broken = evidence.broken_links.contains(&(id(from), id("n3")));
-        assert_eq!((is_broken, evidence.latencies[&id(from)].unreachable), expected);
-    }
+        observe(&mut run, &situation.with(|it| it.now = NOW + SECOND * 4)).1
+    };
+    let is_broken = |it: &Evidence, from| it.broken_links.contains(&(id(from), id("n3")));
+    let unreachable = |it: &Evidence, from| it.latencies[&id(from)].unreachable;
+
+    let responds_to_leader = evidence_of(&[("n2", false), ("n4", false)], 10);
+    assert!(is_broken(&responds_to_leader, "n2"));
+    assert_eq!(unreachable(&responds_to_leader, "n2"), Some(0));
+
+    let dead = evidence_of(&[("n2", false), ("n4", false)], 5_000);
+    assert!(!is_broken(&dead, "n2"));
+    assert_eq!(unreachable(&dead, "n2"), Some(0));
+
+    let reached_by_n4 = evidence_of(&[("n2", false), ("n4", true)], 5_000);
+    assert!(is_broken(&reached_by_n4, "n2"));
+    assert_eq!(unreachable(&reached_by_n4, "n2"), Some(1));
+
+    let missed_by_leader = evidence_of(&[("n1", false), ("n4", true)], 10);
+    assert!(is_broken(&missed_by_leader, "n1"));
+    assert_eq!(unreachable(&missed_by_leader, "n1"), Some(0));
 }
 
 #[test]

@@ -7,29 +7,27 @@ use crate::promoter::{Requirements, StablePromoter};
 
 #[test]
 fn first_round_waits_for_the_view_the_state_machine_and_the_voters() {
-    type Edit = fn(&mut Inputs);
-    let cases: [(Edit, bool, bool); 9] = [
-        (|_| (), true, true),
-        (|_| (), false, false),
-        (|it| it.view.term = Term(2), true, false),
-        (|it| it.view.term = Term(4), false, true),
-        (|it| it.view.leader = None, true, false),
-        (|it| it.view.is_leader = false, false, true),
-        (|it| stats(it, "n4").last_contact = None, true, false),
-        (|it| stats(it, "n3").last_term = Term(0), true, false),
-        (|it| stats(it, "n4").last_term = Term(0), true, true),
-    ];
-    for (row, (edit, caught_up, expected)) in cases.into_iter().enumerate() {
+    let is_complete = |has_caught_up, edit: fn(&mut Inputs)| {
         let situation = cluster(3, 1).with(edit);
-        let (view, state) = (&situation.inputs.view, situation.state(&StablePromoter));
-        assert_eq!(
-            run_in(&situation).is_first_round_complete(view, &state, caught_up),
-            expected,
-            "row {row}"
-        );
-    }
-    let wait = |update| Run::new(Term(3), NOW, update, SECOND).first_round_wait();
-    assert_eq!([MS * 100, SECOND].map(wait), [MS * 50, MS * 400]);
+        let state = situation.state(&StablePromoter);
+        run_in(&situation).is_first_round_complete(&situation.inputs.view, &state, has_caught_up)
+    };
+    let (caught_up, lagging) = (true, false);
+    assert!(is_complete(caught_up, |_| ()));
+    assert!(!is_complete(lagging, |_| ()));
+
+    assert!(!is_complete(caught_up, |it| it.view.term = Term(2)), "the view is from before the election");
+    assert!(!is_complete(caught_up, |it| it.view.leader = None));
+    assert!(is_complete(lagging, |it| it.view.term = Term(4)), "the term is over");
+    assert!(is_complete(lagging, |it| it.view.is_leader = false), "another server leads");
+
+    assert!(!is_complete(caught_up, |it| stats(it, "n4").last_contact = None));
+    assert!(!is_complete(caught_up, |it| stats(it, "n3").last_term = Term(0)));
+    assert!(is_complete(caught_up, |it| stats(it, "n4").last_term = Term(0)), "a non-voter may lag");
+
+    let wait = |update_interval| Run::new(Term(3), NOW, update_interval, SECOND).first_round_wait();
+    assert_eq!(wait(MS * 100), MS * 50);
+    assert_eq!(wait(SECOND), MS * 400);
 }
 
 #[test]
