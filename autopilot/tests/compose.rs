@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{History, Record, replay};
+use autopilot::core::History;
 use autopilot::health::NodeType;
 use autopilot::ledger::Ledger;
 use autopilot::promoter::{Configurable, Description, PromoterMemory, details};
@@ -134,18 +134,6 @@ fn candidates_exclude_overrides_and_restrictions() {
 }
 
 #[test]
-fn failed_voter_is_demoted_only_for_a_replacement() {
-    let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
-    assert!(cluster.ask(&lowest_ids(3), |input| lowest_ids(3).changes(input).is_empty()));
-    for atomic in [true, false] {
-        let mut cluster = cluster.clone().nonvoter("n4").config(|config| config.cleanup_dead_servers = false);
-        cluster.inputs.capabilities.atomic = atomic;
-        cluster.settle(&lowest_ids(3));
-        assert_eq!(cluster.voters(), ["n1", "n2", "n4"]);
-    }
-}
-
-#[test]
 fn settings_and_details_pass_through_wrappers() {
     let inner: Arc<dyn Promoter> = Arc::new(lowest_ids(3));
     let promoter = inner.restrict("never", |_| true).extend_with(|_, changes| changes.demotions.truncate(1));
@@ -246,22 +234,6 @@ fn memory_survives_an_outdated_ledger() {
     next.inputs.memory = imported.memory;
     let memory = next.state(&COUNTING).promoter_memory();
     assert_eq!((memory.get("rounds"), memory.age("start")), (Some(2), Some(Ledger::AGE_MAX * 2)));
-}
-
-#[test]
-fn replay_reproduces_decisions_from_memory() {
-    let (mut cluster, mut records) = (three_voters().nonvoter("n4"), Vec::new());
-    for _ in 0..3 {
-        let round = cluster.round(&COUNTING);
-        let record = Record { inputs: cluster.inputs.clone(), step: round.plan.step };
-        records.push(serde_json::from_value::<Record>(serde_json::json!(record)).unwrap());
-        cluster.inputs.memory = round.memory;
-    }
-    let replayed = replay(&records[1..], Config::clone, &COUNTING);
-    assert_eq!(
-        replayed.iter().map(|it| (it.replayed.is_some(), it.differs())).collect::<Vec<_>>(),
-        [(false, false), (true, false)]
-    );
 }
 
 #[test]

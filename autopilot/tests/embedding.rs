@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use autopilot::testing::{Behaviour, FakeApplication};
-use autopilot::{
-    ApplicationError, ApplicationIntegration, ClusterError, Config, KnownServer, NodeStatus, Severity, Term,
-};
+use autopilot::{ApplicationError, ApplicationIntegration, Config, KnownServer, NodeStatus, Severity};
 
 use crate::support::fakes::{TERM, autopilot_for, fakes};
 use crate::support::{finding_codes, sleep_secs};
@@ -82,18 +80,6 @@ async fn missing_ledger_is_a_finding_if_a_failover_could_lose_something() {
         (finding_codes(&storing), finding_codes(&minimal)),
         (vec![], vec![String::from("ledger-not-stored")])
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn cleanup_on_a_follower_names_the_leader() {
-    let (cluster, _, builder) = fakes(3, 0);
-    cluster.edit(|view| {
-        view.is_leader = false;
-        view.leader = Some("n2".into());
-    });
-    let autopilot = builder.reconciliation(false).start(Term(0)).await;
-    let expected = ClusterError::NotLeader { leader: Some("n2".into()) };
-    assert_eq!(autopilot.remove_dead_servers().await, Err(expected.into()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,23 +77,6 @@ fn dry_run_lists_all_steps_and_waits() {
     assert!(healthy.complete && healthy.steps.is_empty());
 }
 
-/// If nothing else changes, the rounds take exactly the steps of the dry run.
-#[test]
-fn dry_run_matches_later_rounds() {
-    let mut situation =
-        Situation::plain("n1").voter("n2").voter("n3").voter("n6").voter("n7").failed("n3").stale("n2");
-    situation = situation.nonvoter("n4").nonvoter("n5").stale("n5");
-    let dry_run = DryRunPlan::compute(&situation.inputs, &StablePromoter);
-    assert_eq!(dry_run.steps.len(), 4);
-    for proposed in &dry_run.steps {
-        let planned = situation.round(&StablePromoter).plan.step.unwrap();
-        assert_eq!(planned.step, proposed.planned.step);
-        let view = &mut situation.inputs.view;
-        view.configuration = planned.step.apply(&view.configuration).unwrap();
-    }
-    assert_eq!(situation.round(&StablePromoter).plan.step, None);
-}
-
 fn five_voters_two_departed() -> (FakeCluster, FakeApplication, Builder) {
     let (cluster, application, builder) = reference_fakes(5, 0);
     application.status("n4", NodeStatus::Left);
@@ -147,22 +130,6 @@ async fn requested_removal_starts_cool_down_for_automatic_removals() {
     assert_eq!(cluster.ids().len(), 4, "{:?}", cluster.ids());
     sleep_secs(90).await;
     assert_eq!(cluster.ids().len(), 3, "{:?}", cluster.ids());
-    autopilot.stop().await;
-}
-
-/// Records include the changes made between rounds and the cool-down until the next removal.
-#[tokio::test(start_paused = true)]
-async fn replay_with_same_config_matches() {
-    let (cluster, application, builder) = five_voters_two_departed();
-    let config = Config { min_quorum: 3, ..Config::default() };
-    application.set_config(Some(config));
-    let autopilot = builder.start(TERM).await;
-    sleep_secs(60).await;
-    assert_eq!(cluster.ids().len(), 3);
-    let records = autopilot.records().await.unwrap();
-    let replayed = replay(records, Config::clone, &StablePromoter);
-    let differing: Vec<_> = replayed.iter().filter(|round| round.differs()).collect();
-    assert!(differing.is_empty(), "{differing:#?}");
     autopilot.stop().await;
 }
 

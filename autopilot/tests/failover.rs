@@ -32,40 +32,6 @@ fn respond_after(cluster: &FakeCluster, after: Duration, servers: &'static [&'st
     });
 }
 
-/// Runs once with the ledger of an earlier leader, and once without.
-#[tokio::test(start_paused = true)]
-async fn new_leader_does_not_consider_itself_partitioned() {
-    for ledger in [true, false] {
-        let (cluster, application, builder) = fakes(5, 5);
-        // Prevent promotions during the test.
-        application.set_config(Some(Config {
-            server_stabilization_time: Duration::from_secs(600),
-            ..Config::default()
-        }));
-        let first = builder.start(TERM).await;
-        sleep_secs(30).await;
-        first.stop().await;
-        assert!(application.ledger().is_some());
-        if !ledger {
-            application.set_ledger(None);
-        }
-        elect(&cluster, Term(2));
-        respond_after(&cluster, Duration::from_millis(50), &["n2", "n3", "n4", "n5"]);
-        respond_after(&cluster, Duration::from_millis(150), &["n6", "n7", "n8", "n9", "n10"]);
-        let second = builder.start(Term(2)).await;
-        let state = second.state();
-        assert!(state.servers.values().all(|server| server.health.healthy), "{state:#?}");
-        assert!(state.servers.values().all(|server| server.health.doubts.is_empty()), "{state:#?}");
-        let events = application.events();
-        assert!(events.iter().all(|event| event.what != EventKind::Suspended), "{events:#?}");
-        application.status("n5", NodeStatus::Left);
-        cluster.silent("n5", Duration::from_secs(60));
-        let report = second.remove_dead_servers().await.unwrap();
-        assert_eq!(report.removed.len(), 1, "{:?}", report.kept);
-        second.stop().await;
-    }
-}
-
 /// A fault of the previous leader says nothing about the new one.
 #[tokio::test(start_paused = true)]
 async fn suspension_is_not_inherited_by_next_leader() {

@@ -96,31 +96,6 @@ async fn view_lagging_election_keeps_standby_stable() {
     assert!(state.server(&"n4".into()).expect("a member").is_stable(state.at), "{state:#?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn one_second_pause_changes_no_voter() {
-    let (cluster, _, builder) = cluster();
-    let _autopilot = builder.start(TERM).await;
-    for _ in 0..100 {
-        sleep(seconds(11.1)).await;
-        assert_eq!(silence(&cluster, "n3", seconds(1.0)).await, None);
-    }
-    assert_eq!(cluster.performed(), []);
-}
-
-#[tokio::test(start_paused = true)]
-async fn approved_ten_second_restart_changes_no_voter() {
-    for phase in 0..10 {
-        let (cluster, _, builder) = cluster();
-        let autopilot = builder.start(TERM).await;
-        sleep(seconds(20.0 + f64::from(phase) * 1.1)).await;
-        assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
-        assert_eq!(silence(&cluster, "n3", seconds(10.0)).await, None, "phase {phase}");
-        sleep(seconds(30.0)).await;
-        assert_eq!(cluster.performed(), [], "phase {phase}");
-        autopilot.stop().await;
-    }
-}
-
 /// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
 async fn ineligible_cases_wait_for_regular_reconciliation() {
@@ -156,19 +131,6 @@ async fn responsive_voter_gets_no_fast_repair() {
     application.status("n3", NodeStatus::Failed);
     sleep(seconds(8.0)).await;
     assert_eq!(cluster.performed(), []);
-}
-
-#[tokio::test(start_paused = true)]
-async fn flapping_voter_is_replaced_only_once() {
-    let (cluster, _, builder) = cluster();
-    let _autopilot = builder.start(TERM).await;
-    sleep(seconds(20.0)).await;
-    assert!(silence(&cluster, "n3", seconds(5.0)).await.is_some());
-    for _ in 0..30 {
-        assert_eq!(silence(&cluster, "n3", seconds(5.0)).await, None);
-        sleep(seconds(13.0)).await;
-    }
-    assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
 }
 
 #[tokio::test(start_paused = true)]

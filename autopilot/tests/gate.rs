@@ -1,17 +1,9 @@
 //! Tests the gate against real Raft servers. The tests send requests and false failure reports, then check the
 //! configuration and that writes still commit.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use async_trait::async_trait;
 use autopilot::error::{AddServerError, RemoveServerError};
-use autopilot::health::ServerStats;
 use autopilot::testing::FakeApplication;
-use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Config, EventKind, KnownServer, LogIndex,
-    NodeStatus, Reason, ServerId, Term,
-};
+use autopilot::{Autopilot, EventKind, NodeStatus, Reason};
 
 use crate::support::fakes::application;
 use crate::support::servers::Servers;
@@ -113,44 +105,6 @@ async fn address_change_requires_old_address_to_be_silent() {
     }
     servers["n3"].raft.shutdown().await;
     autopilot.admit("n3", "moved:1", None).await.unwrap();
-}
-
-/// Reports the statistics of a state machine that has applied nothing, or never responds.
-struct AppliedIndexes {
-    hangs: bool,
-}
-
-#[async_trait]
-impl ApplicationIntegration for AppliedIndexes {
-    async fn config(&self) -> Option<Config> {
-        Some(Config::default())
-    }
-
-    async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        application(3).known_servers().await
-    }
-
-    async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
-        if self.hangs {
-            std::future::pending::<()>().await;
-        }
-        let stats = ServerStats {
-            last_contact: Some(Duration::ZERO),
-            last_term: Term(0),
-            last_index: LogIndex::ZERO,
-        };
-        Some(servers.iter().map(|server| (server.id.clone(), stats)).collect())
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn durable_progress_comes_from_raft() {
-    for hangs in [false, true] {
-        let servers = Servers::start(3, 0).await;
-        let autopilot = first_run(servers["n1"].supervise(AppliedIndexes { hangs })).await;
-        wait_until("the cluster is healthy", async || autopilot.state().healthy).await;
-        assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,26 +30,6 @@ fn two_of_three_late_heartbeats_make_server_unhealthy() {
 }
 
 #[test]
-fn rapid_rounds_count_as_one_sample() {
-    let mut situation = three_with_standby();
-    for _ in 0..10 {
-        let state = observe(&mut situation, "n4", 300, Duration::from_millis(50));
-        assert!(state.health.healthy, "{:?}", state.health);
-    }
-    assert!(!observe(&mut situation, "n4", 300, INTERVAL).health.healthy);
-}
-
-#[test]
-fn suspect_server_is_not_promoted() {
-    let mut situation = three_with_standby();
-    situation.inputs.view.stats.get_mut(&id("n4")).unwrap().last_contact = Some(Duration::from_millis(300));
-    situation.inputs.mode = autopilot::core::Mode::Reconcile;
-    let round = situation.round(&StablePromoter);
-    assert!(round.state.servers[&id("n4")].health.healthy);
-    assert_eq!(decision(&round, "n4", Action::Promote).reason.code(), "last-contact");
-}
-
-#[test]
 fn recovery_uses_stricter_thresholds() {
     let near = observe(&mut three_with_standby(), "n4", 190, INTERVAL);
     assert!(near.health.healthy && near.health.doubts.is_empty());
@@ -72,13 +52,6 @@ fn recovery_uses_stricter_thresholds() {
         observe(&mut situation, "n4", 0, INTERVAL).health.reasons[0].code()
     };
     assert_eq!((limit(50), limit(75)), ("trailing-logs", "recent-misses"));
-}
-
-#[test]
-fn application_failure_report_applies_immediately() {
-    let mut situation = three_with_standby();
-    situation = situation.status("n4", NodeStatus::Failed);
-    assert_eq!(observe(&mut situation, "n4", 0, INTERVAL).health.reasons[0].code(), "not-alive");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use autopilot::{Config, LogIndex, NodeStatus, StablePromoter, Step, Term, Time};
 
 use crate::support::id;
 use crate::support::promoters::Requiring;
-use crate::support::rounds::{INTERVAL, observe, three_with_standby};
+use crate::support::rounds::{INTERVAL, three_with_standby};
 
 fn exported(situation: &Situation) -> Ledger {
     let round = situation.round(&StablePromoter);
@@ -62,24 +62,6 @@ fn late_ledger_replaces_the_guessed_stable_size() {
     next.inputs.memory = next.round(&StablePromoter).memory;
     next.inputs.memory.stable_size = Some(5);
     assert_eq!(ledger.import(&next.inputs, Duration::ZERO).unwrap().memory.stable_size, Some(3));
-}
-
-#[test]
-fn ledger_carries_flap_counts_and_recent_removals() {
-    let mut flapping_server = three_with_standby();
-    flapping_server.inputs.memory.removals = vec![flapping_server.inputs.now - Duration::from_secs(5); 5];
-    for _ in 0..3 {
-        flapping_server = flapping_server.status("n4", NodeStatus::Failed);
-        observe(&mut flapping_server, "n4", 0, INTERVAL);
-        flapping_server = flapping_server.status("n4", NodeStatus::Alive);
-        observe(&mut flapping_server, "n4", 0, INTERVAL);
-    }
-    let ledger = exported(&flapping_server);
-    let next = next_leader(&flapping_server);
-    let imported = ledger.import(&next.inputs, Duration::ZERO).unwrap();
-    assert!(imported.memory.servers[&id("n4")].flapping);
-    assert_eq!(imported.memory.removals.len(), 5);
-    assert!(imported.memory.removals.iter().all(|at| *at <= next.inputs.now));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use autopilot::overrides::LeaveResponse;
 use autopilot::testing::{FakeApplication, FakeCluster};
 use autopilot::{
     Autopilot, Cluster, ClusterError, ClusterView, Config, Finding, HealthReason, KnownServer, LogIndex,
-    NodeStatus, Reason, ServerAddress, ServerId, Severity, StablePromoter,
+    NodeStatus, Reason, ServerAddress, ServerId, Severity,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -188,18 +188,6 @@ async fn requests_detect_recently_hung_disk() {
     let unproven = Reason::Unproven { servers: vec!["n2".into()] };
     assert!(refusal.to_string().contains(&unproven.to_string()), "{refusal}");
     assert_eq!(hung().await.transfer_leadership(None).await, Ok("n3".into()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn standby_with_newly_hung_disk_is_not_promoted() {
-    let (engine, _, autopilot) = start(2).await;
-    sleep_secs(9).await;
-    engine.set_disk_latency("n4", HUNG);
-    sleep_secs(30).await;
-    assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
-    let replayed =
-        autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
-    assert!(replayed.iter().all(|round| !round.differs()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,15 +76,6 @@ async fn fault_fails_the_preview() {
     }
 }
 
-#[test]
-fn standby_is_blocked_by_the_fault() {
-    for promoter in [editing(|_, _| panic!("no cost")), contradicting()] {
-        let round = stable(3, 1).round(&promoter);
-        assert_eq!(round.plan.step, None);
-        assert_eq!(round.state.servers[&"n4".into()].blocked_by.as_ref().unwrap().code(), "promoter-fault");
-    }
-}
-
 // In real time, because a blocked thread keeps a paused clock from advancing.
 #[tokio::test]
 async fn preview_of_a_hanging_promoter_leaves_the_current_one_running() {

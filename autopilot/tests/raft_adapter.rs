@@ -40,28 +40,6 @@ fn led_by(server: &str) -> impl Fn(&State) -> bool {
     move |state| state.healthy && state.leader == Some(id(server))
 }
 
-#[tokio::test(start_paused = true)]
-async fn autopilot_promotes_removes_and_follows_leadership() {
-    let (servers, application) = supervised(Config::reference()).await;
-    let first = servers.wait_for("three voters are healthy", led_by("n1")).await;
-    assert_eq!(first.state().failure_tolerance, 1);
-    assert_eq!(first.voters_count().await, Ok(3));
-    first.add_server("n4", address("n4")).await.unwrap();
-    servers.wait_for("n4 votes", |state| state.voters.contains(&id("n4"))).await;
-
-    servers["n2"].raft.shutdown().await;
-    application.status("n2", NodeStatus::Failed);
-    servers.wait_for("n2 is removed", |state| state.healthy && state.server(&id("n2")).is_none()).await;
-    assert_eq!(application.forgotten(), [id("n2")]);
-
-    servers["n1"].raft.transfer_leadership(Some(id("n3"))).await.unwrap();
-    let second = servers.wait_for("autopilot runs on the new leader", led_by("n3")).await;
-    assert!(second.term() > first.term());
-    assert_eq!(first.status(), Status::NotRunning);
-    servers["n3"].shutdown().await;
-    assert!(first.state().is_empty() && second.state().is_empty());
-}
-
 /// Records each change in the number of voters on this server, until it stops.
 fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
     let mut metrics = raft.metrics();

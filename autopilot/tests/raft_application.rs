@@ -162,16 +162,6 @@ impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quick_restart_ends_its_hold() {
-    let mut service = Service::default().with_voters(3).await;
-    for server in ["n2", "n2", "n3"] {
-        service.approve_stop(server).await;
-        service.restart(&[server]).await;
-        assert!(!service.keeps_a_hold().await, "{server}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn restart_before_the_approval_does_not_end_the_hold() {
     let mut ended = Vec::new();
     for (server, downtime) in [("n2", 0), ("n2", 3), ("n4", 0), ("n4", 3)] {

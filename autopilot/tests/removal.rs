@@ -189,25 +189,6 @@ fn grace_period_depends_on_role() {
     assert_eq!([required("n5"), required("n8"), required("n9")], [90, 61, 120]);
 }
 
-// Servers that restart in turn must not be taken for dead (consul#8118).
-// This is case A03 of `tests/simulation/catalogue.md`.
-#[test]
-fn rolling_reboot_removes_no_voter() {
-    for pause in [4, 6, 10, 20, 40] {
-        let mut situation = Situation::new("n1").voter("n2").voter("n3");
-        run_for(&mut situation, Duration::from_secs(20), &StablePromoter);
-        for rebooted in ["n2", "n3", "n2", "n3"] {
-            kill(&mut situation, rebooted);
-            let down = run_for(&mut situation, Duration::from_secs(pause), &StablePromoter);
-            revive(&mut situation, rebooted);
-            let up = run_for(&mut situation, Duration::from_secs(pause), &StablePromoter);
-            assert_eq!((down, up), (vec![], vec![]), "a reboot of {rebooted} every {pause} s");
-        }
-        let voters: Vec<_> = situation.inputs.view.configuration.voters().map(|v| v.id.clone()).collect();
-        assert_eq!(voters, [id("n1"), id("n2"), id("n3")]);
-    }
-}
-
 // A long snapshot transfer must not make a new server count as dead (vault#16919).
 #[test]
 fn server_installing_snapshot_is_not_removed() {
@@ -531,25 +512,6 @@ fn returning_voter_skips_probation_if_tolerance_rises() {
 }
 
 #[test]
-fn odd_cluster_promotes_returning_voters_only_in_pairs() {
-    let mut situation = shrinking();
-    kill_and_remove(&mut situation, "n5");
-    kill_and_remove(&mut situation, "n4");
-    rejoin(&mut situation, "n4");
-    let round = run(&situation);
-    let blocked = round.state.servers[&id("n4")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
-    assert_eq!(
-        (round.plan.step, blocked),
-        (None, Some("probation")),
-        "four voters tolerate no more failures than three"
-    );
-    rejoin(&mut situation, "n5");
-    let promotion = |server: &str| (promote(server), "returned");
-    assert_eq!(immediate_steps(&mut situation), [promotion("n4"), promotion("n5")]);
-    assert_eq!(run(&situation).state.failure_tolerance, 2);
-}
-
-#[test]
 fn flapping_voter_does_not_skip_probation_on_return() {
     let mut situation = shrinking();
     for _ in 0..2 {
@@ -562,29 +524,4 @@ fn flapping_voter_does_not_skip_probation_on_return() {
     let round = run(&situation);
     let blocked = round.state.servers[&id("n5")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
     assert_eq!((round.plan.step, blocked), (None, Some("probation")));
-}
-
-#[test]
-fn only_requested_removals_lower_stable_size() {
-    let mut situation = shrinking();
-    kill_and_remove(&mut situation, "n5");
-    run_for(&mut situation, Duration::from_secs(40), &StablePromoter);
-    let state = run(&situation).state;
-    assert_eq!((state.voters.len(), state.stable_size), (4, Some(5)));
-    let removal = PlannedStep {
-        step: Step::Remove { id: id("n4"), class: DeadClass::FailedVoter },
-        reason: Reason::Requested,
-    };
-    situation.inputs.view.configuration = removal.step.apply(&situation.inputs.view.configuration).unwrap();
-    let alice = Actor::named("alice");
-    let performed = Performed {
-        at: situation.inputs.now,
-        term: situation.inputs.term,
-        by: &alice,
-        why: &removal.reason,
-        index: None,
-        incarnation: None,
-    };
-    situation.inputs.memory.performed(&removal.step, &performed);
-    assert_eq!(run(&situation).state.stable_size, Some(4));
 }

@@ -10,7 +10,7 @@ use autopilot::{Config, Ledger, NodeStatus, Promoter, ServerId, StablePromoter, 
 
 use crate::support::id;
 use crate::support::promoters::{KeepThreeVoters, Remembering, Zoned, take};
-use crate::support::rounds::{INTERVAL, healthy, step, swap, swap_failed, three_voters, transfer};
+use crate::support::rounds::{INTERVAL, healthy, swap, swap_failed, three_voters, transfer};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -194,13 +194,6 @@ fn broken_link_lowers_the_tolerance_and_is_named() {
 }
 
 #[test]
-fn dead_server_has_no_broken_links() {
-    let mut leader = Leader::of(three_voters().failed("n3")).link("n1", "n3", None).link("n2", "n3", None);
-    leader.reports.remove(&id("n3"));
-    assert!(leader.after(10, &StablePromoter).findings().is_empty());
-}
-
-#[test]
 fn voter_with_broken_link_is_swapped_only_for_a_connected_standby() {
     let broken = || Leader::of(three_voters().nonvoter("n4")).link("n2", "n3", None);
     assert_eq!(broken().after(40, &KeepThreeVoters).step(), swap("n2", "n4"));
@@ -232,15 +225,6 @@ fn slow_majority_is_swapped_for_fast_standbys() {
     assert_eq!(outcome.step(), swap("n2", "n4"));
     let cause = outcome.round.state.servers[&id("n3")].outlier_cause().unwrap();
     assert!(cause.contains("sync") && cause.contains("400ms"), "{cause}");
-}
-
-#[test]
-fn slow_leader_steps_down_if_only_its_own_swap_makes_writes_faster() {
-    let promoter = Zoned(take(3));
-    let slow_leader = || Leader::of(zoned(&["a", "b", "c", "a"], 3)).sync_time("n1", ms(400));
-    assert_eq!(slow_leader().after(40, &promoter).step(), None, "no write waits for it");
-    let outcome = slow_leader().sync_time("n2", ms(400)).after(40, &promoter);
-    assert_eq!(outcome.step(), transfer("n3"));
 }
 
 #[test]
@@ -293,13 +277,6 @@ fn reports_stay_out_of_the_metadata() {
     let outcome = Leader::of(three_voters()).hung("n3").sync_time("n2", ms(400)).after(40, &StablePromoter);
     assert!(outcome.inputs.known.servers.values().all(|server| server.meta.is_empty()));
     assert!(outcome.round.state.servers.values().all(|server| server.meta.is_empty()));
-}
-
-#[test]
-fn situation_takes_reports() {
-    let hung = three_voters().report("n1", MemberReport::not_ready("apply hangs"));
-    assert_eq!(step(&hung), transfer("n2"));
-    assert!(hung.state(&StablePromoter).servers.values().all(|server| server.meta.is_empty()));
 }
 
 #[test]

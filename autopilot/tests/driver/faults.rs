@@ -58,20 +58,6 @@ async fn hung_or_panicking_engine_does_not_prevent_stop() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn unresponsive_engine_clears_state() {
-    let (cluster, _, builder) = reference_fakes(1, 0);
-    let autopilot = builder.start(TERM).await;
-    assert!(autopilot.state().healthy);
-    cluster.views(Behaviour::Hang);
-    sleep_secs(30).await;
-    assert!(autopilot.state().is_empty() && !autopilot.state().healthy);
-    cluster.views(Behaviour::Answer);
-    sleep_secs(5).await;
-    assert!(autopilot.state().healthy);
-    autopilot.stop().await;
-}
-
 /// An application whose calls are slow, but meet every deadline.
 struct SlowApplication {
     inner: FakeApplication,

@@ -7,7 +7,8 @@ use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::Situation;
 use autopilot::{
-    Autopilot, Config, KnownServer, Leadership, LogIndex, Reason, Status, Term, WatchedLeadership, supervise,
+    Autopilot, Config, EventKind, KnownServer, Leadership, LogIndex, Reason, Status, Term, WatchedLeadership,
+    supervise,
 };
 
 use crate::support::fakes::{TERM, alive, fail_over, fakes};
@@ -134,6 +135,8 @@ async fn override_of_a_removed_server_ends_with_its_tombstone() {
     let autopilot = take_over(&situation, SECOND).await;
     autopilot.remove_server("n4").await.unwrap();
     assert_eq!(Vec::from_iter(autopilot.last_overrides().cordoned.keys()), [&id("gone1")]);
+    let audit = autopilot.audit().await.unwrap();
+    assert!(audit.iter().any(|it| it.what == EventKind::Uncordoned && it.server == id("gone0")), "{audit:?}");
 }
 
 #[test]

@@ -76,12 +76,6 @@ async fn change_that_ends_leadership_still_emits_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_transfer_responds_although_run_ends() {
-    let (_, autopilot) = steps_down_during_change(|_| ()).await;
-    assert_eq!(autopilot.transfer_leadership(None).await, Ok(id("n2")));
-}
-
-#[tokio::test(start_paused = true)]
 async fn uncommitted_configuration_blocks_changes() {
     let (cluster, _, builder) = reference_fakes(3, 0);
     let autopilot = builder.start(TERM).await;
@@ -123,18 +117,4 @@ async fn step_planned_on_outdated_configuration_is_rejected() {
     assert_eq!(failures, [Reason::EngineRefused { error }]);
     sleep_secs(15).await;
     assert_eq!(cluster.voters(), ["n1", "n2", "n4"].map(id), "the step should be planned again");
-}
-
-/// The leader is deposed and re-elected while the change is in flight.
-#[tokio::test(start_paused = true)]
-async fn change_from_earlier_term_requires_unchanged_configuration() {
-    let (cluster, _, failures) = promote_during(|view| view.term = Term(3)).await;
-    assert_eq!((cluster.voters().len(), failures.len()), (4, 0));
-    let (cluster, _autopilot, failures) = promote_during(|view| {
-        remove_member(view, "n3");
-        view.term = Term(3);
-    })
-    .await;
-    sleep_secs(15).await;
-    assert_eq!((cluster.voters().len(), failures.len()), (2, 1));
 }

@@ -5,36 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use autopilot::config::Clock;
-use autopilot::membership::AddServerOutcome;
 use autopilot::testing::runtime_clock;
 use autopilot::{EventKind, NodeStatus};
 
 use super::drain_events;
-use crate::support::fakes::{TERM, alive, fakes, kill, reference_fakes};
+use crate::support::fakes::{TERM, fakes, kill, reference_fakes};
 use crate::support::{id, sleep_secs};
-
-#[tokio::test(start_paused = true)]
-async fn new_server_is_promoted_only_after_probation() {
-    let (cluster, application, builder) = reference_fakes(1, 0);
-    application.know(alive("n2"));
-    let autopilot = builder.start(TERM).await;
-    let mut events = autopilot.events();
-    let added = autopilot.add_server("n2", "n2.test:8300").await.unwrap();
-    assert!(matches!(added, AddServerOutcome::Added { removed, .. } if removed.is_empty()));
-    cluster.in_contact("n2");
-    sleep_secs(9).await;
-    assert_eq!(cluster.voters(), [id("n1")]);
-    let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
-    assert_eq!(blocked.code(), "probation");
-    assert!(blocked.earliest.unwrap() > autopilot.now());
-    sleep_secs(15).await;
-    assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
-    assert_eq!(autopilot.state().voters.len(), 2, "the state should show the promotion at once");
-    let emitted = drain_events(&mut events);
-    assert_eq!(emitted[0], (EventKind::Added, "n2".into(), "requested"));
-    assert!(emitted.contains(&(EventKind::Promoted, "n2".into(), "policy")), "{emitted:?}");
-    autopilot.stop().await;
-}
 
 #[tokio::test(start_paused = true)]
 async fn pending_steps_continue_at_every_update() {

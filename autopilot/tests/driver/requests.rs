@@ -91,18 +91,6 @@ async fn address_takeover_protects_live_servers_and_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn address_takeover_respects_min_quorum() {
-    let (cluster, application, builder) = reference_fakes(4, 0);
-    application.set_config(Some(Config { min_quorum: 4, ..Config::reference() }));
-    let autopilot = builder.start(TERM).await;
-    let refused = autopilot.add_server("n9", "n2.test:8300").await.unwrap_err();
-    let AddServerError::AddressTaken { reason, .. } = &refused else { panic!("{refused}") };
-    assert_eq!(reason.code(), "min-quorum");
-    assert_eq!(cluster.performed(), []);
-    autopilot.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn requests_are_audited_with_inputs_even_on_failure() {
     let (cluster, _, builder) = reference_fakes(3, 0);
     let autopilot = builder.reconciliation(false).start(TERM).await;

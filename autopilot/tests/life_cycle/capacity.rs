@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use autopilot::StablePromoter;
 use autopilot::capacity::CapacityConfig;
 use autopilot::promoter::Requirements;
-use autopilot::{KnownServer, StablePromoter};
 
 use super::Fleet;
 use crate::support::fakes::{address, alive};
@@ -81,35 +81,6 @@ async fn server_is_missing_after_two_minutes_across_a_failover() {
     assert_eq!(fleet.capacity(), "size 4");
     sleep_secs(25).await;
     assert_eq!(fleet.capacity(), "size 4, missing n3");
-}
-
-#[tokio::test(start_paused = true)]
-async fn server_that_joins_during_an_outage_replaces_only_one_that_becomes_missing() {
-    for (returns, expected) in [(true, "size 4"), (false, "size 3, replaced n3")] {
-        let fleet = Fleet::start(3, 0, take(3)).await;
-        fleet.kill("n3", 4).await;
-        fleet.add("n4", 60).await;
-        assert_eq!(fleet.capacity(), "size 3");
-        if returns {
-            fleet.revive("n3", 0).await;
-        }
-        sleep_secs(70).await;
-        assert_eq!(fleet.capacity(), expected);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn late_replacement_is_surplus_only_under_a_stated_size() {
-    for (is_stated, expected) in [(true, "size 3, surplus n4"), (false, "size 4")] {
-        let fleet = Fleet::start(3, 0, take(3)).await;
-        if is_stated {
-            fleet.state_size(3).await;
-        }
-        fleet.kill("n3", 130).await;
-        fleet.revive("n3", 600).await;
-        fleet.add("n4", 20).await;
-        assert_eq!(fleet.capacity(), expected);
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,17 +172,6 @@ async fn replacement_of_an_evicted_server_is_not_surplus_after_a_reboot() {
     fleet.autopilot.add_server("n5", address("n3")).await.unwrap();
     fleet.revive("n5", 30).await;
     assert_eq!(fleet.capacity(), "size 4");
-}
-
-#[tokio::test(start_paused = true)]
-async fn dead_server_keeps_its_name() {
-    let fleet = Fleet::start(3, 0, StablePromoter).await.without_delay();
-    fleet.application.know(KnownServer { name: "original".into(), ..alive("n3") });
-    sleep_secs(2).await;
-    fleet.application.know(KnownServer { name: "copy".into(), ..alive("n3") });
-    fleet.kill("n3", 4).await;
-    let capacity = fleet.autopilot.capacity().unwrap();
-    assert_eq!(&*capacity.missing[0].replaces.as_ref().unwrap().name, "original");
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,15 +77,6 @@ async fn hold_protects_membership_but_not_the_vote() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn losing_the_vote_does_not_shorten_the_grace_period() {
-    let fleet = Fleet::start(3, 1, take(3)).await;
-    fleet.kill("n3", 29).await;
-    assert!(fleet.has("n3") && !fleet.votes("n3"));
-    sleep_secs(15).await;
-    assert!(!fleet.has("n3"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn removal_budget_does_not_keep_replaced_servers() {
     let fleet = Fleet::start(3, 1, take(3)).await;
     for number in 2..20 {

@@ -57,6 +57,7 @@ fn windows_are_limited_in_time_and_number() {
 fn window_replaces_an_equal_one_only_if_they_overlap() {
     let count = |start| with(&[window("n1", 10, 10, ""), window("n1", start, 10, "")]).windows.len();
     assert_eq!([0, 1, 19, 20].map(count), [2, 1, 1, 2]);
+    assert_eq!(with(&[window("n1", 10, 10, ""), window("n1", 15, 10, "")]).windows[0].until, at(25));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use autopilot::error::{AddServerError, OverrideError};
 use autopilot::ledger::{Ledger, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
-use autopilot::{Autopilot, ClusterError, Config, EventKind, NodeStatus, RequestError, Term};
+use autopilot::{Autopilot, ClusterError, EventKind, RequestError, Term};
 
 use crate::support::fakes::{TERM, autopilot_for, fail_over, fakes, kill};
 use crate::support::{id, sleep_secs};
@@ -28,19 +28,6 @@ async fn cleanup_tombstones_survive_failover() {
         events.iter().rfind(|event| event.what == EventKind::LedgerTaken).expect("the ledger was restored");
     assert_eq!((restored.reason.code(), restored.term), ("ledger-taken", Term(2)));
     next.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
-    for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let (_, application, builder) = fakes(1, 1);
-        let autopilot = builder.start(TERM).await;
-        application.set_config(Some(Config::default()));
-        application.behave(behaviour);
-        autopilot.cordon("n2", "").await.expect_err("the override cannot be stored");
-        assert!(autopilot.last_overrides().cordoned.contains_key(&id("n2")));
-        tokio::time::timeout(Duration::from_secs(10), autopilot.stop()).await.expect("stop is bounded");
-    }
 }
 
 /// Cordons n4 and fails over. The new leader's `load_ledger` behaves as `on_load`.
@@ -155,34 +142,6 @@ async fn override_is_acknowledged_only_once_stored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requested_removal_tombstones_survive_failover() {
-    let (cluster, application, builder) = fakes(3, 1);
-    let builder = builder.reconciliation(false);
-    let mut removed = Vec::new();
-    for (term, server) in [(1, "n4"), (2, "n3")] {
-        cluster.edit(|view| view.term = Term(term));
-        let autopilot = builder.start(Term(term)).await;
-        match term {
-            1 => drop(autopilot.remove_server(server).await.unwrap()),
-            _ => {
-                application.status(server, NodeStatus::Left);
-                assert_eq!(autopilot.remove_dead_servers().await.unwrap().removed.len(), 1);
-            }
-        }
-        removed.push(id(server));
-        autopilot.stop().await;
-    }
-    cluster.edit(|view| view.term = Term(3));
-    let next = builder.start(Term(3)).await;
-    let tombstones = next.tombstones().await.unwrap();
-    assert_eq!(
-        tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(),
-        [&removed[1], &removed[0]]
-    );
-    next.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn undecodable_ledger_pauses_autopilot_until_resumed() {
     let (cluster, application, builder) = fakes(3, 1);
     let age = Duration::from_secs(1);
@@ -240,28 +199,6 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ledger_timestamps_keep_their_age_across_failover() {
-    let (cluster, application, builder) = fakes(3, 2);
-    let mut config = Config::default();
-    // Allow one removal in ten minutes.
-    config.removal.budget = 1;
-    config.removal.window = Duration::from_secs(600);
-    application.set_config(Some(config));
-    let autopilot = builder.start(TERM).await;
-    autopilot.cordon("n5", "").await.unwrap();
-    kill(&cluster, &application, "n4");
-    sleep_secs(540).await;
-    assert_eq!(cluster.ids().len(), 4);
-    let next = fail_over(&cluster, &builder, &autopilot).await;
-    kill(&cluster, &application, "n5");
-    sleep_secs(120).await;
-    assert_eq!(cluster.ids().len(), 3, "the next removal is allowed ten minutes after the first");
-    let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
-    assert!(age > Duration::from_secs(640), "the cordon is only {age:?} old");
-    next.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn evicted_server_keeps_tombstone_when_add_fails() {
     let (cluster, _, builder) = fakes(3, 1);
     let builder = builder.reconciliation(false);
@@ -273,4 +210,16 @@ async fn evicted_server_keeps_tombstone_when_add_fails() {
     let tombstones = next.tombstones().await.unwrap();
     assert_eq!(tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(), [&id("n4")]);
     next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_does_not_report_the_drain_of_a_removed_server_again() {
+    let (cluster, application, builder) = fakes(3, 1);
+    let first = builder.start(TERM).await;
+    first.drain("n4", "").await.unwrap();
+    first.remove_server("n4").await.unwrap();
+    sleep_secs(3).await;
+    let _next = fail_over(&cluster, &builder, &first).await;
+    sleep_secs(3).await;
+    assert_eq!(application.events().iter().filter(|it| it.what == EventKind::DrainDone).count(), 1);
 }

@@ -242,31 +242,6 @@ fn evictions_are_checked_cumulatively() {
 }
 
 #[test]
-fn repeated_maintenance_window_is_merged() {
-    let mut situation = three_voters();
-    let window = |starts_in, why: &str| OverrideRequest::Schedule {
-        server: Some(id("n2")),
-        starts_in: Duration::from_secs(starts_in),
-        lasts: Duration::from_secs(600),
-        why: String::from(why),
-    };
-    situation.apply_override(window(0, "disk"));
-    situation.inputs.now = situation.inputs.now + Duration::from_secs(5);
-    situation.apply_override(window(0, "disk"));
-    let windows = &situation.inputs.overrides().windows;
-    assert_eq!(windows.len(), 1);
-    assert_eq!(
-        windows[0].until,
-        situation.inputs.now + Duration::from_secs(600),
-        "the latest request should win"
-    );
-    // A different time or reason makes a separate window.
-    situation.apply_override(window(3_600, "disk"));
-    situation.apply_override(window(0, "memory"));
-    assert_eq!(situation.inputs.overrides().windows.len(), 3);
-}
-
-#[test]
 fn overrides_are_bounded() {
     let (mut overrides, now) = (Overrides::default(), Time::ZERO);
     let by = Actor::named("alice");

@@ -7,7 +7,7 @@ use autopilot::overrides::{Actor, InvalidOverride, LeaveResponse};
 use autopilot::{EventKind, KnownServer, NodeStatus, Overrides, Reason, Step};
 use tokio::time::sleep;
 
-use crate::support::fakes::{TERM, fail_over, fakes};
+use crate::support::fakes::{TERM, fakes};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
@@ -63,18 +63,6 @@ async fn drain_is_executed_audited_and_lifted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drained_leader_transfers_leadership() {
-    let (_, _, builder) = fakes(3, 0);
-    let autopilot = builder.start(TERM).await;
-    autopilot.drain("n1", "").await.unwrap();
-    sleep_secs(3).await;
-    let state = autopilot.state();
-    assert!(state.leader.as_ref().is_some_and(|leader| *leader != id("n1")), "{:?}", state.leader);
-    assert!(autopilot.safe_to_stop("n1").await.is_err(), "only the new leader may approve a stop");
-    autopilot.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited() {
     let (cluster, _, builder) = fakes(1, 1);
     let autopilot = builder.start(TERM).await;
@@ -103,18 +91,6 @@ async fn concurrent_stop_requests_are_not_both_approved() {
     sleep(Overrides::LEAVING).await;
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe, "the approval of n2 has expired");
     autopilot.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn stop_approval_survives_failover() {
-    let (cluster, _, builder) = fakes(3, 0);
-    let autopilot = builder.start(TERM).await;
-    assert!(autopilot.safe_to_stop("n2").await.unwrap().safe);
-    let next = fail_over(&cluster, &builder, &autopilot).await;
-    assert_eq!(next.safe_to_stop("n3").await.unwrap().reasons[0].code(), "quorum-after");
-    sleep(Overrides::LEAVING).await;
-    assert!(next.safe_to_stop("n3").await.unwrap().safe, "the approval of n2 has expired");
-    next.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

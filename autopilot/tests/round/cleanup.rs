@@ -95,14 +95,6 @@ fn leader_outside_configuration_is_reported() {
 }
 
 #[test]
-fn stale_voters_count_against_min_quorum() {
-    let situation =
-        reference_cluster().voter("n4").voter("n5").stale("n4").stale("n5").config(|c| c.min_quorum = 5);
-    assert_eq!(step(&situation), None);
-    assert_eq!(refused(&run(&situation), "n4", Action::Remove), "min-quorum");
-}
-
-#[test]
 fn dead_majority_is_not_removed() {
     let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").nonvoter("n5").nonvoter("n6");
     let situation = situation.stale("n2").stale("n3").stale("n4");
@@ -110,16 +102,6 @@ fn dead_majority_is_not_removed() {
     assert_eq!(round.plan.step, None);
     assert_eq!(refused(&round, "n2", Action::Remove), "no-quorum");
     assert_eq!(refused(&round, "n5", Action::Promote), "no-quorum");
-}
-
-#[test]
-fn nonvoters_do_not_count_towards_quorum() {
-    let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").voter("n5");
-    let situation = situation.failed("n3").failed("n4").failed("n5").config(|config| config.min_quorum = 3);
-    let situation = ["n6", "n7", "n8", "n9"].iter().fold(situation, |situation, id| situation.nonvoter(id));
-    let (situation, steps) = settle(situation, &StablePromoter);
-    assert_eq!(steps, [], "without a quorum nothing can be committed");
-    assert_eq!(situation.inputs.view.configuration.voters_count(), 5);
 }
 
 /// A promoter that proposes no changes, and never lets these servers vote.

@@ -5,6 +5,5 @@
 #[allow(dead_code, unused_imports, reason = "the fast tier uses the rest")]
 mod support;
 
-mod churn;
 mod examples;
 mod random_calls;

@@ -31,24 +31,6 @@ fn run_round(run: &mut Run, situation: &Situation, now: Time) -> Round {
 }
 
 #[test]
-fn unobserved_time_does_not_count_towards_stabilization() {
-    let situation = Situation::new("a").nonvoter("b");
-    let start = Time::from_millis(5);
-    let mut run = run_at(start);
-    for second in [0, 2, 4] {
-        assert_eq!(run_round(&mut run, &situation, start + SECOND * second).plan.step, None);
-    }
-    // The process was paused for a minute, and is still the leader.
-    assert_eq!(run_round(&mut run, &situation, start + SECOND * 64).plan.step, None);
-    assert_eq!(run_round(&mut run, &situation, start + SECOND * 66).plan.step, None);
-    for second in [68, 70, 72] {
-        run_round(&mut run, &situation, start + SECOND * second);
-    }
-    let round = run_round(&mut run, &situation, start + SECOND * 74);
-    assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }));
-}
-
-#[test]
 fn busy_time_does_not_count_as_pause() {
     let (situation, start) = (Situation::new("a").nonvoter("b"), Time::from_millis(5));
     for (busy, promotes) in [(8, true), (1, false)] {

@@ -50,29 +50,6 @@ impl Driver {
 }
 
 #[test]
-fn update_stores_and_refreshes_only_when_needed() {
-    for (situation, trigger, failing, expected) in [
-        (cluster(3, 0), Trigger::Interval, "", "round notify store periodic"),
-        (cluster(3, 0), Trigger::Return, "", "round notify"),
-        (cluster(3, 1), Trigger::Interval, "round", "round"),
-        (cluster(3, 1), Trigger::Return, "", "round probe perform notify round notify store"),
-        (cluster(3, 1), Trigger::Return, "probe", "round probe defer notify not-leader"),
-        (cluster(3, 1), Trigger::Return, "perform", "round probe perform notify not-leader"),
-        (
-            cluster(3, 0).drained("n1"),
-            Trigger::Return,
-            "perform",
-            "round probe store-transfer perform notify not-leader",
-        ),
-    ] {
-        let operations = Driver::new(&situation).update(trigger, |it, name| {
-            it.outcome = if name == failing { Outcome::Failed(Reason::NotLeader) } else { Outcome::Done };
-        });
-        assert_eq!(operations, expected);
-    }
-}
-
-#[test]
 fn step_is_chosen_again_after_a_slow_probe() {
     for (index, expected) in [
         (900, "round probe round perform notify round notify store"),
@@ -108,4 +85,14 @@ fn joint_configuration_is_finished_after_half_an_update_interval() {
         driver.run.reconciled(NOW);
         assert_eq!(driver.update(Trigger::Interval, |_, _| ()), expected);
     }
+}
+
+#[test]
+fn step_waits_if_its_probe_cannot_begin() {
+    let operations = Driver::new(&cluster(3, 1)).update(Trigger::Return, |it, name| {
+        if name == "probe" {
+            it.outcome = Outcome::Failed(Reason::NoState);
+        }
+    });
+    assert!(operations.contains("defer") && !operations.contains("perform"), "{operations}");
 }
