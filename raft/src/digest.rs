@@ -138,25 +138,32 @@ pub fn with_bytes(inner: Digester, bytes: Vec<u8>) -> Digester {
 mod tests {
     use raft_types::Server;
 
+    use self::Member::{CopiedVoter, Nonvoter, SilentNonvoter, SilentVoter, Voter};
     use super::*;
 
-    /// A lower-case letter is a non-voter's state, an upper-case one a voter's, and `?` a voter without a digest.
-    /// `-` is a non-voter without one, and `@` a voter with a copy of A.
-    fn verdict(states: &str, program: impl Fn(usize) -> u64) -> Verdict {
+    /// A member, and the checksum of its state.
+    #[derive(Clone, Copy, Debug)]
+    enum Member {
+        Voter(u64),
+        Nonvoter(u64),
+        /// A voter whose state is a copy of another server's.
+        CopiedVoter(u64),
+        /// A voter that has reported no digest.
+        SilentVoter,
+        SilentNonvoter,
+    }
+
+    fn verdict(members: &[Member], program: impl Fn(usize) -> u64) -> Verdict {
         let (mut servers, mut digests) = (Vec::new(), BTreeMap::new());
-        for (number, state) in states.bytes().enumerate() {
+        for (number, member) in members.iter().enumerate() {
             let id = format!("n{number}");
-            let server = if state.is_ascii_lowercase() || state == b'-' {
-                Server::nonvoter(&*id, &*id)
-            } else {
-                Server::voter(&*id, &*id)
+            let server = match member {
+                Nonvoter(_) | SilentNonvoter => Server::nonvoter(&*id, &*id),
+                Voter(_) | CopiedVoter(_) | SilentVoter => Server::voter(&*id, &*id),
             };
-            if !b"?-".contains(&state) {
-                digests.insert(
-                    server.id.clone(),
-                    Digest::new(program(number), state.max(b'A').to_ascii_lowercase().into())
-                        .copied(state == b'@'),
-                );
+            if let Voter(state) | Nonvoter(state) | CopiedVoter(state) = *member {
+                let digest = Digest::new(program(number), state).copied(matches!(member, CopiedVoter(_)));
+                digests.insert(server.id.clone(), digest);
             }
             servers.push(server);
         }
@@ -166,35 +173,35 @@ mod tests {
     #[test]
     fn divergence_requires_a_majority_of_independent_states() {
         let diverged = |ids: &[&str]| Verdict::Diverged(ids.iter().map(|id| ServerId::from(*id)).collect());
-        for (states, expected) in [
-            ("A", Verdict::Agree),
-            ("AAAa", Verdict::Agree),
-            ("AA?", Verdict::Incomplete),
-            ("???", Verdict::Incomplete),
-            ("BAA", diverged(&["n0"])),
-            ("AAAb", diverged(&["n3"])),
-            ("ABACA", diverged(&["n1", "n3"])),
-            ("AAAB?", diverged(&["n3"])),
-            ("BAA-", diverged(&["n0"])),
-            ("AB?", Verdict::DifferIncomplete),
-            ("AB@", Verdict::NoMajority),
-            ("AB@a", diverged(&["n1"])),
-            ("AA@B?", Verdict::DifferIncomplete),
-            ("AB", Verdict::NoMajority),
-            ("ABC", Verdict::NoMajority),
-            ("Abb", Verdict::NoMajority),
-            ("AABbb", Verdict::NoMajority),
+        for (members, expected) in [
+            (&[Voter(1)][..], Verdict::Agree),
+            (&[Voter(1), Voter(1), Voter(1), Nonvoter(1)], Verdict::Agree),
+            (&[Voter(1), Voter(1), SilentVoter], Verdict::Incomplete),
+            (&[SilentVoter, SilentVoter, SilentVoter], Verdict::Incomplete),
+            (&[Voter(2), Voter(1), Voter(1)], diverged(&["n0"])),
+            (&[Voter(1), Voter(1), Voter(1), Nonvoter(2)], diverged(&["n3"])),
+            (&[Voter(1), Voter(2), Voter(1), Voter(3), Voter(1)], diverged(&["n1", "n3"])),
+            (&[Voter(1), Voter(1), Voter(1), Voter(2), SilentVoter], diverged(&["n3"])),
+            (&[Voter(2), Voter(1), Voter(1), SilentNonvoter], diverged(&["n0"])),
+            (&[Voter(1), Voter(2), SilentVoter], Verdict::DifferIncomplete),
+            (&[Voter(1), Voter(2), CopiedVoter(1)], Verdict::NoMajority),
+            (&[Voter(1), Voter(2), CopiedVoter(1), Nonvoter(1)], diverged(&["n1"])),
+            (&[Voter(1), Voter(1), CopiedVoter(1), Voter(2), SilentVoter], Verdict::DifferIncomplete),
+            (&[Voter(1), Voter(2)], Verdict::NoMajority),
+            (&[Voter(1), Voter(2), Voter(3)], Verdict::NoMajority),
+            (&[Voter(1), Nonvoter(2), Nonvoter(2)], Verdict::NoMajority),
+            (&[Voter(1), Voter(1), Voter(2), Nonvoter(2), Nonvoter(2)], Verdict::NoMajority),
         ] {
-            assert_eq!(verdict(states, |_| 0), expected, "{states}");
+            assert_eq!(verdict(members, |_| 0), expected, "{members:?}");
         }
     }
 
     #[test]
     fn only_states_of_one_program_are_comparable() {
         let program = |number| u64::from(number == 2);
-        assert_eq!(verdict("AAB", program), Verdict::DifferAcrossPrograms);
-        assert_eq!(verdict("BAA", program), Verdict::Diverged(vec!["n0".into()]));
-        assert_eq!(verdict("AAA", program), Verdict::Agree);
+        assert_eq!(verdict(&[Voter(1), Voter(1), Voter(2)], program), Verdict::DifferAcrossPrograms);
+        assert_eq!(verdict(&[Voter(2), Voter(1), Voter(1)], program), Verdict::Diverged(vec!["n0".into()]));
+        assert_eq!(verdict(&[Voter(1), Voter(1), Voter(1)], program), Verdict::Agree);
     }
 
     #[test]

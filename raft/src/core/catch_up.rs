@@ -197,11 +197,12 @@ fn has_responded(progress: &Progress) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::tests::scripted::Scripted;
+    use crate::core::tests::scripted::{Scripted, members};
 
     #[test]
     fn only_a_pending_promotion_is_completed_or_aborted() {
-        for mut server in [Scripted::follower(&[], 0), Scripted::leader("ABCd")] {
+        for mut server in [Scripted::follower(&[], 0), Scripted::leader_of(members(&["a", "b", "c"], &["d"]))]
+        {
             server.assert_ignores(RaftCore::promote);
             server.assert_ignores(RaftCore::abort_catch_up);
         }

@@ -399,7 +399,7 @@ mod tests {
             core.after_commit();
             assert!(core.has_announced_commit(&"b".into()));
         });
-        let mut server = Scripted::leader("ABC");
+        let mut server = Scripted::leader();
         server.core.configurations.push(LogIndex(2), raft_types::Configuration::default());
         server.assert_ignores(RaftCore::advance_commit);
     }

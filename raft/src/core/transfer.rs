@@ -191,6 +191,6 @@ mod tests {
     #[test]
     fn transfer_needs_a_leader_and_a_member() {
         assert!(Scripted::follower(&[], 0).core.transfer_phase_duration(&"b".into()).is_zero());
-        Scripted::leader("ABC").assert_ignores(|core| _ = core.send_timeout_now(&"z".into()));
+        Scripted::leader().assert_ignores(|core| _ = core.send_timeout_now(&"z".into()));
     }
 }

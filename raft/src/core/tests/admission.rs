@@ -15,8 +15,8 @@ fn add_voter(server: &mut Scripted, Peer { id, address }: Peer) -> Option<Outcom
 fn bootstrap_validates_the_configuration_and_keeps_its_cluster_id() {
     let mut server = Scripted::start(Persisted::default());
     let invalid = Refusal::Invalid(ConfigurationError::RepeatedId { id: "b".into() });
-    let outcomes = ["ABB", "ABC"]
-        .map(|it| server.ask(|request| Input::Bootstrap { request, configuration: members(it) }).unwrap());
+    let outcomes = [members(&["a", "b", "b"], &[]), three_voters()]
+        .map(|configuration| server.ask(|request| Input::Bootstrap { request, configuration }).unwrap());
     assert_eq!(
         (outcomes, server.core.cluster()),
         ([Outcome::Refused(invalid), Outcome::Bootstrapped], Some(CLUSTER))
@@ -28,7 +28,7 @@ fn change_needs_a_ready_leader_a_valid_result_and_no_transfer() {
     let mut server = Scripted::follower(&[], 1);
     server.elect();
     assert_eq!(server.change(remove("c")), Some(Outcome::Refused(Refusal::NotReady)));
-    server.acknowledge("bc");
+    server.acknowledge(&["b", "c"]);
     assert_eq!(server.change(voter("b")), Some(Outcome::Changed { index: LogIndex(1) }));
     let Some(Outcome::Refused(refusal)) = add_voter(&mut server, Peer::new("d", "")) else {
         panic!("accepted")
@@ -40,7 +40,7 @@ fn change_needs_a_ready_leader_a_valid_result_and_no_transfer() {
 
 #[test]
 fn joint_configuration_lasts_until_it_is_committed_itself() {
-    let mut server = Scripted::leader("ABCd");
+    let mut server = Scripted::leader_of(members(&["a", "b", "c"], &["d"]));
     server.propose(1);
     server.ask(|request| Input::ChangeMembership {
         request,
@@ -50,36 +50,36 @@ fn joint_configuration_lasts_until_it_is_committed_itself() {
     server.take_latest_request("b");
     server.respond("b", server.append_response("b", true, 3));
     assert_eq!((server.core.commit_index(), server.core.configuration().is_joint()), (LogIndex(3), true));
-    server.acknowledge("cd");
+    server.acknowledge(&["c", "d"]);
     assert_eq!(server.outcomes, [Outcome::Changed { index: LogIndex(5) }]);
 }
 
 #[test]
 fn promotion_waits_until_the_server_is_a_committed_member() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     add_voter(&mut server, peer("d"));
-    server.acknowledge("d");
+    server.acknowledge(&["d"]);
     assert!(!server.is_voter("d"));
-    server.acknowledge("bd");
+    server.acknowledge(&["b", "d"]);
     assert_eq!(server.outcomes, [Outcome::Changed { index: LogIndex(4) }]);
 }
 
 #[test]
 fn unchecked_promotion_waits_only_for_a_response() {
-    let mut server = Scripted::leader("ABC");
-    server.small_mtu = "d";
+    let mut server = Scripted::leader();
+    server.small_mtu = &["d"];
     server.change(voter("d"));
-    server.run_until(100, "bc");
+    server.run_until(100, &["b", "c"]);
     assert!(!server.is_voter("d"));
-    server.run_until(200, "bcd");
+    server.run_until(200, &["b", "c", "d"]);
     assert_eq!(server.outcomes, [Outcome::Changed { index: LogIndex(4) }]);
 }
 
 #[test]
 fn promotion_fails_after_ten_election_timeouts_without_progress() {
-    for peers in ["bc", "bcd"] {
-        let mut server = Scripted::leader("ABC");
-        server.small_mtu = "d";
+    for peers in [&["b", "c"][..], &["b", "c", "d"]] {
+        let mut server = Scripted::leader();
+        server.small_mtu = &["d"];
         add_voter(&mut server, peer("d"));
         server.run_until(4000, peers);
         assert_eq!(server.outcomes, []);
@@ -93,17 +93,17 @@ fn promotion_fails_after_ten_election_timeouts_without_progress() {
 
 #[test]
 fn slow_disk_is_not_mistaken_for_a_backlog() {
-    let mut server = Scripted::leader("ABCd");
-    server.run_until(2000, "bcd");
+    let mut server = Scripted::leader_of(members(&["a", "b", "c"], &["d"]));
+    server.run_until(2000, &["b", "c", "d"]);
     server.propose(1);
     add_voter(&mut server, peer("d"));
     server.propose(1);
     server.take_latest_request("d");
-    server.run_until(2500, "bc");
+    server.run_until(2500, &["b", "c"]);
     server
         .unanswered
         .retain(|(.., request)| matches!(request, Request::Append { entries, .. } if !entries.is_empty()));
-    server.acknowledge("d");
+    server.acknowledge(&["d"]);
     assert!(server.is_voter("d"));
 }
 
@@ -115,52 +115,52 @@ fn change_depends_on_a_lagging_server_only_if_that_is_promoted_or_needed() {
         (3, remove("d"), None),
         (3, remove("b"), Some("c")),
     ] {
-        let mut server = Scripted::leader("ABCd");
+        let mut server = Scripted::leader_of(members(&["a", "b", "c"], &["d"]));
         server.core.config.append_entries_max = 2;
         server.propose(lag);
-        server.acknowledge("b");
+        server.acknowledge(&["b"]);
         assert_eq!(server.core.lagging_voter(&[change]), lagging.map(|id| (id.into(), 3)));
     }
 }
 
 #[test]
 fn replaced_voter_is_promoted_again_once_it_is_demoted_responds_and_replicates() {
-    let mut server = Scripted::leader("ABdC");
+    let mut server = Scripted::leader_of(members(&["a", "b", "d"], &["c"]));
     let voters_at = |server: &mut Scripted, millis| server.tick_at(millis).configuration().voters_count();
-    server.replaced = "c";
-    server.run_until(50, "bcd");
-    assert_eq!(server.events.last(), Some(&Event::NotCounted { id: "c".into() }));
-    assert_eq!(["b", "c"].map(|id| server.view(id).counted), [true, false]);
-    server.run_until(200, "cd");
+    server.replaced = Some("d");
+    server.run_until(50, &["b", "c", "d"]);
+    assert_eq!(server.events.last(), Some(&Event::NotCounted { id: "d".into() }));
+    assert_eq!(["b", "d"].map(|id| server.view(id).counted), [true, false]);
+    server.run_until(200, &["c", "d"]);
     assert_eq!(voters_at(&mut server, 200), 2, "the demotion is not committed");
-    server.acknowledge("bcd");
+    server.acknowledge(&["b", "c", "d"]);
     assert_eq!(voters_at(&mut server, 1000), 2, "it is silent");
-    server.acknowledge("bcd");
+    server.acknowledge(&["b", "c", "d"]);
     server.propose(1);
-    let sequence = server.take_latest_request("c");
-    server.step(Input::SendFailed { to: "c".into(), sequence });
+    let sequence = server.take_latest_request("d");
+    server.step(Input::SendFailed { to: "d".into(), sequence });
     assert_eq!(voters_at(&mut server, 1050), 2, "it is being probed");
-    server.acknowledge("bcd");
+    server.acknowledge(&["b", "c", "d"]);
     server.propose(1);
     server.tick_at(1450);
-    assert_eq!(["c", "d"].map(|id| server.is_voter(id)), [true, false]);
+    assert_eq!(["d", "c"].map(|id| server.is_voter(id)), [true, false]);
 }
 
 #[test]
 fn other_cluster_id_is_accepted_only_while_no_committed_entry_is_at_risk() {
-    for (letters, own, terms, commit, (id, address), theirs, is_accepted) in [
-        ("ABC", CLUSTER.0, &[][..], 0, ("b", "x:1"), OTHER_CLUSTER, true),
-        ("ABC", CLUSTER.0, &[], 0, ("z", "z:1"), OTHER_CLUSTER, false),
-        ("ABC", CLUSTER.0, &[2], 0, ("b", "x:1"), OTHER_CLUSTER, false),
-        ("ABC", CLUSTER.0, &[2], 0, ("b", "b:1"), OTHER_CLUSTER, true),
-        ("ABC", CLUSTER.0, &[2], 2, ("b", "b:1"), OTHER_CLUSTER, false),
-        ("ABC", 0, &[2], 0, ("b", "x:1"), ASSIGNED, true),
-        ("ABC", 0, &[2], 2, ("z", "z:1"), ASSIGNED, false),
-        ("BC", 0, &[2], 2, ("z", "z:1"), ASSIGNED, true),
+    for (configuration, own, terms, commit, (id, address), theirs, is_accepted) in [
+        (three_voters(), CLUSTER.0, &[][..], 0, ("b", "x:1"), OTHER_CLUSTER, true),
+        (three_voters(), CLUSTER.0, &[], 0, ("z", "z:1"), OTHER_CLUSTER, false),
+        (three_voters(), CLUSTER.0, &[2], 0, ("b", "x:1"), OTHER_CLUSTER, false),
+        (three_voters(), CLUSTER.0, &[2], 0, ("b", "b:1"), OTHER_CLUSTER, true),
+        (three_voters(), CLUSTER.0, &[2], 2, ("b", "b:1"), OTHER_CLUSTER, false),
+        (three_voters(), 0, &[2], 0, ("b", "x:1"), ASSIGNED, true),
+        (three_voters(), 0, &[2], 2, ("z", "z:1"), ASSIGNED, false),
+        (members(&["b", "c"], &[]), 0, &[2], 2, ("z", "z:1"), ASSIGNED, true),
     ] {
-        let core = Scripted::start(disk(members(letters).with_raw_cluster_id(own), terms, commit)).core;
+        let core = Scripted::start(disk(configuration.with_raw_cluster_id(own), terms, commit)).core;
         let accepts = core.accepts_peer(&Peer::new(id, address), Some(ExpectedPeer::in_cluster(theirs.0)));
-        assert_eq!(accepts, is_accepted, "{letters} {own} {terms:?} {commit} {id} {address}");
+        assert_eq!(accepts, is_accepted, "{own} {terms:?} {commit} {id} {address}");
         assert!(core.accepts_cluster(None), "other implementations send no id");
     }
 }
@@ -197,10 +197,10 @@ fn separately_bootstrapped_server_asks_for_the_whole_log() {
 
 #[test]
 fn cluster_id_is_assigned_once_every_member_has_the_leaders_first_entry() {
-    for (small_mtu, is_assigned) in [("c", false), ("", true)] {
-        let mut server = Scripted::start(disk(members("ABC").with_raw_cluster_id(0), &[], 0));
+    for (small_mtu, is_assigned) in [(&["c"][..], false), (&[], true)] {
+        let mut server = Scripted::start(disk(three_voters().with_raw_cluster_id(0), &[], 0));
         server.small_mtu = small_mtu;
         server.elect();
-        assert_eq!(server.run_until(100, "bc").cluster().is_some(), is_assigned);
+        assert_eq!(server.run_until(100, &["b", "c"]).cluster().is_some(), is_assigned);
     }
 }

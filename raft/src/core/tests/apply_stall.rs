@@ -40,11 +40,12 @@ fn l12_stalled_leader_transfers_after_apply_limit() {
 
 #[test]
 fn l12_stalled_leader_stays_without_better_voter() {
-    for (apply_stalled, isolated, no_limit) in [("abc", "", false), ("ab", "c", false), ("a", "", true)] {
-        let mut cluster =
-            with_stalled_apply(&apply_stalled.split("").filter(|id| !id.is_empty()).collect::<Vec<_>>());
+    for (apply_stalled, isolated, no_limit) in
+        [(&["a", "b", "c"][..], None, false), (&["a", "b"], Some("c"), false), (&["a"], None, true)]
+    {
+        let mut cluster = with_stalled_apply(apply_stalled);
         let term = cluster.core("a").term();
-        cluster.isolated.extend(isolated.split("").filter(|id| !id.is_empty()).map(ServerId::from));
+        cluster.isolated.extend(isolated.map(ServerId::from));
         for core in cluster.cores.values_mut().filter(|_| no_limit) {
             core.config.apply_stall_limit = None;
         }
@@ -52,7 +53,7 @@ fn l12_stalled_leader_stays_without_better_voter() {
         assert_eq!(
             (cluster.leader().as_str(), cluster.core("a").term()),
             ("a", term),
-            "stalled: {apply_stalled}"
+            "stalled: {apply_stalled:?}"
         );
     }
 }

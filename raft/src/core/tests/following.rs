@@ -74,7 +74,7 @@ fn follower_reports_its_start_and_whether_it_has_applied_and_synced() {
     server.append(2, (2, 3), &[entry(2, 4)]);
     assert_eq!(flags(&server), [true, false]);
 
-    let mut leader = Scripted::leader("ABC");
+    let mut leader = Scripted::leader();
     leader.tick_at(50);
     leader.respond("b", response);
     assert_eq!(["b", "c"].map(|id| leader.view(id).start_index), [Some(LogIndex(3)), None]);
@@ -95,7 +95,7 @@ fn mismatch_at_an_acknowledged_entry_starts_a_new_incarnation() {
 fn only_the_current_leader_of_another_implementation_resets_the_incarnation() {
     for (term, incarnation) in [(2, 0), (3, 7)] {
         let hard_state = HardState { term: Term(term), voted_for: None, incarnation: Incarnation(7) };
-        let mut server = Scripted::start(Persisted { hard_state, ..disk(members("ABC"), &[2], 2) });
+        let mut server = Scripted::start(Persisted { hard_state, ..disk(three_voters(), &[2], 2) });
         server.expected_peer = None;
         server.append(2, (2, 2), &[]);
         assert_eq!(server.core.incarnation(), Incarnation(incarnation));

@@ -13,7 +13,7 @@ fn first_entry(term: u64, index: u64, mark: u32, previous: u32) -> Entry {
 
 /// Its entries 2 and 3 are from term 2, with mark 7.
 fn marked_follower(commit: u64) -> Scripted {
-    let mut disk = disk(members("ABC"), &[2, 2], commit);
+    let mut disk = disk(three_voters(), &[2, 2], commit);
     disk.entries[1] = first_entry(2, 2, 7, 0);
     Scripted::start(disk)
 }
@@ -71,7 +71,7 @@ fn snapshot_replaces_neither_a_committed_entry_nor_a_reused_term() {
 #[test]
 fn old_snapshot_without_a_history_is_acknowledged_only_if_its_term_fits() {
     let snapshot =
-        |term, last| SnapshotMeta { configuration: members("ABC"), ..marked_snapshot(term, 0, last) };
+        |term, last| SnapshotMeta { configuration: three_voters(), ..marked_snapshot(term, 0, last) };
     for (term, last, conflict) in [(2, 3, None), (2, 6, None), (3, 3, Some(LogIndex(3)))] {
         let mut server = Scripted::with_snapshot(snapshot(2, 5), 6);
         let response =
@@ -104,7 +104,7 @@ fn forked_leader_is_no_candidate_until_its_log_changes_or_it_is_forgotten() {
 
 #[test]
 fn rivals_are_bounded() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     for count in (1..=34).chain([34]) {
         assert_eq!(server.heartbeat(&format!("r{count:02}"), 2), None);
         assert_eq!(server.core.rivals().len(), count.min(32));
@@ -147,7 +147,7 @@ fn refusal_by_a_successor_ends_one_campaign_and_fences_only_without_a_meeting() 
 fn recovered_cluster_withholds_its_id_from_the_original_until_it_has_had_a_leader() {
     let (own, mut history) = (CLUSTER.successor(0), marked_snapshot(2, 7, 5).history());
     history.recover(EntryId::new(9, 6), Vec::new(), false);
-    let meta = SnapshotMeta::new(history, &members("ABC").with_raw_cluster_id(own.0), LogIndex(6));
+    let meta = SnapshotMeta::new(history, &three_voters().with_raw_cluster_id(own.0), LogIndex(6));
     for (last, sender, expected) in
         [(6, CLUSTER, None), (7, CLUSTER, Some(own)), (6, CLUSTER.successor(512), Some(own))]
     {
@@ -166,9 +166,9 @@ fn barrier_records_who_has_stored_the_log_and_who_has_left() {
         server.perform(effects);
     };
     let mut server = Scripted::follower(&[], 0);
-    server.small_mtu = "c";
+    server.small_mtu = &["c"];
     server.elect();
-    server.acknowledge("bc");
+    server.acknowledge(&["b", "c"]);
     record(&mut server);
     let history = server.core.history();
     let stored = |id: &str| {
@@ -183,10 +183,10 @@ fn barrier_records_who_has_stored_the_log_and_who_has_left() {
 
 #[test]
 fn summary_keeps_only_what_the_history_needs() {
-    let mut disk = disk(members("ABC"), &[2, 2, 2, 3, 3], 6);
+    let mut disk = disk(three_voters(), &[2, 2, 2, 3, 3], 6);
     let barrier = |index, extensions| Entry { kind: EntryKind::Barrier, extensions, ..entry(2, index) };
     disk.entries[1] = first_entry(2, 2, 7, 0);
-    disk.entries[2] = barrier(3, Scripted::leader("ABC").core.acknowledgements(&[]));
+    disk.entries[2] = barrier(3, Scripted::leader().core.acknowledgements(&[]));
     disk.entries[3] = barrier(4, Bytes::new());
     let (expected, mut summary) = (Scripted::start(disk.clone()).core.history, LogSummary::default());
     while !disk.entries.is_empty() {

@@ -18,14 +18,14 @@ fn entry_of_an_earlier_term_commits_only_with_one_of_the_leaders_own() {
     server.respond("b", server.append_response("b", true, 3));
     assert!(matches!(server.unanswered.last(), Some((.., Request::Append { commit: LogIndex(3), .. }))));
     server.propose(1);
-    server.acknowledge("bc");
+    server.acknowledge(&["b", "c"]);
     assert_eq!(server.commits, [3, 4]);
     assert_eq!(server.events.iter().filter(|event| matches!(event, Event::Ready { .. })).count(), 1);
 }
 
 #[test]
 fn appends_are_pipelined_up_to_the_byte_limit() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     server.core.config.inflight_bytes_max = 200;
     for count in [0, 1, 1, 1] {
         server.propose(count);
@@ -37,7 +37,7 @@ fn appends_are_pipelined_up_to_the_byte_limit() {
 #[test]
 fn rejected_probe_resets_the_match_index_only_for_another_implementation() {
     for (features, after_probe) in [(Features::OURS, (2, 0)), (Features(0), (0, 1))] {
-        let mut server = Scripted::leader("ABC");
+        let mut server = Scripted::leader();
         server.features = features;
         server.propose(1);
         for expected in [(2, 1), after_probe] {
@@ -49,7 +49,7 @@ fn rejected_probe_resets_the_match_index_only_for_another_implementation() {
 
 #[test]
 fn response_to_no_outstanding_request_is_ignored() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     server.features = Features::UNCONFIRMED;
     let installed = Response::InstallSnapshot { term: Term(2), success: true, incarnation: Incarnation(7) };
     for response in [installed, server.append_response("b", false, 0)] {
@@ -61,15 +61,15 @@ fn response_to_no_outstanding_request_is_ignored() {
 
 #[test]
 fn read_needs_the_response_of_one_other_voter_of_three() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     assert_eq!(server.ask(|request| Input::Read { request }), None);
-    server.acknowledge("b");
+    server.acknowledge(&["b"]);
     assert_eq!(server.outcomes, [Outcome::Read { index: LogIndex(2) }]);
 }
 
 #[test]
 fn pending_reads_are_bounded() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     assert!((0..read::READS_MAX).all(|_| server.core.queue_read(role::Reader::Client(RequestId(1)))));
     assert_eq!(server.ask(|request| Input::Read { request }), Some(Outcome::Refused(Refusal::Overloaded)));
 }
@@ -87,7 +87,7 @@ fn leader_with_promises(lease_reads: bool, promise: u64) -> Scripted {
     (server.core.config.lease_reads, server.core.config.clock_drift_permille) = (lease_reads, 0);
     server.features = Features::OURS.with_promise(Promise::at_most(millis(promise)));
     server.elect();
-    server.run_until(50, "bc");
+    server.run_until(50, &["b", "c"]);
     server
 }
 
@@ -102,16 +102,16 @@ fn lease_needs_the_setting_and_promises_and_excludes_its_end() {
 
 #[test]
 fn voter_of_another_implementation_rules_out_a_lease() {
-    for (letters, has_lease) in [("ABC", false), ("ABc", true)] {
-        let mut server = Scripted::start(disk(members(letters), &[], 0));
+    for (configuration, has_lease) in [(three_voters(), false), (members(&["a", "b"], &["c"]), true)] {
+        let mut server = Scripted::start(disk(configuration, &[], 0));
         server.core.config.lease_reads = true;
         server.features = Features::OURS.with_promise(Promise::MAX);
         server.elect();
-        server.run_until(50, "b");
+        server.run_until(50, &["b"]);
         assert!(server.core.lease().is_some(), "a silent member is no obstacle");
         server.features = Features(0);
-        server.run_until(150, "c");
-        assert_eq!(server.core.lease().is_some(), has_lease, "{letters}");
+        server.run_until(150, &["c"]);
+        assert_eq!(server.core.lease().is_some(), has_lease);
     }
 }
 
@@ -128,7 +128,7 @@ fn restore_waits_for_any_lease_that_the_previous_leader_may_have_had() {
 
 #[test]
 fn restore_leaves_half_of_the_indexes_unused() {
-    let begin = |above| Scripted::leader("ABC").begin_restore(above).unwrap();
+    let begin = |above| Scripted::leader().begin_restore(above).unwrap();
     assert!(matches!(begin((1 << 63) - 1), Outcome::RestoreBegun { .. }));
     assert_eq!(begin(1 << 63), Outcome::Refused(Refusal::RestoreFailed));
 }
@@ -139,7 +139,7 @@ fn report_restore_stored(server: &mut Scripted) -> Option<Outcome> {
 
 #[test]
 fn former_leader_installs_no_snapshot_while_its_restore_is_on_disk() {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     server.core.config.leader_lease_timeout = None;
     server.begin_restore(0);
     server.tick_at(450);
@@ -160,14 +160,14 @@ fn former_leader_remembers_match_indexes_unless_its_restore_is_uncommitted() {
         server.heartbeat("c", server.core.term().0 + 1);
         server.core.expected_peer(&"b".into()).held.0
     };
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     assert_eq!(remembered(&mut server), 2);
     server.elect();
-    server.small_mtu = "b";
-    server.acknowledge("b");
+    server.small_mtu = &["b"];
+    server.acknowledge(&["b"]);
     assert_eq!(remembered(&mut server), 2, "a term without a match does not lower it");
 
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     server.begin_restore(0);
     report_restore_stored(&mut server);
     assert_eq!(remembered(&mut server), 0);
@@ -175,21 +175,21 @@ fn former_leader_remembers_match_indexes_unless_its_restore_is_uncommitted() {
 
 #[test]
 fn diverged_follower_is_expected_to_hold_nothing_until_it_has_an_entry_of_this_term() {
-    let (mut server, id) = (Scripted::leader("ABC"), ServerId::from("b"));
+    let (mut server, id) = (Scripted::leader(), ServerId::from("b"));
     server.core.leader_mut().unwrap().followers.get_mut(&id).unwrap().divergence = Divergence::Recovering;
     assert_eq!(server.core.expected_peer(&id).held, LogIndex::ZERO);
     server.propose(1);
-    server.acknowledge("b");
+    server.acknowledge(&["b"]);
     assert_eq!(server.core.expected_peer(&id).held, LogIndex(3));
 }
 
 /// The time is 5300 ms, and `b` takes 300 ms for an append, so each phase of a transfer gets 600 ms.
 fn leader_with_slow_follower() -> Scripted {
-    let mut server = Scripted::leader("ABC");
+    let mut server = Scripted::leader();
     server.tick_at(5000);
     server.propose(1);
     server.tick_at(5300);
-    server.acknowledge("b");
+    server.acknowledge(&["b"]);
     server
 }
 
@@ -200,7 +200,7 @@ fn transfer_gives_a_slow_target_time_to_catch_up_and_to_vote() {
         server.propose(1);
         server.transfer_to("b");
         server.tick_at(caught_up_at);
-        server.acknowledge("b");
+        server.acknowledge(&["b"]);
         assert_eq!(
             [deadline - 1, deadline].map(|at| server.tick_at(at).is_transferring_leadership()),
             [true, false]
@@ -228,7 +228,7 @@ fn transfer_succeeds_only_if_the_notified_target_shows_the_next_term() {
         (1, "b", LOST, "higher term"),
         (1, "c", LOST, "higher term"),
     ] {
-        let mut server = Scripted::leader("ABC");
+        let mut server = Scripted::leader();
         server.propose(lag);
         server.transfer_to("b");
         let response = Response::ReadIndex { term: Term(3), index: None };
@@ -245,18 +245,18 @@ fn stalled_state_machine_causes_one_transfer_and_sooner_on_a_new_leader() {
     for (applied, is_restoring, stalled) in
         [(1, false, Some(550)), (2, false, Some(1050)), (3, false, None), (1, true, None)]
     {
-        let mut server = Scripted::leader("ABC");
+        let mut server = Scripted::leader();
         (server.core.config.disk_stall_limit, server.core.config.apply_stall_limit) =
             (millis(500), Some(millis(1000)));
         server.features = Features::APPLIED;
         server.propose(1);
-        server.acknowledge("b");
+        server.acknowledge(&["b"]);
         server.step(Input::Applied { index: LogIndex(applied) });
         if is_restoring {
             server.begin_restore(0);
         }
         server.events.clear();
-        server.run_until(2000, "b");
+        server.run_until(2000, &["b"]);
         assert_eq!(
             server.events,
             stalled.map(|it| Event::ApplyStalled { stalled: millis(it), to: "b".into() }).as_slice()

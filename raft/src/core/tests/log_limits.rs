@@ -71,8 +71,9 @@ fn cache_shrinks_to_just_below_its_limit_unless_it_is_pinned() {
 
 #[test]
 fn each_member_adds_to_the_size_of_a_configuration() {
-    let joint = Configuration::joint(members("ABC").servers().to_vec(), members("AD").servers().to_vec());
-    assert_eq!([members("A"), joint].map(|it| configuration_entry(1, it).size()), [112, 368]);
+    let joint =
+        Configuration::joint(three_voters().servers().to_vec(), members(&["a", "d"], &[]).servers().to_vec());
+    assert_eq!([members(&["a"], &[]), joint].map(|it| configuration_entry(1, it).size()), [112, 368]);
 }
 
 #[test]
@@ -128,13 +129,13 @@ fn long_log_of_a_large_state_loses_its_trailing_entries() {
 
 #[test]
 fn leader_keeps_an_eighth_of_the_log_limit_for_a_follower_with_a_known_match() {
-    for (peers, first) in [("bc", 13), ("b", 22)] {
+    for (peers, first) in [(&["b", "c"][..], 13), (&["b"], 22)] {
         let mut server = Scripted::follower(&[], 0);
         (server.core.config.snapshot_threshold_bytes, server.core.config.log_bytes_max) = (200, 8000);
         server.elect();
         server.acknowledge(peers);
         server.propose(20);
-        server.acknowledge("b");
+        server.acknowledge(&["b"]);
         server.take_snapshot(22, 0);
         assert_eq!(server.core.first_index(), LogIndex(first));
     }
@@ -150,7 +151,7 @@ fn failed_snapshot_is_sent_again_after_two_election_timeouts_and_keeps_its_entri
         "c",
         Response::InstallSnapshot { term: Term(3), success: false, incarnation: Incarnation::BOOTSTRAP },
     );
-    server.run_until(750, "b");
+    server.run_until(750, &["b"]);
     server.core.compact_to_checkpoint(marked_snapshot(2, 0, 8), LogIndex::ZERO);
     assert_eq!((server.tick_at(750).first_index(), server.view("c").snapshotting), (LogIndex(6), false));
     server.tick_at(800);
@@ -159,8 +160,11 @@ fn failed_snapshot_is_sent_again_after_two_election_timeouts_and_keeps_its_entri
 
 #[test]
 fn compaction_forgets_superseded_configurations() {
-    let mut disk = disk(members("ABC"), &[], 3);
-    disk.entries.extend([configuration_entry(2, members("ABCd")), configuration_entry(3, members("ABCD"))]);
+    let mut disk = disk(three_voters(), &[], 3);
+    disk.entries.extend([
+        configuration_entry(2, members(&["a", "b", "c"], &["d"])),
+        configuration_entry(3, members(&["a", "b", "c", "d"], &[])),
+    ]);
     let mut server = Scripted::start(disk);
     server.core.config.trailing_logs = 0;
     server.take_snapshot(2, 0);

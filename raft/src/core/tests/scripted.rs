@@ -15,13 +15,17 @@ pub(super) fn peer(id: &str) -> Peer {
     Peer::new(id, format!("{id}:1"))
 }
 
-/// Each letter is a member, and an upper-case one votes.
-pub(super) fn members(letters: &str) -> Configuration {
-    let server = |letter: char| {
-        let Peer { id, address } = peer(&letter.to_lowercase().to_string());
-        if letter.is_uppercase() { Server::voter(id, address) } else { Server::nonvoter(id, address) }
-    };
-    Configuration::new(letters.chars().map(server).collect()).with_raw_cluster_id(CLUSTER.0)
+/// The members are in the order of their ids.
+pub(in crate::core) fn members(voters: &[&str], nonvoters: &[&str]) -> Configuration {
+    let voters = voters.iter().map(|id| Server::voter(*id, peer(id).address));
+    let nonvoters = nonvoters.iter().map(|id| Server::nonvoter(*id, peer(id).address));
+    let mut servers: Vec<Server> = voters.chain(nonvoters).collect();
+    servers.sort_by_key(|server| server.id.clone());
+    Configuration::new(servers).with_raw_cluster_id(CLUSTER.0)
+}
+
+pub(super) fn three_voters() -> Configuration {
+    members(&["a", "b", "c"], &[])
 }
 
 /// A command that counts as 100 bytes.
@@ -45,7 +49,7 @@ pub(super) fn disk(configuration: Configuration, terms: &[u64], commit: u64) -> 
 pub(super) fn marked_snapshot(term: u64, mark: u32, last: u64) -> SnapshotMeta {
     let mut history = History::new(None, EntryId::new(1, 1));
     (2..=last).for_each(|index| history.append(EntryId::new(term, index), mark));
-    SnapshotMeta::new(history, &members("ABC"), LogIndex(1))
+    SnapshotMeta::new(history, &three_voters(), LogIndex(1))
 }
 
 pub(in crate::core) struct Scripted {
@@ -57,9 +61,9 @@ pub(in crate::core) struct Scripted {
     /// What the peers put into their responses.
     pub(super) features: Features,
     /// The peer that responds with a new incarnation.
-    pub(super) replaced: &'static str,
+    pub(super) replaced: Option<&'static str>,
     /// The peers that respond only to heartbeats.
-    pub(super) small_mtu: &'static str,
+    pub(super) small_mtu: &'static [&'static str],
     pub(super) unanswered: Vec<(ServerId, Sequence, Request)>,
     pub(super) outcomes: Vec<Outcome>,
     pub(super) events: Vec<Event>,
@@ -84,8 +88,8 @@ impl Scripted {
             is_disk_stalled: false,
             expected_peer: Some(ExpectedPeer::in_cluster(CLUSTER.0)),
             features: Features::OURS,
-            replaced: "",
-            small_mtu: "",
+            replaced: None,
+            small_mtu: &[],
             unanswered: Vec::new(),
             outcomes: Vec::new(),
             events: Vec::new(),
@@ -97,7 +101,7 @@ impl Scripted {
 
     /// One of the voters `a`, `b` and `c`. See [`disk`] for its log.
     pub(in crate::core) fn follower(terms: &[u64], commit: u64) -> Self {
-        Self::start(disk(members("ABC"), terms, commit))
+        Self::start(disk(three_voters(), terms, commit))
     }
 
     /// A follower with a snapshot, and committed commands from there through `last`.
@@ -108,11 +112,17 @@ impl Scripted {
         Self::start(Persisted { hard_state, snapshot: Some(meta), base, entries, commit: LogIndex(last) })
     }
 
+    /// The leader of the voters `a`, `b` and `c`.
+    pub(in crate::core) fn leader() -> Self {
+        Self::leader_of(three_voters())
+    }
+
     /// The leader of term 2. All members have its first entry, at index 2.
-    pub(in crate::core) fn leader(letters: &str) -> Self {
-        let mut server = Self::start(disk(members(letters), &[], 0));
+    pub(in crate::core) fn leader_of(configuration: Configuration) -> Self {
+        let ids: Vec<&str> = configuration.servers().iter().map(|server| server.id.as_str()).collect();
+        let mut server = Self::start(disk(configuration.clone(), &[], 0));
         server.elect();
-        server.acknowledge(&letters.to_lowercase());
+        server.acknowledge(&ids);
         server
     }
 
@@ -151,7 +161,7 @@ impl Scripted {
     }
 
     /// Runs each heartbeat interval up to that time. The `peers` respond at once.
-    pub(super) fn run_until(&mut self, end: u64, peers: &str) -> &RaftCore {
+    pub(super) fn run_until(&mut self, end: u64, peers: &[&str]) -> &RaftCore {
         while self.now < Time::from_millis(end) {
             self.now = self.now + millis(50);
             self.step(Input::Tick);
@@ -240,7 +250,7 @@ impl Scripted {
     }
 
     pub(super) fn append_response(&self, from: &str, success: bool, last_log: u64) -> Response {
-        let (term, incarnation) = (self.core.term(), Incarnation((from == self.replaced).into()));
+        let (term, incarnation) = (self.core.term(), Incarnation((Some(from) == self.replaced).into()));
         Response::Append { term, success, last_log: LogIndex(last_log), features: self.features, incarnation }
     }
 
@@ -261,11 +271,11 @@ impl Scripted {
         assert_eq!(self.core.role(), Role::Leader);
     }
 
-    /// Lets the `peers`, one for each letter, accept appends and heartbeats until none is left.
-    pub(super) fn acknowledge(&mut self, peers: &str) {
+    /// Lets the `peers` accept appends and heartbeats until none is left.
+    pub(super) fn acknowledge(&mut self, peers: &[&str]) {
         while let Some(position) = self.unanswered.iter().position(|(id, _, request)| {
-            let arrives = matches!(request, Request::Append { .. }) && !self.small_mtu.contains(id.as_str());
-            peers.contains(id.as_str()) && (arrives || matches!(request, Request::Heartbeat { .. }))
+            let arrives = matches!(request, Request::Append { .. }) && !self.small_mtu.contains(&id.as_str());
+            peers.contains(&id.as_str()) && (arrives || matches!(request, Request::Heartbeat { .. }))
         }) {
             let (from, sequence, _) = self.unanswered.remove(position);
             let response = self.append_response(from.as_str(), true, 0);

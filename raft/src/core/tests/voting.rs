@@ -15,7 +15,7 @@ fn vote_needs_a_current_term_a_complete_log_and_no_other_vote() {
         (Some("c"), 2, (2, 3), [true, false]),
         (Some("c"), 3, (2, 3), [true, true]),
     ] {
-        let mut disk = disk(members("ABC"), &[2, 2], 0);
+        let mut disk = disk(three_voters(), &[2, 2], 0);
         disk.hard_state.voted_for = voted_for.map(Into::into);
         let mut server = Scripted::start(disk);
         let granted = [server.grants_pre_vote("b", term, last), server.grants_vote("b", term, last)];
@@ -129,12 +129,16 @@ fn election_timeout_widens_until_there_is_a_leader() {
 
 #[test]
 fn demoted_voter_asks_the_voters_until_its_demotion_is_committed() {
-    for (before, commit, asked) in [("ABCd", 1, "bc"), ("ABCd", 2, ""), ("aBC", 1, "")] {
-        let mut disk = disk(members(before), &[], commit);
-        disk.entries.push(configuration_entry(2, members("aBCd")));
+    for (before, commit, asked) in [
+        (members(&["a", "b", "c"], &["d"]), 1, &["b", "c"][..]),
+        (members(&["a", "b", "c"], &["d"]), 2, &[]),
+        (members(&["b", "c"], &["a"]), 1, &[]),
+    ] {
+        let mut disk = disk(before, &[], commit);
+        disk.entries.push(configuration_entry(2, members(&["b", "c"], &["a", "d"])));
         let mut server = Scripted::start(disk);
         server.step(Input::Campaign);
-        assert_eq!(String::from_iter(server.unanswered.iter().map(|(id, ..)| id.as_str())), asked);
+        assert_eq!(Vec::from_iter(server.unanswered.iter().map(|(id, ..)| id.as_str())), asked);
     }
 }
 
@@ -165,12 +169,12 @@ fn leader_is_not_forgotten_while_it_may_hold_a_lease() {
 
 #[test]
 fn leader_steps_down_after_each_limit_and_says_why() {
-    let check = |fault: fn(&mut Scripted), peers: &str, limit: u64, reason: &str| {
-        let mut server = Scripted::leader("ABC");
+    let check = |fault: fn(&mut Scripted), peers: &[&str], limit: u64, reason: &str| {
+        let mut server = Scripted::leader();
         server.core.config.leader_lease_timeout = Some(millis(200));
         server.core.config.disk_stall_limit = millis(500);
         server.features = Features::SYNCED;
-        server.run_until(2000, "bc");
+        server.run_until(2000, &["b", "c"]);
         fault(&mut server);
         assert_eq!(server.run_until(2000 + limit, peers).role(), Role::Leader, "{reason}");
         assert_eq!(server.run_until(2050 + limit, peers).leader(), None, "{reason}");
@@ -182,13 +186,13 @@ fn leader_steps_down_after_each_limit_and_says_why() {
         server.propose(1);
     };
     let lose_entries = |server: &mut Scripted| {
-        server.small_mtu = "bc";
+        server.small_mtu = &["b", "c"];
         server.propose(1);
     };
-    check(|_| {}, "", 200, "a quorum of voters");
-    check(|server| server.transfer_to("b"), "", 200, "a quorum of voters");
-    check(|server| _ = server.change(remove("a")), "bc", 0, "no longer a voter");
-    check(stall_disk, "bc", 500, "a write to its log");
+    check(|_| {}, &[], 200, "a quorum of voters");
+    check(|server| server.transfer_to("b"), &[], 200, "a quorum of voters");
+    check(|server| _ = server.change(remove("a")), &["b", "c"], 0, "no longer a voter");
+    check(stall_disk, &["b", "c"], 500, "a write to its log");
     // This stall counts from the next heartbeat.
-    check(lose_entries, "bc", 1050, "MTU");
+    check(lose_entries, &["b", "c"], 1050, "MTU");
 }

@@ -5,18 +5,17 @@ use raft_types::{ClusterId, EntryId, Incarnation};
 use super::*;
 use crate::recovery::RECOVERY_TERMS;
 
-/// Builds a server's report. Each letter of `members` is a member, and an upper-case one votes. `cluster` is the
-/// cluster id, and `last` the term and index of the last entry.
-fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
-    let server = |letter: char| {
-        let id = letter.to_ascii_lowercase().to_string();
-        if letter.is_ascii_uppercase() { Server::voter(&*id, &*id) } else { Server::nonvoter(&*id, &*id) }
-    };
+const THREE: &[&str] = &["a", "b", "c"];
+const FIVE: &[&str] = &["a", "b", "c", "d", "e"];
+
+/// Builds a server's report. `cluster` is the cluster id, and `last` the term and index of the last entry.
+fn report(id: &str, voters: &[&str], cluster: u64, last: (u64, u64)) -> Report {
+    let voters = voters.iter().map(|id| Server::voter(*id, *id)).collect();
     Report {
-        id: id.to_string().into(),
-        address: id.to_string().into(),
+        id: id.into(),
+        address: id.into(),
         last: EntryId::new(last.0, last.1),
-        configuration: Configuration::new(members.chars().map(server).collect()).with_raw_cluster_id(cluster),
+        configuration: Configuration::new(voters).with_raw_cluster_id(cluster),
         incarnation: Incarnation::BOOTSTRAP,
         leader: None,
         is_quarantined: false,
@@ -25,6 +24,14 @@ fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
         records_ancestor: true,
         names: BTreeMap::new(),
     }
+}
+
+fn with_nonvoters(report: Report, ids: &[&str]) -> Report {
+    let mut servers = report.configuration.servers().to_vec();
+    servers.extend(ids.iter().map(|id| Server::nonvoter(*id, *id)));
+    let configuration =
+        Configuration::new(servers).with_raw_cluster_id(report.configuration.raw_cluster_id());
+    Report { configuration, ..report }
 }
 
 fn responses(reports: &[Report]) -> BTreeMap<ServerId, Response> {
@@ -40,18 +47,15 @@ fn plan(reports: &[Report], declared_lost: &[&str]) -> Result<Plan, String> {
     decide(&reports[0].id, &responses(reports), declared_lost)
 }
 
-/// Describes a plan. The voters of a new configuration are upper-case.
+/// Describes a plan. One that resumes a recovery has no new configuration.
 fn summary(plan: &Plan) -> String {
-    let letter = |server: &Server| {
-        if plan.members.is_voter(&server.id) {
-            server.id.as_str().to_uppercase()
-        } else {
-            server.id.to_string()
-        }
-    };
-    let members: String = plan.members.servers().iter().filter(|_| !plan.resumes).map(letter).collect();
-    let joining: String = plan.stages()[1].iter().map(|(report, _)| report.id.as_str()).collect();
-    format!("source {}, members {members}, joining {joining}", plan.source.id)
+    let mut parts = vec![format!("{} is the source", plan.source.id)];
+    for server in plan.members.servers().iter().filter(|_| !plan.resumes) {
+        let role = if plan.members.is_voter(&server.id) { "votes" } else { "is a non-voter" };
+        parts.push(format!("{} {role}", server.id));
+    }
+    parts.extend(plan.stages()[1].iter().map(|(report, _)| format!("{} joins", report.id)));
+    parts.join(", ")
 }
 
 fn refusal(reports: &[Report], declared_lost: &[&str]) -> String {
@@ -61,28 +65,28 @@ fn refusal(reports: &[Report], declared_lost: &[&str]) -> String {
 #[test]
 fn most_complete_log_wins_even_on_non_voter() {
     let reports = [
-        report('a', "ABCde", 1, (2, 90)),
-        report('d', "ABCde", 1, (3, 80)),
-        report('e', "ABCde", 1, (3, 79)),
+        with_nonvoters(report("a", THREE, 1, (2, 90)), &["d", "e"]),
+        with_nonvoters(report("d", THREE, 1, (3, 80)), &["d", "e"]),
+        with_nonvoters(report("e", THREE, 1, (3, 79)), &["d", "e"]),
     ];
     let plan = plan(&reports, &[]).unwrap();
-    assert_eq!(summary(&plan), "source d, members ADe, joining ae");
+    assert_eq!(summary(&plan), "d is the source, a votes, d votes, e is a non-voter, a joins, e joins");
     assert_eq!(plan.lost.iter().map(|lost| lost.id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
 }
 
 #[test]
 fn quorum_prevents_recovery_unless_disks_were_replaced() {
-    let mut reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 1, (2, 8))];
+    let mut reports = [report("a", THREE, 1, (2, 9)), report("b", THREE, 1, (2, 8))];
     assert!(refusal(&reports, &[]).contains("a quorum of the voters responds"));
     reports[1].incarnation = Incarnation(7);
-    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members AB, joining b");
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "a is the source, a votes, b votes, b joins");
     reports[1].leader = Some("c".into());
     assert!(refusal(&reports, &[]).contains("b reports c as the leader"));
 }
 
 #[test]
 fn declared_lost_servers_must_match_unreachable_ones() {
-    let reports = [report('a', "ABCDE", 1, (2, 9)), report('b', "ABCDE", 1, (2, 9))];
+    let reports = [report("a", FIVE, 1, (2, 9)), report("b", FIVE, 1, (2, 9))];
     plan(&reports, &["c", "d", "e"]).unwrap();
     assert!(refusal(&reports, &["b", "c", "d", "e"]).contains("b is named as lost, but it responds"));
     assert!(refusal(&reports, &["c", "d"]).contains("e does not respond, and is not named"));
@@ -94,73 +98,82 @@ fn declared_lost_servers_must_match_unreachable_ones() {
 
 #[test]
 fn repeated_recovery_resumes_from_any_survivor() {
-    let mut recovered = report('a', "AB", 2, (2 + RECOVERY_TERMS, 10));
-    let straggler = report('b', "ABCDE", 1, (2, 9));
+    let mut recovered = report("a", &["a", "b"], 2, (2 + RECOVERY_TERMS, 10));
+    let straggler = report("b", FIVE, 1, (2, 9));
     for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {
-        assert_eq!(summary(&plan(&reports, &["c", "d", "e"]).unwrap()), "source a, members AB, joining b");
+        assert_eq!(
+            summary(&plan(&reports, &["c", "d", "e"]).unwrap()),
+            "a is the source, a votes, b votes, b joins"
+        );
     }
     recovered.leader = Some("a".into());
-    assert_eq!(summary(&plan(&[straggler, recovered], &[]).unwrap()), "source a, members , joining b");
+    assert_eq!(summary(&plan(&[straggler, recovered], &[]).unwrap()), "a is the source, b joins");
 }
 
 #[test]
 fn returning_lost_server_cannot_recover_again() {
-    let reports = [report('c', "ABC", 1, (2, 12)), report('a', "A", 2, (2 + RECOVERY_TERMS, 10))];
+    let reports = [report("c", THREE, 1, (2, 12)), report("a", &["a"], 2, (2 + RECOVERY_TERMS, 10))];
     assert!(refusal(&reports, &[]).contains("recovered on a without this server"));
 }
 
 #[test]
 fn other_cluster_with_same_ids_is_ignored() {
-    let reports = [report('a', "ABC", 1, (2, 9)), report('b', "ABC", 5, (9, 900))];
-    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source a, members A, joining ");
+    let reports = [report("a", THREE, 1, (2, 9)), report("b", THREE, 5, (9, 900))];
+    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "a is the source, a votes");
 }
 
 #[test]
 fn sound_survivor_is_preferred_and_removed_ones_take_part() {
-    let quarantined = Report { is_quarantined: true, ..report('a', "ABCDE", 1, (2, 10)) };
-    let reports = [quarantined, report('b', "ABCDE", 1, (2, 9)), report('f', "ABCDF", 1, (2, 3))];
-    assert_eq!(summary(&plan(&reports, &[]).unwrap()), "source b, members ABf, joining af");
+    let quarantined = Report { is_quarantined: true, ..report("a", FIVE, 1, (2, 10)) };
+    let reports =
+        [quarantined, report("b", FIVE, 1, (2, 9)), report("f", &["a", "b", "c", "d", "f"], 1, (2, 3))];
+    assert_eq!(
+        summary(&plan(&reports, &[]).unwrap()),
+        "b is the source, a votes, b votes, f is a non-voter, a joins, f joins"
+    );
 }
 
 #[test]
 fn separately_recovered_clusters_recognize_each_other() {
     let [low, high] = [1, 2].map(|hash| ClusterId::bootstrapped(7 << 32).successor(hash << 8));
-    let interrupted = report('a', "AB", high.0, (3 + RECOVERY_TERMS, 12));
-    let serving = Report { leader: Some("b".into()), ..report('b', "B", low.0, (3 + RECOVERY_TERMS, 10)) };
+    let interrupted = report("a", &["a", "b"], high.0, (3 + RECOVERY_TERMS, 12));
+    let serving = Report { leader: Some("b".into()), ..report("b", &["b"], low.0, (3 + RECOVERY_TERMS, 10)) };
     assert!(refusal(&[interrupted, serving], &[]).contains("recovered on b without this server"));
 }
 
 #[test]
 fn current_release_is_preferred_among_equal_logs() {
-    let earlier = Report { records_ancestor: false, ..report('a', "ABCDE", 1, (2, 9)) };
-    assert_eq!(plan(&[earlier, report('b', "ABCDE", 1, (2, 9))], &[]).unwrap().source.id.as_str(), "b");
+    let earlier = Report { records_ancestor: false, ..report("a", FIVE, 1, (2, 9)) };
+    assert_eq!(plan(&[earlier, report("b", FIVE, 1, (2, 9))], &[]).unwrap().source.id.as_str(), "b");
 }
 
 #[test]
 fn fenced_recovery_is_not_resumed() {
     let original = ClusterId::bootstrapped(7 << 32);
-    let undone =
-        Report { is_superseded: true, ..report('b', "B", original.successor(0).0, (3 + RECOVERY_TERMS, 10)) };
+    let undone = Report {
+        is_superseded: true,
+        ..report("b", &["b"], original.successor(0).0, (3 + RECOVERY_TERMS, 10))
+    };
     assert_eq!(
-        plan(&[report('a', "ABC", original.0, (3, 50)), undone], &[]).unwrap().source.id.as_str(),
+        plan(&[report("a", THREE, original.0, (3, 50)), undone], &[]).unwrap().source.id.as_str(),
         "a"
     );
 }
 
 #[test]
 fn process_that_the_later_configuration_lists_keeps_its_id() {
-    let member = report('a', "ABC", 1, (2, 10));
+    let member = report("a", THREE, 1, (2, 10));
     let elsewhere = |it: Report| Report { address: "elsewhere".into(), ..it };
-    let mut outdated = elsewhere(report('a', "ABC", 1, (2, 5)));
+    let mut outdated = elsewhere(report("a", THREE, 1, (2, 5)));
     outdated.configuration = outdated.configuration.with(Server::voter("a", "elsewhere"));
-    let empty = report('a', "", 0, (0, 0));
-    let rejoined = Report { incarnation: Incarnation(7), ..elsewhere(report('a', "ABC", 1, (2, 11))) };
+    let empty = report("a", &[], 0, (0, 0));
+    let rejoined = Report { incarnation: Incarnation(7), ..elsewhere(report("a", THREE, 1, (2, 11))) };
     for (stays, exits) in [
         (member.clone(), elsewhere(member.clone())),
         (member.clone(), outdated),
         (member.clone(), rejoined),
         (elsewhere(member), empty.clone()),
-        (empty, elsewhere(report('a', "aBC", 1, (2, 10)))),
+        (empty, elsewhere(with_nonvoters(report("a", &["b", "c"], 1, (2, 10)), &["a"]))),
     ] {
         assert!(
             stays.compare_claims(&exits).is_gt() && exits.compare_claims(&stays).is_lt(),
@@ -172,12 +185,10 @@ fn process_that_the_later_configuration_lists_keeps_its_id() {
 #[test]
 fn resumed_recovery_bootstraps_nothing_and_skips_those_that_have_joined() {
     for (leader, bootstraps, joining) in [(None, true, 2), (Some("a".into()), false, 1)] {
-        let recovered = |id| report(id, "ABCDE", 2, (2 + RECOVERY_TERMS, 10));
-        let plan = plan(
-            &[Report { leader, ..recovered('a') }, recovered('b'), report('c', "ABCDE", 1, (2, 9))],
-            &[],
-        )
-        .unwrap();
+        let recovered = |id| report(id, FIVE, 2, (2 + RECOVERY_TERMS, 10));
+        let plan =
+            plan(&[Report { leader, ..recovered("a") }, recovered("b"), report("c", FIVE, 1, (2, 9))], &[])
+                .unwrap();
         let [first, second] = plan.stages();
         assert_eq!((first.len(), second.len()), (bootstraps.into(), joining));
         assert!(
@@ -188,10 +199,10 @@ fn resumed_recovery_bootstraps_nothing_and_skips_those_that_have_joined() {
 
 #[test]
 fn lost_server_may_be_declared_by_name_and_an_empty_one_is_not_lost() {
-    let own = Report { names: [("c".into(), "third".into())].into(), ..report('a', "ABC", 1, (2, 9)) };
+    let own = Report { names: [("c".into(), "third".into())].into(), ..report("a", THREE, 1, (2, 9)) };
     for name in ["c", "third"] {
         assert_eq!(
-            plan(&[own.clone(), report('b', "", 0, (0, 0))], &[name]).unwrap().lost,
+            plan(&[own.clone(), report("b", &[], 0, (0, 0))], &[name]).unwrap().lost,
             [Server::voter("c", "c")]
         );
     }
@@ -199,6 +210,6 @@ fn lost_server_may_be_declared_by_name_and_an_empty_one_is_not_lost() {
 
 #[test]
 fn refusal_names_a_conflict_within_the_quorum() {
-    let conflicting = Report { has_conflict: true, ..report('b', "ABC", 1, (2, 9)) };
-    assert!(refusal(&[report('a', "ABC", 1, (2, 9)), conflicting], &[]).contains("the log of b conflicts"));
+    let conflicting = Report { has_conflict: true, ..report("b", THREE, 1, (2, 9)) };
+    assert!(refusal(&[report("a", THREE, 1, (2, 9)), conflicting], &[]).contains("the log of b conflicts"));
 }
