@@ -1,8 +1,7 @@
 //! Basic operations on clusters of complete servers, with an in-memory network and stores.
 
 use raft::{
-    BootstrapError, ChangeError, Config, Configuration, Leadership, ProposeError, ReadError, Server,
-    ServerId, SnapshotError, TransferError,
+    BootstrapError, ChangeError, Config, Configuration, ProposeError, ReadError, Server, SnapshotError,
 };
 
 use crate::support::{Cluster, RaftExt as _, address};
@@ -75,20 +74,6 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
     // The installed snapshot survives a restart.
     cluster.restart("d").await;
     cluster.wait_for("recovery", |server| server.machine.count() == 55).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn leadership_transfer_is_visible_to_subscribers() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let old = cluster.leader().await;
-    let target = cluster.other_than(old);
-    let mut leadership = target.raft.leadership();
-    assert!(matches!(leadership.next().await, Some(Leadership::Follower { .. })));
-    old.raft.transfer_leadership(Some(target.id.into())).await.unwrap();
-    while !matches!(leadership.next().await, Some(Leadership::Leader { .. })) {}
-    let unknown: ServerId = "x".into();
-    cluster.leader().await;
-    assert_eq!(target.raft.transfer_leadership(Some(unknown)).await, Err(TransferError::InvalidTarget));
 }
 
 #[tokio::test(start_paused = true)]

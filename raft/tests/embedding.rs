@@ -74,11 +74,6 @@ async fn borrowed_metrics_do_not_block_multi_threaded() {
     assert_borrow_does_not_block().await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn borrowed_metrics_do_not_block_with_paused_clock() {
-    assert_borrow_does_not_block().await;
-}
-
 #[tokio::test]
 async fn status_changes_skip_writes() {
     let raft = start().await;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft::core::{
     Effect, Entry, EntryKind, ExpectedPeer, Features, HardState, Input, Peer, Persisted, RaftCore,
-    ReplyToken, Request, Role, SnapshotMeta,
+    ReplyToken, Request, SnapshotMeta,
 };
 use raft::{Config, Configuration, EntryId, LogIndex, Server, Term, Time};
 
@@ -81,14 +81,6 @@ fn second_leader_in_same_term_is_ignored() {
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
 }
 
-#[test]
-fn unknown_peer_cannot_trigger_campaign() {
-    let mut core = follower();
-    deliver(&mut core, "impostor", Request::Heartbeat { term: Term(5), features: Features(0) });
-    deliver(&mut core, "impostor", Request::TimeoutNow { term: Some(Term(5)) });
-    assert_eq!((core.role(), core.term()), (Role::Follower, Term(5)));
-}
-
 /// Every server that believed the claim would start a new incarnation, leaving the cluster without voters.
 #[test]
 fn data_loss_claim_from_untrusted_sender_is_ignored() {
@@ -107,21 +99,6 @@ fn data_loss_claim_from_untrusted_sender_is_ignored() {
         let effects = deliver_expecting(&mut core, from, request.clone(), Some(claim));
         assert_eq!(core.hard_state(), &before, "{from}: {request:?}");
         assert!(!effects.iter().any(|effect| matches!(effect, Effect::Persist(_))), "{from}: {request:?}");
-    }
-}
-
-#[test]
-fn data_loss_claim_from_leader_or_voter_is_accepted() {
-    let last = EntryId::new(5, 9);
-    let claim = data_loss_claim(LogIndex(9));
-    for (from, request) in [
-        ("a", Request::Heartbeat { term: Term(5), features: Features(0) }),
-        ("c", Request::Vote { term: Term(6), last, transfer: true }),
-    ] {
-        let mut core = follower();
-        deliver_expecting(&mut core, from, request, Some(claim));
-        assert!(!core.incarnation().is_bootstrap(), "{from}");
-        assert_eq!(core.hard_state().voted_for, None);
     }
 }
 

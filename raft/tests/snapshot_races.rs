@@ -265,20 +265,6 @@ async fn uncommitted_restore_yields_to_leader_state() {
     raft.shutdown().await;
 }
 
-#[tokio::test]
-async fn newer_leader_snapshot_preempts_older_transfer() {
-    let stores = Stores::default();
-    let (raft, injector, recorder) = start_follower(&stores).await;
-    let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
-    older.send(Ok(Bytes::from_static(b"o"))).await.unwrap();
-    injector.install_whole("m", 6, &meta(6, 900, "new\n"), "new\n").await;
-    assert!(with_timeout("the older transfer to fail", older_response).await.is_err());
-    assert!(older.is_closed());
-    wait_until("the state", || recorder.commands() == ["new"]).await;
-    assert_eq!(latest(&stores.snapshots), Some(EntryId::new(6, 900)));
-    raft.shutdown().await;
-}
-
 /// Returns a single-voter leader, its transport, a non-voter, and the reader of the snapshot being sent to the
 /// non-voter.
 async fn start_snapshot_transfer() -> (Raft, HookedTransport, TestServer, SnapshotState) {

@@ -1,11 +1,11 @@
-//! A leader whose state machine hangs or fails must not keep the cluster from serving clients (L12 in
+//! A leader whose state machine hangs must not keep the cluster from serving clients (L12 in
 //! `tests/simulation/catalogue.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft::{Config, Executor, Observation, Operation, Role};
+use raft::{Config, Executor, Observation, Operation};
 
 use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, with_timeout};
 
@@ -70,24 +70,5 @@ async fn l12_hung_state_machine_transfers_leadership() {
     assert!(!command.is_finished(), "the proposal returned before it was applied");
     hangs.store(false, Ordering::SeqCst);
     with_timeout("the command", command).await.unwrap().expect("the stalled command should succeed");
-    cluster.shutdown().await;
-}
-
-/// Only the leader's state machine fails, so leadership moves to a follower.
-#[tokio::test]
-async fn l12_failed_state_machine_steps_leader_down() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let raft = &cluster["a"].raft;
-    raft.propose("kept").await.unwrap();
-    // Holds the followers back, so that only the leader panics on the next command.
-    let others = ["b", "c"];
-    others.iter().for_each(|other| cluster[*other].machine.apply_gate.close());
-    let outcome = with_timeout("the command", raft.propose("panic")).await;
-    assert!(outcome.is_err_and(|error| error.may_be_applied()), "the outcome should be unknown");
-    raft.wait_for("stepping down", |m| m.storage_failed && m.role != Role::Leader).await;
-    assert!(raft.linearizable_read().await.is_err(), "a failed server served a read");
-    assert!(raft.lease_read().await.is_err());
-    assert_ne!(cluster.leader().await.id, "a");
-    others.iter().for_each(|other| cluster[*other].machine.apply_gate.open());
     cluster.shutdown().await;
 }

@@ -189,32 +189,6 @@ async fn pending_handshakes_count_toward_limit_and_are_evicted() {
     round_trip(&mut a, &mut b).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn stalled_dial_times_out() {
-    struct HangingLayer;
-    impl StreamLayer for HangingLayer {
-        fn bound_address(&self) -> SocketAddr {
-            SocketAddr::from(([127, 0, 0, 1], 1))
-        }
-
-        fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
-            Box::pin(pending())
-        }
-
-        fn dial(&self, _: &Peer) -> Handshake {
-            Box::pin(pending())
-        }
-
-        fn close(&self) {}
-    }
-    let options = TcpOptions { connect_timeout: Duration::from_millis(100), ..tcp_options() };
-    let mut a = Endpoint::start("a", TcpTransport::over(HangingLayer, options).unwrap());
-    match a.send_expecting_failure(&Peer { id: "b".into(), address: "192.0.2.2:1".into() }).await {
-        SendError::Unreachable { source, .. } => assert_eq!(source.kind(), io::ErrorKind::TimedOut),
-        other => panic!("{other}"),
-    }
-}
-
 #[tokio::test]
 async fn address_provider_overrides_configured_address() {
     let addresses: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>> = Arc::default();

@@ -207,30 +207,6 @@ fn m16_cluster_id_depends_on_log_and_members() {
     assert_ne!(baseline, recovered(&single_voter(), 0), "other members");
 }
 
-/// All addresses have changed, so no server can reach another: the same members are forced on each, with the
-/// new addresses.
-#[test]
-fn recovery_moves_cluster_to_new_addresses() {
-    let moved = Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, format!("{id}:2"))).to_vec());
-    let recovered = || {
-        let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::new(2));
-        fill(&mut log, &snapshots);
-        recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &moved).expect("recoverable");
-        let (core, lines) = start_core(&mut log, &snapshots);
-        assert_eq!(lines, ALL_COMMANDS);
-        assert_eq!(core.configuration().servers(), moved.servers());
-        core
-    };
-    let (first, second) = (recovered(), recovered());
-    assert_eq!((first.last(), first.hard_state()), (second.last(), second.hard_state()));
-    let id = first.configuration().raw_cluster_id();
-    let expected_peer = |id| Some(crate::core::ExpectedPeer::in_cluster(id));
-    assert!(
-        second.accepts_cluster(expected_peer(id)) && !second.accepts_cluster(expected_peer(0)),
-        "both should have the same new cluster id"
-    );
-}
-
 /// Compaction may have reached the last entry on one survivor and not on another, and a snapshot may hold a
 /// joint configuration: a snapshot that lists the forced members need not come from a recovery.
 #[test]

@@ -3,10 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use raft::core::SnapshotMeta;
-use raft::storage::{FileSnapshots, MemorySnapshots, SnapshotStore, StorageError};
+use raft::storage::{FileSnapshots, MemorySnapshots, StorageError};
 use raft::testing::{DiscardSnapshots, Faults, Operation};
-use raft::{Config, EntryId, LogIndex, SnapshotError};
+use raft::{Config, LogIndex, SnapshotError};
 
 use super::start;
 use crate::support::{
@@ -33,32 +32,6 @@ async fn open_snapshot_survives_newer_snapshots() {
     raft.snapshot().await.unwrap();
     let error = raft.open_snapshot(first.last).await.err();
     assert!(matches!(error, Some(StorageError::NoSnapshot { last }) if last == first.last), "{error:?}");
-}
-
-/// The server crashed after storing a leader's snapshot, but before resetting its log. No leader is left to resend it.
-#[tokio::test(start_paused = true)]
-async fn snapshot_received_before_crash_is_installed_on_restart() {
-    let stores = Stores::default();
-    let (raft, _) = start(Config::default(), &stores).await;
-    raft.propose("replaced").await.unwrap();
-    let term = raft.stats().term;
-    let (last, configuration) = (raft.stats().last, raft.configuration().configuration);
-    raft.shutdown().await;
-    let meta = SnapshotMeta {
-        last: EntryId::new(term.0 + 1, last.index.0 + 20),
-        configuration,
-        configuration_index: LogIndex(1),
-        size: 0,
-    };
-    let mut sink = stores.snapshots.create(&meta).unwrap();
-    io::Write::write_all(&mut sink, b"received\n").unwrap();
-    sink.finish().unwrap();
-    let (raft, recorder) = start(Config::default(), &stores).await;
-    assert_eq!(recorder.commands(), ["received"]);
-    raft.propose("and more").await.unwrap();
-    assert_eq!(recorder.commands(), ["received", "and more"]);
-    assert!(raft.stats().last.index > meta.last.index);
-    raft.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

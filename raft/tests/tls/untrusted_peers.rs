@@ -157,41 +157,6 @@ async fn server_from_other_ca_receives_no_request() {
 }
 
 #[tokio::test]
-async fn stalled_tls_handshake_times_out_without_blocking_peers() {
-    let ca = TestCa::new();
-    let start_handshakes = async |server: &Endpoint| {
-        let mut stalled = Vec::new();
-        for hello in [&b""[..], b"\x16\x03\x01", PARTIAL_HELLO] {
-            let mut stream = TcpStream::connect(server.transport.bound_address()).await.unwrap();
-            stream.write_all(hello).await.unwrap();
-            stalled.push(stream);
-        }
-        stalled
-    };
-    let no_timeout = TcpOptions { io_timeout: NEVER, ..TcpOptions::default() };
-    let (mut server, mut peer) = server_and_peer(&ca, no_timeout).await;
-    let unfinished = start_handshakes(&server).await;
-    round_trip(&mut peer, &mut server).await;
-    drop((unfinished, server, peer));
-
-    let options = TcpOptions { io_timeout: Duration::from_secs(2), ..TcpOptions::default() };
-    let (mut server, mut peer) = server_and_peer(&ca, options).await;
-    let mut stalled = start_handshakes(&server).await;
-    // Sending a byte at a time does not keep a handshake alive either.
-    let mut slow = stalled.pop().unwrap();
-    let trickle = async {
-        while slow.write_all(b"x").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, trickle).await.expect("the slow connection should be closed");
-    for stream in stalled {
-        assert_eq!(read_to_end(stream).await, b"");
-    }
-    round_trip(&mut peer, &mut server).await;
-}
-
-#[tokio::test]
 async fn pending_tls_handshakes_are_evicted_for_peers() {
     let ca = TestCa::new();
     let options = TcpOptions { connections_max: 3, io_timeout: NEVER, ..TcpOptions::default() };

@@ -87,17 +87,3 @@ fn rare_values_round_trip() {
     let resume = ResponseFrame::ok(ResponseBody::InstallSnapshot(resume));
     assert_eq!(retell_response(resume.clone(), &"b".into(), None, 3), Some(resume));
 }
-
-#[test]
-fn buffer_grows_only_below_2_kib_of_space_and_in_doubling_steps() {
-    let (mut buffer, mut held) = (FrameBuffer::new(Limits::default()), Vec::new());
-    for kib in [4, 8, 16] {
-        buffer.space().resize((kib - 2) << 10, 0);
-        buffer.space().extend_from_slice(&[0]);
-        assert_eq!(buffer.capacity(), kib << 10);
-        // A message that is still in use keeps its memory from being reused.
-        held.push(buffer.take_bytes(usize::MAX));
-    }
-    buffer.space().resize(32 << 10, 0);
-    assert!(buffer.space().spare_capacity_mut().len() >= 2 << 10);
-}

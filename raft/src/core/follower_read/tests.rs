@@ -116,7 +116,7 @@ fn read_waits_for_local_commit_of_read_index() {
 }
 
 #[test]
-fn reads_share_next_request_while_one_is_pending() {
+fn l09_l13_reads_share_next_request_while_one_is_pending() {
     let mut follower = Follower::new();
     let first = sent_request(&follower.read(1)).expect("a read index request");
     assert_eq!(sent_request(&follower.read(2)), None);

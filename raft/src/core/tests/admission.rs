@@ -39,7 +39,7 @@ fn change_needs_a_ready_leader_a_valid_result_and_no_transfer() {
 }
 
 #[test]
-fn joint_configuration_lasts_until_it_is_committed_itself() {
+fn m04_joint_configuration_lasts_until_it_is_committed_itself() {
     let mut server = Scripted::leader_of(members(&["a", "b", "c"], &["d"]));
     server.propose(1);
     server.ask(|request| Input::ChangeMembership {
@@ -144,6 +144,16 @@ fn replaced_voter_is_promoted_again_once_it_is_demoted_responds_and_replicates()
     server.propose(1);
     server.tick_at(1450);
     assert_eq!(["d", "c"].map(|id| server.is_voter(id)), [true, false]);
+}
+
+#[test]
+fn member_that_never_responded_does_not_delay_the_demotion_of_a_replaced_voter() {
+    let mut server = Scripted::start(disk(members(&["a", "b", "d"], &["c"]), &[], 0));
+    server.elect();
+    server.acknowledge(&["b", "d"]);
+    server.replaced = Some("d");
+    server.run_until(100, &["b", "d"]);
+    assert!(!server.is_voter("d"));
 }
 
 #[test]

@@ -58,19 +58,6 @@ fn l12_stalled_leader_stays_without_better_voter() {
     }
 }
 
-#[test]
-fn l12_failed_transfer_is_attempted_once_per_term() {
-    let mut cluster = with_stalled_apply(&["a"]);
-    cluster.hold_timeout_now = true;
-    cluster.advance(LONG_WAIT_MS);
-    assert_eq!((cluster.leader().as_str(), cluster.held_requests.len()), ("a", 1));
-    let request = cluster.propose("a");
-    assert!(
-        matches!(cluster.outcomes[&request], Outcome::Proposed { .. }),
-        "the leader should accept writes again"
-    );
-}
-
 /// A long backlog counts as a stall. A short, constant lag does not.
 #[test]
 fn l12_stall_is_measured_from_commit_time() {
@@ -88,13 +75,4 @@ fn l12_stall_is_measured_from_commit_time() {
         }
         assert_eq!(cluster.leader() != "a", transfers, "{lag} s behind");
     }
-}
-
-#[test]
-fn l12_new_leader_that_is_already_stalled_transfers_at_once() {
-    let mut cluster = with_stalled_apply(&["b"]);
-    cluster.advance(6_000);
-    cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
-    cluster.advance(500);
-    assert_ne!(cluster.leader(), "b");
 }

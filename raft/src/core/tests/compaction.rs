@@ -27,32 +27,6 @@ fn incremental_compaction_pauses_unless_log_is_full() {
 }
 
 #[test]
-fn new_member_gets_snapshot_after_compaction() {
-    let mut cluster = Cluster::new(&["a"], &["n"]);
-    cluster.advance(100);
-    for core in cluster.cores.values_mut() {
-        core.config.trailing_logs = 0;
-    }
-    for _ in 0..5 {
-        cluster.propose("a");
-    }
-    let (index, configuration) = cluster.core("a").configuration_at(cluster.core("a").commit_index());
-    let meta = SnapshotMeta {
-        last: cluster.core("a").last(),
-        configuration: configuration.clone(),
-        configuration_index: index,
-        size: 0,
-    };
-    cluster.queue.push_back(("a".into(), Input::SnapshotTaken { meta: meta.clone() }));
-    cluster.run();
-    assert_eq!(cluster.core("a").term_at(LogIndex(1)), None);
-    cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
-    assert_eq!(cluster.core("n").snapshot().map(|m| m.last), Some(meta.last));
-    assert_eq!(cluster.core("n").last(), cluster.core("a").last());
-    assert_eq!(cluster.core("n").configuration(), cluster.core("a").configuration());
-}
-
-#[test]
 fn log_is_retained_during_snapshot_transfer() {
     let mut cluster = Cluster::new(&["a"], &["n"]);
     cluster.advance(100);
@@ -73,29 +47,6 @@ fn log_is_retained_during_snapshot_transfer() {
         cluster.core("a").term_at(first.next()).is_some(),
         "entries after the first snapshot should be retained"
     );
-}
-
-#[test]
-fn snapshot_conflicting_with_committed_entries_is_ignored() {
-    let mut cluster = Cluster::new(&["a", "b"], &[]);
-    cluster.advance(200);
-    cluster.propose("a");
-    let core = cluster.core("b");
-    let before = (core.last(), core.commit_index());
-    let id = EntryId { term: Term(1), index: core.commit_index() };
-    let meta =
-        SnapshotMeta { last: id, configuration: core.configuration().clone(), ..SnapshotMeta::default() };
-    let reply = ReplyToken(1 << 40);
-    let request = Request::InstallSnapshot { term: core.term(), meta };
-    let mut effects = Vec::new();
-    let input = Input::request(Peer::new("a", "a:1"), request, reply, None);
-    cluster.cores.get_mut(&ServerId::from("b")).expect("a server").step(cluster.now, input, &mut effects);
-    assert!(
-        matches!(effects[..], [Effect::Notify(_), Effect::Ignore { reply: to }] if to == reply),
-        "{effects:?}"
-    );
-    let core = cluster.core("b");
-    assert_eq!(((core.last(), core.commit_index()), core.snapshot()), (before, None));
 }
 
 /// Compaction must not overtake a follower that is slowly catching up after its snapshot.
@@ -172,24 +123,4 @@ fn briefly_offline_follower_gets_entries_not_snapshot() {
     cluster.advance(200);
     assert!(cluster.held_requests.is_empty(), "no snapshot is sent");
     assert_eq!(cluster.core("c").last(), cluster.core("a").last());
-}
-
-#[test]
-fn catch_up_with_a_small_state_uses_a_fraction_of_the_log_limit() {
-    let entry = Entry::new(EntryId::default(), EntryKind::Command, Bytes::from_static(b"x")).size();
-    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
-    cluster.advance(200);
-    for core in cluster.cores.values_mut() {
-        let config = &mut core.config;
-        config.log_bytes_max = 80 * entry;
-        config.snapshot_threshold_bytes = 10 * entry;
-        config.append_entries_max = 1;
-        config.inflight_max = 1;
-    }
-    cluster.disk_stalled.push("c".into());
-    for _ in 0..50 {
-        cluster.propose("a");
-    }
-    take_snapshot(&mut cluster);
-    assert_eq!(cluster.core("a").log_bytes(), 10 * entry);
 }

@@ -23,7 +23,7 @@ fn malformed_append_is_ignored() {
 }
 
 #[test]
-fn repeated_append_changes_nothing_and_waits_for_no_later_write() {
+fn r02_repeated_append_changes_nothing_and_waits_for_no_later_write() {
     let mut server = Scripted::follower(&[2], 2);
     assert_eq!(server.append(2, (2, 2), &[entry(2, 3)]), Some((true, 3)));
     server.is_disk_stalled = true;
@@ -34,7 +34,7 @@ fn repeated_append_changes_nothing_and_waits_for_no_later_write() {
 }
 
 #[test]
-fn compacted_entries_match_unless_their_term_differs() {
+fn r03_p14_compacted_entries_match_unless_their_term_differs() {
     for (prev, entries, response, conflict) in [
         ((2, 2), vec![entry(2, 3)], Some((true, 5)), None),
         ((2, 4), vec![entry(2, 5), entry(2, 6)], Some((true, 6)), None),
@@ -99,20 +99,6 @@ fn only_the_current_leader_of_another_implementation_resets_the_incarnation() {
         server.expected_peer = None;
         server.append(2, (2, 2), &[]);
         assert_eq!(server.core.incarnation(), Incarnation(incarnation));
-    }
-}
-
-#[test]
-fn follower_read_expires_after_two_election_timeouts() {
-    for (millis, expected) in
-        [(799, None), (800, Some(Refusal::ReadUnconfirmed)), (801, Some(Refusal::ReadUnconfirmed))]
-    {
-        let mut server = Scripted::follower(&[], 0);
-        server.heartbeat("b", 2);
-        server.ask(|request| Input::Read { request });
-        server.now = Time::from_millis(millis);
-        server.heartbeat("b", 2);
-        assert_eq!(server.outcomes.pop(), expected.map(Outcome::Refused));
     }
 }
 

@@ -69,7 +69,7 @@ fn snapshot_replaces_neither_a_committed_entry_nor_a_reused_term() {
 }
 
 #[test]
-fn old_snapshot_without_a_history_is_acknowledged_only_if_its_term_fits() {
+fn p12_p13_old_snapshot_without_a_history_is_acknowledged_only_if_its_term_fits() {
     let snapshot =
         |term, last| SnapshotMeta { configuration: three_voters(), ..marked_snapshot(term, 0, last) };
     for (term, last, conflict) in [(2, 3, None), (2, 6, None), (3, 3, Some(LogIndex(3)))] {

@@ -35,7 +35,7 @@ fn appends_are_pipelined_up_to_the_byte_limit() {
 }
 
 #[test]
-fn rejected_probe_resets_the_match_index_only_for_another_implementation() {
+fn r09_rejected_probe_resets_the_match_index_only_for_another_implementation() {
     for (features, after_probe) in [(Features::OURS, (2, 0)), (Features(0), (0, 1))] {
         let mut server = Scripted::leader();
         server.features = features;

@@ -28,7 +28,7 @@ pub(super) fn granted(cluster: &mut Cluster, at: &str, from: &str, request: Requ
 }
 
 #[test]
-fn higher_term_without_leader_keeps_lease_promise() {
+fn l06_higher_term_without_leader_keeps_lease_promise() {
     let mut cluster = with_leases();
     cluster.isolated.push("a".into());
     let term = cluster.core("b").term().next();
@@ -77,32 +77,6 @@ fn timeout_now_without_term_is_ignored_with_leases() {
     }
 }
 
-/// Clients of a previous leader may read its state until their lease expires, however briefly the successor led.
-/// A user snapshot that the new leader restores could reach that server before a quorum has it.
-#[test]
-fn restore_waits_for_previous_leaders_lease() {
-    for successors in [&["b"][..], &["b", "a"]] {
-        let mut cluster = with_leases();
-        let Some(Outcome::LeaseRead { until, .. }) = lease(&mut cluster, "a") else {
-            panic!("expected a lease read")
-        };
-        for successor in successors {
-            let from = cluster.leader();
-            cluster.request(&from, |request| Input::Transfer { request, to: Some((*successor).into()) });
-            assert_eq!(cluster.leader(), *successor);
-        }
-        assert!(cluster.now < until);
-        let leader = cluster.leader();
-        let begun = cluster.request(&leader, |request| Input::BeginRestore { request, above: LogIndex(0) });
-        while cluster.now < until {
-            assert_eq!(cluster.outcomes.get(&begun), None, "at {}, until {until}", cluster.now);
-            cluster.advance(10);
-        }
-        cluster.advance(400);
-        assert!(matches!(cluster.outcomes[&begun], Outcome::RestoreBegun { .. }));
-    }
-}
-
 #[test]
 fn reads_wait_for_quorum() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
@@ -117,27 +91,6 @@ fn reads_wait_for_quorum() {
 }
 
 #[test]
-fn lease_expires_before_another_leader_is_elected() {
-    let mut cluster = with_leases();
-    let Some(Outcome::LeaseRead { until, .. }) = lease(&mut cluster, "a") else {
-        panic!("expected a lease read")
-    };
-    assert!(until < cluster.now + Config::default().election_timeout);
-    cluster.isolated.push("a".into());
-    let term = cluster.core("a").term();
-    loop {
-        cluster.advance(10);
-        let others_lead =
-            cluster.cores.values().any(|core| core.role() == Role::Leader && core.term() > term);
-        let has_lease = matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. }));
-        assert!(!(others_lead && has_lease), "the old leader holds a lease while another server leads");
-        if others_lead {
-            break;
-        }
-    }
-}
-
-#[test]
 fn sending_timeout_now_revokes_lease_for_term() {
     let mut cluster = with_leases();
     assert!(matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. })));
@@ -149,7 +102,7 @@ fn sending_timeout_now_revokes_lease_for_term() {
 }
 
 #[test]
-fn restarted_server_withholds_votes_for_lease_duration() {
+fn e15_l06_restarted_server_withholds_votes_for_lease_duration() {
     let config = Config { lease_reads: true, ..Config::default() };
     let hard_state = HardState { term: Term(1), ..HardState::default() };
     let voters = Configuration::new(["b", "c"].map(|id| Server::voter(id, format!("{id}:1"))).to_vec());

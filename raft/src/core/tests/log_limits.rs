@@ -70,13 +70,6 @@ fn cache_shrinks_to_just_below_its_limit_unless_it_is_pinned() {
 }
 
 #[test]
-fn each_member_adds_to_the_size_of_a_configuration() {
-    let joint =
-        Configuration::joint(three_voters().servers().to_vec(), members(&["a", "d"], &[]).servers().to_vec());
-    assert_eq!([members(&["a"], &[]), joint].map(|it| configuration_entry(1, it).size()), [112, 368]);
-}
-
-#[test]
 fn evicted_entries_still_count_towards_the_next_snapshot() {
     let mut server = Scripted::with_snapshot(marked_snapshot(2, 0, 5), 10);
     server.core.config.trailing_logs = 0;

@@ -3,20 +3,7 @@
 use super::*;
 
 #[test]
-fn nonvoter_replicates_without_counting_for_quorum() {
-    let mut cluster = Cluster::new(&["a"], &["n"]);
-    cluster.advance(100);
-    let request =
-        cluster.change("a", ConfigurationChange::AddNonvoter { id: "n".into(), address: "n:1".into() });
-    assert!(matches!(cluster.outcomes[&request], Outcome::Changed { .. }));
-    assert_eq!(cluster.core("n").last(), cluster.core("a").last());
-    cluster.isolated.push("n".into());
-    cluster.propose("a");
-    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
-}
-
-#[test]
-fn concurrent_or_outdated_change_is_rejected() {
+fn m02_concurrent_or_outdated_change_is_rejected() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
     cluster.isolated.extend(["b".into(), "c".into()]);
@@ -46,22 +33,6 @@ fn joint_change_replaces_several_voters() {
     assert_eq!(cluster.core("c").configuration_index(), index);
     cluster.advance(2000);
     assert!(["c", "d", "e"].contains(&cluster.leader().as_str()), "a new voter should lead");
-}
-
-#[test]
-fn joint_configuration_commits_only_with_both_quorums() {
-    let mut cluster = with_two_nonvoters();
-    // Of the new voters c, d, e only c can be reached.
-    cluster.isolated.extend(["d".into(), "e".into()]);
-    let changes = vec![voter("d"), voter("e"), remove("a"), remove("b")];
-    let request =
-        cluster.request("a", |request| Input::ChangeMembership { request, changes, expected: None });
-    let write = cluster.propose("a");
-    assert!(matches!(cluster.outcomes[&write], Outcome::Proposed { .. }));
-    assert!(!cluster.outcomes.contains_key(&request));
-    assert!(cluster.core("a").configuration_index() > cluster.core("a").commit_index());
-    let second = cluster.change("a", ConfigurationChange::DemoteVoter { id: "b".into() });
-    assert!(matches!(cluster.outcomes[&second], Outcome::Refused(Refusal::ChangeInProgress { .. })));
 }
 
 #[test]

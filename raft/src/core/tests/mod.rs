@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, Incarnation, LogIndex, Server, ServerId, Term, Time};
-use rand::RngExt;
 
 use super::*;
 

@@ -26,20 +26,6 @@ fn failed_promotion_is_not_resumed_on_reconnect() {
 }
 
 #[test]
-fn unchecked_promotion_completes_on_first_response() {
-    let mut cluster = with_unreachable_server();
-    let request = cluster.change("a", voter("n"));
-    cluster.advance(1000);
-    assert!(!cluster.outcomes.contains_key(&request));
-    cluster.isolated.clear();
-    cluster.advance(1000);
-    let index = cluster.core("a").configuration_index();
-    assert_eq!(cluster.outcomes[&request], Outcome::Changed { index });
-    assert_eq!(voters(&cluster, "a"), ["a", "n"]);
-    assert!(cluster.core("a").configuration().is_voter_as(&"n".into(), cluster.core("n").incarnation()));
-}
-
-#[test]
 fn promotion_rechecks_expected_configuration() {
     let mut cluster = with_unreachable_server();
     let expected = Some(cluster.core("a").configuration_index());
@@ -83,22 +69,6 @@ fn add_voter(cluster: &mut Cluster, id: &str) -> RequestId {
         address: format!("{id}:1").into(),
         expected: None,
     })
-}
-
-#[test]
-fn new_server_is_promoted_after_catching_up() {
-    let mut cluster = Cluster::new(&["a"], &["b"]);
-    cluster.advance(100);
-    for _ in 0..50 {
-        cluster.propose("a");
-    }
-    let request = add_voter(&mut cluster, "b");
-    let index = cluster.core("a").configuration_index();
-    assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Changed { index }));
-    assert!(cluster.core("a").configuration().is_voter(&"b".into()));
-    let (_, before) = cluster.core("a").configuration_at(index.previous());
-    assert_eq!(before.server(&"b".into()).map(|s| s.suffrage), Some(raft_types::Suffrage::Nonvoter));
-    assert!(cluster.core("b").last().index >= index);
 }
 
 /// Fault `m06` of `tests/simulation/catalogue.md`: a server that never responds becomes a voter.

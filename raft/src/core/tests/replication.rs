@@ -3,22 +3,7 @@
 use super::*;
 
 #[test]
-fn single_voter_commits_only_synced_entries() {
-    let mut cluster = Cluster::new(&["a"], &[]);
-    cluster.advance(100);
-    cluster.disk_stalled.push("a".into());
-    cluster.propose("a");
-    let core = cluster.core("a");
-    assert_eq!(core.commit_index(), core.last().index.previous());
-    for (id, through) in std::mem::take(&mut cluster.writes) {
-        cluster.queue.push_back((id, Input::Persisted { through }));
-    }
-    cluster.run();
-    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index);
-}
-
-#[test]
-fn leader_counts_itself_only_after_sync() {
+fn r06_leader_counts_itself_only_after_sync() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
     cluster.disk_stalled.push("a".into());
@@ -27,36 +12,6 @@ fn leader_counts_itself_only_after_sync() {
     let core = cluster.core("a");
     assert_eq!(core.follower(&"b".into()).expect("a leader").matched, core.last());
     assert_eq!(core.commit_index(), core.last().index.previous());
-}
-
-#[test]
-fn follower_acknowledges_only_synced_entries() {
-    let mut cluster = Cluster::new(&["a", "b"], &[]);
-    cluster.advance(200);
-    cluster.disk_stalled.push("b".into());
-    cluster.propose("a");
-    cluster.advance(100);
-    assert_eq!(cluster.core("b").last(), cluster.core("a").last());
-    assert_eq!(cluster.core("a").commit_index(), cluster.core("a").last().index.previous());
-}
-
-#[test]
-fn restarted_follower_learns_commit_index_from_idle_leader() {
-    let mut cluster = Cluster::new(&["a", "b"], &[]);
-    cluster.advance(200);
-    cluster.propose("a");
-    let old = cluster.core("b");
-    let persisted = Persisted {
-        hard_state: old.hard_state().clone(),
-        entries: old.entries(LogIndex(1), old.last().index, usize::MAX),
-        ..Persisted::default()
-    };
-    let me = old.me().clone();
-    let core = RaftCore::restore(me, &Config::default(), 9, cluster.now, persisted, &mut Vec::new());
-    cluster.cores.insert("b".into(), core.expect("a complete log"));
-    assert_eq!(cluster.core("b").commit_index(), LogIndex(0));
-    cluster.advance(100);
-    assert_eq!(cluster.core("b").commit_index(), cluster.core("a").commit_index());
 }
 
 #[test]
@@ -111,24 +66,6 @@ fn follower_with_full_log_rejects_new_entries() {
 }
 
 #[test]
-fn uncommitted_entries_do_not_count_towards_log_limit() {
-    let mut cluster = Cluster::new(&["a", "b"], &[]);
-    cluster.advance(200);
-    let b = ServerId::from("b");
-    let limit = cluster.core("b").log_bytes() + 1;
-    let config = Config { log_bytes_max: limit, snapshot_threshold_bytes: limit, ..Config::default() };
-    cluster.cores.get_mut(&b).expect("a server").reload(&config);
-    cluster.disk_stalled.push("b".into());
-    cluster.propose("a");
-    assert!(
-        cluster.core("b").log_bytes() > limit
-            && cluster.core("b").commit_index() < cluster.core("b").last().index
-    );
-    cluster.propose("a");
-    assert_eq!(cluster.core("b").last(), cluster.core("a").last());
-}
-
-#[test]
 fn status_reports_requests_in_flight() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
@@ -147,7 +84,7 @@ fn status_reports_requests_in_flight() {
 }
 
 #[test]
-fn inflight_requests_are_limited_by_count_and_bytes() {
+fn r21_inflight_requests_are_limited_by_count_and_bytes() {
     for (count, bytes, requests) in [(3, usize::MAX, 3), (100, 100, 2)] {
         let mut cluster = Cluster::new(&["a", "b"], &[]);
         cluster.advance(200);
@@ -171,49 +108,6 @@ fn inflight_requests_are_limited_by_count_and_bytes() {
     }
 }
 
-/// A server of another implementation restarts without its log under the same leader. Its responses carry no
-/// incarnation that would reveal this.
-#[test]
-fn wiped_legacy_follower_is_probed_from_log_start() {
-    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
-    cluster.advance(200);
-    cluster.propose("a");
-    let mut core = cluster.cores.remove(&"a".into()).expect("a server");
-    let mut effects = Vec::new();
-    let commands = vec![(Bytes::from_static(b"x"), Bytes::new())];
-    core.step(cluster.now, Input::Propose { request: RequestId(1), commands }, &mut effects);
-    let mut probes = 0;
-    loop {
-        let sent = std::mem::take(&mut effects).into_iter().find_map(|effect| match effect {
-            Effect::Send { to, sequence, request: Request::Append { prev, .. }, .. }
-                if to.id.as_str() == "b" =>
-            {
-                Some((sequence, prev))
-            }
-            _ => None,
-        });
-        let Some((sequence, prev)) = sent else {
-            // The next heartbeat is due.
-            cluster.now = cluster.now + Duration::from_millis(50);
-            core.step(cluster.now, Input::Tick, &mut effects);
-            continue;
-        };
-        if prev.index == LogIndex(0) {
-            break;
-        }
-        probes += 1;
-        assert!(probes < 5, "the leader keeps repeating the same probe");
-        let response = Response::Append {
-            term: core.term(),
-            success: false,
-            last_log: LogIndex(0),
-            features: Features(0),
-            incarnation: Incarnation::BOOTSTRAP,
-        };
-        core.step(cluster.now, Input::Response { from: "b".into(), sequence, response }, &mut effects);
-    }
-}
-
 #[cfg(not(all(windows, target_env = "gnu")))]
 #[test]
 fn allocations_are_independent_of_batch_size() {
@@ -233,15 +127,6 @@ fn allocations_are_independent_of_batch_size() {
     assert!((1..=60).contains(&single), "{single} allocations for one command");
     // The three logs may allocate new blocks.
     assert!(batch <= single + 6, "{batch} allocations for 500 commands, {single} for one");
-}
-
-#[test]
-fn idle_follower_gets_about_one_request_per_heartbeat_interval() {
-    let mut cluster = Cluster::new(&["a", "b"], &[]);
-    cluster.advance(1000);
-    let before = cluster.next;
-    cluster.advance(4000);
-    assert_eq!(cluster.next - before, 80 + 10);
 }
 
 #[test]

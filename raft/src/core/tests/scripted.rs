@@ -119,10 +119,10 @@ impl Scripted {
 
     /// The leader of term 2. All members have its first entry, at index 2.
     pub(in crate::core) fn leader_of(configuration: Configuration) -> Self {
-        let ids: Vec<&str> = configuration.servers().iter().map(|server| server.id.as_str()).collect();
-        let mut server = Self::start(disk(configuration.clone(), &[], 0));
+        let ids: Vec<ServerId> = configuration.servers().iter().map(|server| server.id.clone()).collect();
+        let mut server = Self::start(disk(configuration, &[], 0));
         server.elect();
-        server.acknowledge(&ids);
+        server.acknowledge(&Vec::from_iter(ids.iter().map(ServerId::as_str)));
         server
     }
 

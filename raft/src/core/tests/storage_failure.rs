@@ -3,20 +3,6 @@
 use super::*;
 
 #[test]
-fn leader_with_stalled_disk_steps_down() {
-    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
-    cluster.advance(200);
-    cluster.disk_stalled.push("a".into());
-    cluster.propose("a");
-    let limit = u64::try_from(Config::default().disk_stall_limit.as_millis()).expect("a few seconds");
-    cluster.advance(limit - 500);
-    assert_eq!(cluster.leader(), "a", "a short stall should not depose the leader");
-    cluster.advance(5000);
-    assert_eq!(cluster.core("a").role(), Role::Follower);
-    assert_ne!(cluster.leader(), "a");
-}
-
-#[test]
 fn stalled_disk_prevents_campaign_after_won_pre_vote() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);

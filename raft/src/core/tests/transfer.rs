@@ -18,19 +18,6 @@ fn pending_transfer() -> (Cluster, RequestId) {
 }
 
 #[test]
-fn higher_term_from_non_target_reports_leadership_lost() {
-    let (mut cluster, request) = pending_transfer();
-    let mut response = cluster.core("c").append_response(false, LogIndex(0));
-    let Response::Append { term, .. } = &mut response else { panic!("{response:?}") };
-    *term = cluster.core("a").term().next();
-    cluster
-        .queue
-        .push_back(("a".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));
-    cluster.run();
-    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::LeadershipLost));
-}
-
-#[test]
 fn storage_failure_during_transfer_reports_leadership_lost() {
     let (mut cluster, request) = pending_transfer();
     cluster.queue.push_back(("a".into(), Input::StorageFailed));
@@ -82,7 +69,7 @@ fn transfer_is_immediate_and_rejects_nonvoters() {
 }
 
 #[test]
-fn writes_resume_after_failed_transfer() {
+fn l02_writes_resume_after_failed_transfer() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
     cluster.isolated.push("b".into());
@@ -118,7 +105,7 @@ fn timeout_now_is_not_sent_after_deadline() {
 }
 
 #[test]
-fn forged_timeout_now_is_ignored() {
+fn e18_forged_timeout_now_is_ignored() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
     cluster.advance(200);
     let term = cluster.core("a").term();

@@ -4,7 +4,7 @@ use super::scripted::*;
 use super::*;
 
 #[test]
-fn vote_needs_a_current_term_a_complete_log_and_no_other_vote() {
+fn e10_vote_needs_a_current_term_a_complete_log_and_no_other_vote() {
     for (voted_for, term, last, expected) in [
         (None, 3, (2, 3), [true, true]),
         (None, 2, (2, 3), [true, true]),
@@ -61,7 +61,7 @@ fn pre_vote_yields_to_a_longer_log_or_a_lower_id() {
 }
 
 #[test]
-fn rejected_pre_vote_raises_the_term_unless_that_is_an_echo_or_implausible() {
+fn e08_rejected_pre_vote_raises_the_term_unless_that_is_an_echo_or_implausible() {
     for (reported, adopted) in
         [(2, 1), (3, 3), (TERM_JUMP_MAX + 1, TERM_JUMP_MAX + 1), (TERM_JUMP_MAX + 2, 1)]
     {

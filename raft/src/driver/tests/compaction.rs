@@ -38,7 +38,7 @@ async fn servers_take_turns_at_thresholds_that_grow_with_the_state() {
 #[tokio::test(start_paused = true)]
 async fn log_stays_smaller_than_the_state_if_a_replay_would_take_as_long_as_a_restore() {
     for (millis, expected) in [(19, None), (20, Some(Snapshot))] {
-        let machine = Machine { batch_time: Some(Duration::from_millis(millis)), ..Machine::default() };
+        let machine = Machine { batch_time: Some(Duration::from_millis(millis)) };
         let mut actor = Setup { state_bytes: 10_000_000, machine, ..Setup::default() }.start();
         LOG_ON_DISK(&mut actor);
         commit(&mut actor, 64);

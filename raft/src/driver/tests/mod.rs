@@ -8,7 +8,6 @@ mod repair;
 mod requests;
 mod snapshots;
 
-use std::cell::Cell;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,13 +41,8 @@ const BASE: EntryId = EntryId::new(2, 256);
 
 type Change = fn(&mut Actor);
 
-thread_local! {
-    static APPLIED_ON_THIS_THREAD: Cell<usize> = const { Cell::new(0) };
-}
-
 #[derive(Default)]
 struct Machine {
-    never_blocks: bool,
     /// By how much each batch advances the paused clock.
     batch_time: Option<Duration>,
 }
@@ -58,7 +52,6 @@ impl StateMachine for Machine {
         if let Some(time) = self.batch_time {
             let _ = pin!(tokio::time::advance(time)).poll(&mut Context::from_waker(Waker::noop()));
         }
-        APPLIED_ON_THIS_THREAD.set(APPLIED_ON_THIS_THREAD.get() + commands.len());
         vec![Bytes::new(); commands.len()]
     }
 
@@ -68,10 +61,6 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         Ok(())
-    }
-
-    fn never_blocks(&self) -> bool {
-        self.never_blocks
     }
 }
 
@@ -184,16 +173,12 @@ fn receive(actor: &mut Actor, request: Request) {
     settle(actor, false);
 }
 
-/// Commits commands whose entries have this size, and appends one more.
-fn commit_sized(actor: &mut Actor, count: u64, size: usize) {
-    let data = Bytes::from(vec![0; size - Entry::new(BASE, EntryKind::Command, Bytes::new()).size()]);
+/// Commits commands whose entries take 100 bytes, and appends one more.
+fn commit(actor: &mut Actor, count: u64) {
+    let data = Bytes::from(vec![0; 100 - Entry::new(BASE, EntryKind::Command, Bytes::new()).size()]);
     let entries =
         (1..=count + 1).map(|n| Entry::new(after_base(n), EntryKind::Command, data.clone())).collect();
     receive(actor, Request::Append { term: BASE.term, prev: BASE, entries, commit: after_base(count).index });
-}
-
-fn commit(actor: &mut Actor, count: u64) {
-    commit_sized(actor, count, 100);
 }
 
 fn set_applied(actor: &mut Actor, count: u64) {

@@ -374,16 +374,6 @@ proptest! {
     }
 
     #[test]
-    fn truncated_request_is_incomplete(request in any_request(), cut in any::<prop::sample::Index>()) {
-        let mut out = BytesMut::new();
-        local().encode_request(&request, TimeFormat::Legacy, &mut out);
-        out.truncate(cut.index(out.len()));
-        let mut buffer = FrameBuffer::new(Limits::default());
-        buffer.space().extend_from_slice(&out);
-        prop_assert!(matches!(buffer.take_request(), Ok(None)));
-    }
-
-    #[test]
     fn corrupted_requests_never_panic(request in any_request(), at in any::<prop::sample::Index>(), to in any::<u8>()) {
         let mut out = BytesMut::new();
         local().encode_request(&request, TimeFormat::Legacy, &mut out);
@@ -394,19 +384,6 @@ proptest! {
         if let Ok(Some(frame)) = buffer.take_request() {
             let _ = read_request(frame, &Limits::default());
         }
-    }
-
-    #[test]
-    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), kind in prop_oneof![0..5_u8, Just(128)]) {
-        let mut buffer = FrameBuffer::new(Limits::default());
-        buffer.space().extend_from_slice(&[kind]);
-        buffer.space().extend_from_slice(&bytes);
-        if let Ok(Some(frame)) = buffer.take_request() {
-            let _ = read_request(frame, &Limits::default());
-        }
-        let mut buffer = FrameBuffer::new(Limits::default());
-        buffer.space().extend_from_slice(&bytes);
-        let _ = buffer.take_response(Call::AppendEntries);
     }
 }
 

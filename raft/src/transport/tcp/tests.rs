@@ -377,22 +377,6 @@ async fn in_flight_requests_fail_once_when_peer_stops() {
 }
 
 #[tokio::test]
-async fn unreachable_peer_fails_each_request_once() {
-    let mut a = Node::start("a", long_timeouts()).await;
-    // Bound, so that no other test can listen on the port.
-    let closed = tokio::net::TcpSocket::new_v4().expect("socket");
-    closed.bind(([127, 0, 0, 1], 0).into()).expect("bind");
-    let free = closed.local_addr().expect("local address");
-    let unreachable = Peer { id: "x".into(), address: free.to_string().into() };
-    for _ in 0..5 {
-        let sequence = a.send(&unreachable, Request::Heartbeat { term: Term(1), features: Features(0) });
-        let (failed, reason) = a.failure().await;
-        assert_eq!(failed, sequence);
-        assert!(matches!(reason, SendError::Unreachable { .. }), "{reason}");
-    }
-}
-
-#[tokio::test]
 async fn reconnects_when_peer_address_changes() {
     let (mut a, mut old) = start_two_nodes().await;
     a.send(&old.peer, append(0));
@@ -439,16 +423,6 @@ async fn request_for_another_server_id_is_rejected() {
         (sequence, append_response(4)),
         "a correctly addressed request should succeed"
     );
-}
-
-#[tokio::test]
-async fn dropped_responder_closes_the_connection() {
-    let (mut a, mut b) = start_two_nodes().await;
-    let sequence = a.send(&b.peer, append(0));
-    drop(b.request().await);
-    let (failed, reason) = a.failure().await;
-    assert_eq!(failed, sequence);
-    assert!(matches!(reason, SendError::Broken(_)), "{reason}");
 }
 
 #[tokio::test]

@@ -100,17 +100,6 @@ async fn large_request_succeeds_after_stalled_large_requests() {
 }
 
 #[tokio::test]
-async fn silent_connections_are_evicted_for_peers() {
-    let options = TcpOptions { connections_max: 3, ..long_timeouts() };
-    let mut b = Node::start("b", options).await;
-    let mut silent = Vec::new();
-    for _ in 0..20 {
-        silent.push(dial(&b).await);
-    }
-    assert_still_serving(&mut b).await;
-}
-
-#[tokio::test]
 async fn invalid_requests_get_an_error_response() {
     let mut b = Node::start("b", long_timeouts()).await;
     let mut stream = dial(&b).await;

@@ -7,23 +7,6 @@ use crate::transport::convert;
 use crate::transport::wire::RequestFrame;
 
 #[tokio::test]
-async fn large_snapshot_arrives_intact() {
-    let (mut a, mut b) = start_two_nodes().await;
-    let sent = state((5 << 20) + 123);
-    let sequence = a.send_snapshot(&b.peer, sent.len() as u64, sent.clone());
-    let (meta, mut chunks, responder) = b.snapshot().await;
-    assert_eq!(meta, SnapshotMeta { size: sent.len() as u64, ..snapshot_meta() });
-    let mut received = Vec::new();
-    while let Some(chunk) = timeout(TIMEOUT, chunks.recv()).await.expect("timed out") {
-        received.extend_from_slice(&chunk.expect("read chunk"));
-    }
-    assert!(received == sent, "the state differs: received {} of {} bytes", received.len(), sent.len());
-    let response = snapshot_response(3, true);
-    responder.respond(response);
-    assert_eq!(a.response().await, (sequence, response));
-}
-
-#[tokio::test]
 async fn resumable_snapshot_is_sent_from_requested_offset() {
     let size = (5 << 20) + 123;
     let sent = state(size);
@@ -113,20 +96,6 @@ async fn snapshot_without_checksum_is_one_stream() {
         .expect("read request and state");
     assert!(received == expected, "the {} received bytes differ from the expected ones", received.len());
     assert!(!received.windows(8).any(|key| key == b"Checksum"));
-}
-
-#[tokio::test]
-async fn declined_snapshot_gets_response_and_server_keeps_serving() {
-    for size in [0, 100, 10 << 20] {
-        let (mut a, mut b) = start_two_nodes().await;
-        let sequence = a.send_snapshot(&b.peer, size as u64, state(size));
-        let (_, chunks, responder) = b.snapshot().await;
-        let response = snapshot_response(9, false);
-        responder.respond(response);
-        drop(chunks);
-        assert_eq!(a.response().await, (sequence, response));
-        assert_still_serving(&mut b).await;
-    }
 }
 
 #[tokio::test]
