@@ -1,5 +1,5 @@
-//! A server's monotonic clock, which can drift, change its rate, stop and jump ahead. It only runs backwards if a
-//! scenario forces it to. *Local time* is what this clock reads, and *true time* is the simulation's global time.
+//! A server's monotonic clock, which can drift, change its rate, stop and jump ahead. *Local time* is what this
+//! clock reads, and *true time* is the simulation's global time.
 
 use std::time::Duration;
 
@@ -55,11 +55,6 @@ impl Clock {
     /// Jumps ahead.
     pub fn jump(&mut self, by: Duration) {
         self.local_at_since = self.local_at_since + by;
-    }
-
-    /// Jumps backwards, which a monotonic clock must never do.
-    pub fn jump_back(&mut self, now: Time, by: Duration) {
-        *self = Self { since: now, local_at_since: self.local(now) - by, drift: self.drift };
     }
 }
 

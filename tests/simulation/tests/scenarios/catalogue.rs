@@ -36,7 +36,6 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("D16", "raft/tests/system/storage_crash/log.rs", "crash_keeps_writes_atomic_and_acknowledged_entries"),
     ("M12", "raft/src/transport/tcp/tests.rs", "request_for_another_server_id_is_rejected"),
     ("M16", "raft/src/recovery/tests.rs", "recovery_resumes_after_crash_at_any_step"),
-    ("P13", "raft/src/core/tests/compaction.rs", "snapshot_conflicting_with_committed_entries_is_ignored"),
     ("M15", "raft/src/core/tests/membership.rs", "lagging_voter_reports_server_that_change_depends_on"),
 ];
 
@@ -60,6 +59,10 @@ const WITHOUT_DEFECT: &[(&str, &str)] = &[
     ("A07", "no planted defect changes the order of promotions and demotions"),
     ("A10", "no planted defect forges or repeats a leave notification"),
 ];
+
+/// Items that a unit test of the Raft core checks, so that no scenario needs to detect a planted defect.
+const UNIT_TESTED: [&str; 13] =
+    ["E08", "E10", "E15", "R02", "R03", "R06", "R09", "P12", "P13", "P14", "M02", "M04", "L02"];
 
 /// Directories whose tests may have id prefixes. The catalogue omits the file for tests in the first one.
 const TEST_DIRS: [&str; 6] = [
@@ -224,10 +227,14 @@ fn defects_line() -> impl Fn(String) -> (String, String) {
     let (detected, declared) = (defects_by_item(), declared_by_item());
     move |id| {
         let exemption = WITHOUT_DEFECT.iter().find(|(item, _)| *item == id).map(|(_, reason)| *reason);
+        let exemption =
+            exemption.or(UNIT_TESTED.contains(&id.as_str()).then_some("a unit test of the core checks it"));
         let scenarios = match (detected.get(&id), exemption) {
             (Some(defects), None) => format_list(defects),
             (None, Some(reason)) => format!("none in a scenario: {reason}"),
-            (Some(_), Some(_)) => panic!("{id} has a defect, so remove it from `WITHOUT_DEFECT`"),
+            (Some(_), Some(_)) => {
+                panic!("{id} has a defect, so remove it from `WITHOUT_DEFECT` or `UNIT_TESTED`")
+            }
             (None, None) => panic!("{id} has neither a defect nor an entry in `WITHOUT_DEFECT`"),
         };
         let is_detected =

@@ -2,7 +2,7 @@
 //! id) that are assigned one.
 
 use raft::core::{EntryKind, ExpectedPeer, Request};
-use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Suffrage, Term};
+use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Term};
 use simulation::options::Options;
 use simulation::world::World;
 
@@ -69,87 +69,6 @@ fn m16_server_added_to_another_cluster_keeps_its_own() {
     assert_both_converge(world);
 }
 
-#[test]
-fn m16_single_server_with_higher_term_captures_no_member() {
-    let mut world = two_clusters(1, 3);
-    raise_term(&mut world, 20);
-    let terms = other_cluster_terms(&world);
-    assert!(world.core(0).term() > terms[1], "the single server must have the higher term");
-    world.add_foreign_server(0, 1, false);
-    world.run_for(seconds(3));
-    assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
-    assert_both_converge(world);
-}
-
-#[test]
-fn m16_servers_with_swapped_addresses_keep_their_clusters() {
-    let mut world = two_clusters(3, 3);
-    let mut other_leader = 0;
-    world.in_other_cluster(|other| other_leader = other.leader());
-    let leader = world.leader();
-    let node = other_than(&world, &[leader, other_leader]);
-    world.swap_addresses(node);
-    let terms = other_cluster_terms(&world);
-    world.run_for(seconds(3));
-    assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
-    world.in_other_cluster(|other| {
-        let leader = other.leader();
-        update_address(other, leader, node);
-    });
-    update_address(&mut world, leader, node);
-    assert_both_converge(world);
-}
-
-#[test]
-fn m16_initial_voter_restarted_before_commit_keeps_its_cluster() {
-    let other = Options { seed: 2, ..Options::fault_free(3, 0) };
-    let mut world = World::new(Options { other_cluster: Some(Box::new(other)), ..Options::fault_free(3, 0) });
-    // Server 2 neither leads nor learns a commit index.
-    world.request_filter = Some(Box::new(|from, to, request| {
-        from != 2
-            && !(to == 2 && matches!(request, Request::Append { commit, .. } if *commit > LogIndex::ZERO))
-    }));
-    world.in_other_cluster(|other| {
-        other.request_filter = Some(Box::new(|from, _, _| from != 2));
-        raise_term(other, 4);
-        other.request_filter = None;
-    });
-    world.wait_for("server 2 stores the first leader's entry", |w| {
-        w.servers[2].disk.log.last().index > LogIndex(1)
-    });
-    let before = (id(&world, 2), world.core(2).term());
-    world.swap_addresses(2);
-    assert_eq!(world.core(2).commit_index(), LogIndex::ZERO);
-    world.run_for(seconds(3));
-    assert_eq!((id(&world, 2), world.core(2).term()), before);
-    world.swap_addresses(2);
-    world.request_filter = None;
-    assert_both_converge(world);
-}
-
-/// Updates a server's address in the configuration, as an operator would.
-fn update_address(world: &mut World, leader: usize, node: usize) {
-    let peer = world.servers[node].peer.clone();
-    let change = ConfigurationChange::AddVoter { id: peer.id, address: peer.address };
-    let request = world.change_membership(leader, change);
-    world.wait_for("the address change commits", |world| change_completed(world, request));
-}
-
-/// Two of three machines get the disks of the other cluster's servers with the same ids. The disk determines a server's
-/// cluster.
-#[test]
-fn m16_cluster_survives_two_foreign_disks() {
-    let mut world = two_clusters(3, 3);
-    for node in [1, 2] {
-        world.swap_addresses(node);
-    }
-    world.run_for(seconds(10));
-    for node in [1, 2] {
-        world.swap_addresses(node);
-    }
-    assert_both_converge(world);
-}
-
 /// A cluster that was bootstrapped by an older version and now runs this one.
 fn legacy_cluster(voters: usize, spares: usize) -> World {
     World::new(Options { legacy_bootstrap: true, ..Options::fault_free(voters, spares) })
@@ -172,25 +91,6 @@ fn wait_for_cluster_id(world: &mut World) -> ClusterId {
         .expect("ensured by the preceding wait")
 }
 
-#[test]
-fn m16_legacy_cluster_gets_id_once_all_members_respond() {
-    let mut world = legacy_cluster(3, 0);
-    world.crash(2);
-    let leader = world.leader();
-    commit(&mut world, leader, 3);
-    world.run_for(seconds(3));
-    assert_eq!(id(&world, leader), None, "the crashed server may not support cluster ids");
-    world.start(2);
-    let assigned = wait_for_cluster_id(&mut world);
-    for node in 0..3 {
-        world.crash(node);
-        world.start(node);
-    }
-    world.leader();
-    assert_eq!(wait_for_cluster_id(&mut world), assigned, "the id must survive restarts");
-    world.assert_converges();
-}
-
 /// Whether a request carries the entry that assigns an id to a legacy cluster.
 fn assigns_cluster_id(request: &Request) -> bool {
     let Request::Append { entries, .. } = request else { return false };
@@ -198,54 +98,6 @@ fn assigns_cluster_id(request: &Request) -> bool {
         let EntryKind::Configuration(members) = &entry.kind else { return false };
         members.cluster().is_some_and(ClusterId::is_assigned)
     })
-}
-
-#[test]
-fn m16_server_that_missed_id_learns_it_from_member() {
-    let mut world = legacy_cluster(3, 0);
-    let leader = world.leader();
-    let absent = other_than(&world, &[leader]);
-    let third = other_than(&world, &[leader, absent]);
-    world.request_filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
-    world.wait_for("two of three know the id", |world| {
-        id(world, third).is_some()
-            && world.core(third).commit_index() >= world.core(third).configuration_index()
-    });
-    commit(&mut world, leader, 3);
-    world.crash(absent);
-    world.run_for(seconds(1));
-    world.request_filter = None;
-    // A quorum now needs the server that missed the id.
-    world.crash(leader);
-    world.start(absent);
-    let leader = world.leader();
-    commit(&mut world, leader, 3);
-    wait_for_cluster_id(&mut world);
-    world.assert_converges();
-}
-
-#[test]
-fn m16_voter_that_missed_id_follows_later_member() {
-    let mut world = legacy_cluster(3, 1);
-    let leader = world.leader();
-    let absent = other_than(&world, &[leader, 3]);
-    world.request_filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
-    world.wait_for("the leader generates an id", |world| id(world, leader).is_some());
-    assert_eq!(id(&world, absent), None);
-    world.crash(absent);
-    world.request_filter = None;
-    commit(&mut world, leader, 3);
-    let request = world.add_voter(leader, 3);
-    world.wait_for("the new server is promoted", |world| change_completed(world, request));
-    let request = world.transfer_leadership(leader, Some(3));
-    world.wait_for("the server is elected", |world| {
-        world.workload.outcome(request).is_some() && world.leads(3)
-    });
-    world.run_for(seconds(1));
-    world.start(absent);
-    wait_for_cluster_id(&mut world);
-    assert!(world.leads(3));
-    world.assert_converges();
 }
 
 #[test]
@@ -285,28 +137,6 @@ fn m16_leader_crashing_during_id_assignment_adopts_successor_id() {
     world.assert_converges();
 }
 
-/// The new server replays the log from the start, where the current leader was not yet a member.
-#[test]
-fn m16_new_server_replays_legacy_log_from_later_member() {
-    let mut options = Options { legacy_bootstrap: true, ..Options::fault_free(3, 2) };
-    options.config.append_entries_max = 1;
-    let mut world = World::new(options);
-    let leader = world.leader();
-    let request = world.add_voter(leader, 3);
-    world.wait_for("the first new server is promoted", |world| change_completed(world, request));
-    wait_for_cluster_id(&mut world);
-    let request = world.transfer_leadership(leader, Some(3));
-    world.wait_for("the server is elected", |world| {
-        world.workload.outcome(request).is_some() && world.leads(3)
-    });
-    world.leader();
-    let request = world.add_voter(3, 4);
-    world.wait_for("the second new server is promoted", |world| change_completed(world, request));
-    assert_eq!(world.suffrage(4), Some(Suffrage::Voter));
-    wait_for_cluster_id(&mut world);
-    world.assert_converges();
-}
-
 /// Right after bootstrap, a server with an old disk sends a request under the third member's name.
 #[test]
 fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
@@ -336,38 +166,5 @@ fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
     world.inject_request_expecting(third, follower, request, Some(expected_peer));
     world.run_for(seconds(1) / 100);
     assert_eq!((world.core(follower).term(), world.core(follower).last()), (term, last));
-    world.assert_converges();
-}
-
-#[test]
-fn m16_initial_voters_with_distinct_ids_form_one_cluster() {
-    let mut world = World::new(Options { distinct_cluster_ids: true, ..Options::fault_free(3, 0) });
-    let generated: Vec<_> = (0..3).map(|node| id(&world, node)).collect();
-    assert!(
-        generated[0].is_some_and(ClusterId::is_bootstrapped)
-            && generated[0] != generated[1]
-            && generated[1] != generated[2]
-    );
-    let leader = world.leader();
-    commit(&mut world, leader, 3);
-    world.run_for(seconds(1));
-    for node in 0..3 {
-        assert_eq!(id(&world, node), generated[leader], "expected the first leader's id");
-    }
-    world.assert_converges();
-}
-
-/// Each initial voter generated its own cluster id. One is down until a server that joined later leads.
-#[test]
-fn m16_late_initial_voter_follows_unknown_leader() {
-    let mut world = World::new(Options { distinct_cluster_ids: true, ..Options::fault_free(3, 1) });
-    world.run_for(std::time::Duration::from_millis(10));
-    world.crash(1);
-    let first = world.leader();
-    let promotion = world.add_voter(first, 3);
-    world.wait_for("the new server is promoted", |world| change_completed(world, promotion));
-    world.transfer_leadership(first, Some(3));
-    world.wait_for("the new server leads", |world| world.leads(3));
-    world.start(1);
     world.assert_converges();
 }

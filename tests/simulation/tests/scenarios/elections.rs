@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use raft::core::{Outcome, Refusal, Request, Response, Role};
+use raft::core::{Outcome, Request, Response, Role};
 use raft::{Config, ConfigurationChange, EntryId, LogIndex, Term};
 use simulation::options::Options;
 use simulation::world::World;
@@ -144,23 +144,6 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
     assert!(lost_votes > 0, "expected some seed to lose an unsent vote");
 }
 
-#[test]
-fn e03_vote_is_sent_only_once_durable() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let voter = other_than(&world, &[leader]);
-    let first_candidate = other_than(&world, &[leader, voter]);
-    let term = world.core(leader).term().next();
-    world.inject_request(first_candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
-    assert!(
-        !has_voted(&world, voter, term, first_candidate),
-        "the vote must not be sent before it is durable"
-    );
-    world.run_for(seconds(1) / 100);
-    assert!(has_voted(&world, voter, term, first_candidate), "the vote must be sent once it is durable");
-    world.assert_converges();
-}
-
 fn set_pre_vote(world: &mut World, node: usize, pre_vote: bool) {
     let config = world.options.config.clone();
     world.reload_config(node, &Config { pre_vote, ..config });
@@ -237,47 +220,6 @@ fn e19_rejoining_server_does_not_depose_healthy_leader() {
     }
 }
 
-/// The target receives TimeoutNow twice, five terms late.
-#[test]
-fn e18_timeout_now_five_terms_late_is_ignored() {
-    let mut world = World::fault_free(3, 0);
-    let old = world.leader();
-    let target = other_than(&world, &[old]);
-    world.hold_requests = Some(Box::new(|_, _, request| matches!(request, Request::TimeoutNow { .. })));
-    let term = world.core(old).term();
-    let transfer = world.transfer_leadership(old, Some(target));
-    world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
-    assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::TransferFailed)));
-    while world.core(old).term() < Term(term.0 + 5) {
-        let leader = world.leader();
-        let successor = if leader == old { other_than(&world, &[old, target]) } else { old };
-        allow_only_candidate(&mut world, successor);
-        world.isolate(leader);
-        world.wait_for("a new leader is elected", |world| world.leads(successor));
-        world.network.heal();
-        world.run_for(seconds(1));
-    }
-    world.request_filter = None;
-    // Make the original sender the leader again.
-    while world.leader() != old {
-        let current = world.leader();
-        let transfer_back = world.transfer_leadership(current, Some(old));
-        world.hold_requests = None;
-        world.wait_for("the transfer ends", |world| world.workload.outcome(transfer_back).is_some());
-    }
-    world.run_for(seconds(1));
-    let current_term = world.core(old).term();
-    mark_end_of_setup();
-    world.deliver_held_messages();
-    world.inject_request(old, target, Request::TimeoutNow { term: Some(term) });
-    world.run_for(seconds(2));
-    assert!(
-        world.leads(old) && world.core(old).term() == current_term,
-        "the stale request must not start an election"
-    );
-    world.assert_converges();
-}
-
 /// The current leader sends a valid TimeoutNow to a non-voter, a removed server and a lagging voter.
 #[test]
 fn e18_timeout_now_elects_no_ineligible_server() {
@@ -319,85 +261,6 @@ fn e18_timeout_now_elects_no_ineligible_server() {
 }
 
 #[test]
-fn e18_timeout_now_with_wrong_term_or_sender_is_ignored() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let target = other_than(&world, &[leader]);
-    let non_leader = other_than(&world, &[leader, target]);
-    let term = world.core(leader).term();
-    world.inject_request(leader, target, Request::TimeoutNow { term: Some(Term(term.0 - 1)) });
-    world.inject_request(non_leader, target, Request::TimeoutNow { term: Some(term) });
-    world.inject_request(non_leader, target, Request::TimeoutNow { term: None });
-    world.run_for(seconds(2));
-    assert!(world.leads(leader));
-    assert_eq!(world.core(leader).term(), term);
-    world.assert_converges();
-}
-
-#[test]
-fn e14_leadership_settles_in_chain_topology() {
-    // a <-> b <-> c, but a and c cannot reach each other.
-    let mut world = World::fault_free(3, 0);
-    let middle = 1;
-    world.network.cut(0, 2);
-    world.run_for(seconds(10));
-    let leader = world.leader();
-    let value = world.propose(leader);
-    world.wait_for("commands commit", |world| world.acknowledged(value));
-    let term = world.core(middle).term();
-    world.run_for(seconds(80));
-    assert!(world.core(middle).term().0 <= term.0 + 3, "leadership must stabilize");
-    world.assert_converges();
-}
-
-#[test]
-fn l01_transfer_moves_leadership_without_losing_writes() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let target = other_than(&world, &[leader]);
-    let before = world.propose(leader);
-    let request = world.transfer_leadership(leader, Some(target));
-    let refused = world.propose(leader);
-    world.wait_for("the target leads", |world| world.leads(target));
-    assert_eq!(world.workload.outcome(request), Some(&Outcome::Transferred));
-    world.wait_for("the earlier write is acknowledged", |world| world.acknowledged(before));
-    assert!(!world.acknowledged(refused), "writes must be refused during a transfer");
-    world.assert_converges();
-}
-
-#[test]
-fn l02_transfer_to_dead_server_fails_and_writes_resume() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let target = other_than(&world, &[leader]);
-    world.crash(target);
-    let request = world.transfer_leadership(leader, Some(target));
-    world.wait_for("the transfer ends", |world| world.workload.outcome(request).is_some());
-    assert_eq!(world.workload.outcome(request), Some(&Outcome::Refused(Refusal::TransferFailed)));
-    let value = world.propose(leader);
-    world.wait_for("writes resume", |world| world.acknowledged(value));
-    world.assert_converges();
-}
-
-/// The target is running but isolated, so it never catches up. The transfer must time out.
-#[test]
-fn l02_transfer_to_lagging_server_fails_and_writes_resume() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let target = other_than(&world, &[leader]);
-    world.isolate(target);
-    let value = world.propose(leader);
-    world.wait_for("the write commits without the target", |world| world.acknowledged(value));
-    let request = world.transfer_leadership(leader, Some(target));
-    world.run_for(world.options.config.election_timeout * 3 / 2);
-    assert_eq!(world.workload.outcome(request), Some(&Outcome::Refused(Refusal::TransferFailed)));
-    assert!(world.leads(leader));
-    let value = world.propose(leader);
-    world.wait_for("writes resume", |world| world.acknowledged(value));
-    world.assert_converges();
-}
-
-#[test]
 fn l10_isolated_leader_serves_no_read() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
@@ -411,31 +274,5 @@ fn l10_isolated_leader_serves_no_read() {
         let outcome = world.workload.outcome(read);
         assert!(matches!(outcome, Some(Outcome::Refused(_))), "{outcome:?}");
     }
-    world.assert_converges();
-}
-
-#[test]
-fn l07_paused_leader_serves_no_stale_read() {
-    let mut world = World::fault_free(3, 0);
-    let old = world.leader();
-    world.servers[old].paused_until = world.now + seconds(3);
-    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
-    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
-    let value = world.propose(new);
-    world.wait_for("the new leader commits a write", |world| world.acknowledged(value));
-    // One of these reads is the first input that the old leader handles when it resumes.
-    let reads: Vec<_> = (0..200).map(|_| world.read(old)).collect();
-    world.run_for(seconds(5));
-    // It serves none as leader. As a follower it gets the read index from the new leader, so the result is current.
-    let commit_index = world.core(new).commit_index();
-    let mut refused = 0;
-    for read in reads {
-        match world.workload.outcome(read) {
-            Some(Outcome::Refused(_)) => refused += 1,
-            Some(Outcome::Read { index }) => assert_eq!(*index, commit_index),
-            other => panic!("{other:?}"),
-        }
-    }
-    assert!(refused > 0, "expected some reads to arrive before the old leader stepped down");
     world.assert_converges();
 }

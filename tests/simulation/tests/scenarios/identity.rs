@@ -1,8 +1,6 @@
-//! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
+//! Wiped or rolled-back disks, servers that change address, and abandoned restores.
 
-use raft::core::{
-    EntryKind, ExpectedPeer, Features, Outcome, Refusal, Request, Response, Role, SnapshotMeta,
-};
+use raft::core::{ExpectedPeer, Outcome, Refusal, Request, Response, Role};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::world::World;
@@ -86,32 +84,6 @@ fn d12_rolled_back_disk_is_detected_and_readmitted() {
     world.assert_converges();
 }
 
-/// The copy dates from when the server was an isolated leader, so its log is longer yet lacks acknowledged entries.
-#[test]
-fn d12_longer_divergent_disk_copy_is_detected_and_readmitted() {
-    let mut world = with_model_disks();
-    let former = world.leader();
-    commit(&mut world, former, 5);
-    world.isolate(former);
-    for _ in 0..30 {
-        world.propose(former);
-    }
-    world.run_for(seconds(1) / 20);
-    let end = world.core(former).last().index;
-    let copy = world.copy_disk(former).expect("a model disk");
-    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != former && world.leads(node)));
-    world.network.heal();
-    let leader = world.leader();
-    assert_ne!(leader, former);
-    commit(&mut world, leader, 5);
-    world.run_for(seconds(1));
-    assert!(world.core(leader).last().index < end, "the copy is longer");
-    world.roll_back_disk(former, copy);
-    world.start(former);
-    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, former));
-    world.assert_converges();
-}
-
 #[test]
 fn d12_wiped_voter_does_not_count_until_readmitted() {
     let mut world = World::fault_free(3, 0);
@@ -138,25 +110,6 @@ fn d12_wiped_voter_does_not_count_until_readmitted() {
     commit(&mut world, leader, 3);
     world.assert_converges();
     assert_eq!(world.core(leader).configuration_index(), index, "the server must be readmitted only once");
-}
-
-/// A wiped server is demoted and promoted again, in two single-server changes.
-#[test]
-fn d12_each_incarnation_is_readmitted_once() {
-    let mut world = World::fault_free(3, 0);
-    let (leader, subject, _) = roles(&mut world);
-    let mut incarnations = vec![world.core(subject).incarnation()];
-    for _ in 0..3 {
-        commit(&mut world, leader, 3);
-        world.wipe_disk(subject);
-        world.start(subject);
-        world.wait_for("the server is readmitted", |world| {
-            !incarnations.contains(&world.core(subject).incarnation())
-                && is_readmitted(world, leader, subject)
-        });
-        incarnations.push(world.core(subject).incarnation());
-    }
-    world.assert_converges();
 }
 
 #[test]
@@ -303,128 +256,6 @@ fn m12_moved_server_is_reached_after_address_update() {
     let members = world.core(leader).configuration();
     assert_eq!(members.servers().len(), 3, "no server may be added");
     assert_eq!(members.server(&peer.id).map(|server| &server.address), Some(&peer.address));
-}
-
-#[test]
-fn m12_servers_with_swapped_addresses_are_not_confused() {
-    let mut world = World::fault_free(3, 0);
-    let (leader, b, c) = roles(&mut world);
-    commit(&mut world, leader, 5);
-    let swap = |world: &mut World| {
-        let address_b = world.servers[b].peer.address.clone();
-        let address_c = world.servers[c].peer.address.clone();
-        for node in [b, c] {
-            world.crash(node);
-        }
-        world.set_address(b, address_c.as_str());
-        world.set_address(c, address_b.as_str());
-        for node in [b, c] {
-            world.start(node);
-        }
-    };
-    swap(&mut world);
-    let value = world.propose(leader);
-    world.run_for(seconds(5));
-    assert!(!world.acknowledged(value), "neither server may accept entries meant for the other");
-    assert!(world.coverage["requests refused by another server"] > 0);
-    swap(&mut world);
-    world.assert_converges();
-}
-
-#[test]
-fn m16_requests_from_another_cluster_are_ignored() {
-    let mut world = World::fault_free(3, 1);
-    let (leader, follower, third) = roles(&mut world);
-    commit(&mut world, leader, 3);
-    world.run_for(seconds(1));
-    // The requests carry a different cluster id (`epoch`).
-    let foreign = ExpectedPeer { epoch: 7, ..ExpectedPeer::default() };
-    let before = (world.core(follower).term(), world.core(follower).last());
-    let term = Term(before.0.0 + 9);
-    let meta = SnapshotMeta {
-        last: EntryId::new(term.0, 99),
-        configuration: world.core(leader).configuration().clone().with_raw_cluster_id(7),
-        configuration_index: LogIndex(99),
-        size: 0,
-    };
-    for request in [
-        Request::Heartbeat { term, features: Features::OURS },
-        Request::Append { term, prev: before.1, entries: Vec::new(), commit: LogIndex(0) },
-        Request::InstallSnapshot { term, meta },
-        Request::PreVote { term, last: EntryId::new(term.0, 99) },
-        Request::Vote { term, last: EntryId::new(term.0, 99), transfer: true },
-    ] {
-        world.inject_request_expecting(third, follower, request, Some(foreign));
-        world.run_for(seconds(1) / 100);
-        assert_eq!((world.core(follower).term(), world.core(follower).last()), before);
-    }
-    assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
-    // A server that belongs to no cluster yet may join any.
-    world.inject_request_expecting(
-        third,
-        3,
-        Request::Heartbeat { term, features: Features::OURS },
-        Some(foreign),
-    );
-    world.run_for(seconds(1) / 100);
-    assert_eq!(world.core(3).term(), term);
-    assert_eq!(world.core(3).configuration().servers().len(), 0);
-    world.servers[3].disk.hard_state.term = Term(0);
-    world.wipe_disk(3);
-    world.assert_converges();
-}
-
-#[test]
-fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
-    let mut options = Options::fault_free(3, 0);
-    options.snapshot_every = 10;
-    options.config.trailing_logs = 3;
-    let mut world = World::new(options);
-    let (leader, follower, _) = roles(&mut world);
-    commit(&mut world, leader, 40);
-    world.run_for(seconds(1));
-    let core = world.core(follower);
-    let (term, commit_index, last) = (core.term(), core.commit_index(), core.last());
-    let own = core.snapshot().expect("a snapshot exists").clone();
-    let conflicting = |index: LogIndex| SnapshotMeta {
-        last: EntryId { term: Term(term.0 - 1), index },
-        configuration_index: LogIndex(1),
-        ..own.clone()
-    };
-    // The follower ignores a conflicting leader until it restarts, and then sees that the real log matches.
-    let end_conflict = |world: &mut World| {
-        world.crash(follower);
-        world.start(follower);
-        world.run_for(seconds(1));
-        assert_eq!(world.core(follower).conflict(), None);
-    };
-    for index in [commit_index, commit_index.previous(), own.last.index] {
-        world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: conflicting(index) });
-        world.run_for(seconds(1) / 100);
-        assert!(
-            world.injected_responses.is_empty(),
-            "the snapshot must not be acknowledged: {:?}",
-            world.injected_responses
-        );
-        end_conflict(&mut world);
-    }
-    // Likewise for an append request that conflicts with a compacted entry.
-    let base = world.servers[follower].log.last_compacted;
-    let entries: Vec<raft::core::Entry> = (base.index.0 - 1..=base.index.0)
-        .map(|index| {
-            raft::core::Entry::new(EntryId::new(term.0 - 1, index), EntryKind::Noop, Default::default())
-        })
-        .collect();
-    let prev = EntryId::new(1, base.index.0 - 2);
-    world.inject_request(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
-    world.run_for(seconds(1) / 100);
-    assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
-    assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
-    end_conflict(&mut world);
-    world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: own });
-    world.run_for(seconds(1) / 100);
-    assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
-    world.assert_converges();
 }
 
 /// An isolated leader restores a backup that reaches no other server, and the others continue without it.

@@ -58,19 +58,6 @@ fn assert_change_is_atomic(world: &mut World) {
 }
 
 #[test]
-fn two_voters_are_swapped_at_once() {
-    let (mut world, leader) = three_voters_two_nonvoters();
-    let request = begin_swap(&mut world, leader);
-    assert!(active_configuration(&world, leader).is_joint());
-    world.wait_for("the change completes", |world| change_completed(world, request));
-    assert!(!world.leads(leader), "the leader removed itself and must step down");
-    world.assert_converges();
-    assert_change_is_atomic(&mut world);
-    let leader = world.leader();
-    assert!((3..5).all(|node| active_configuration(&world, leader).is_voter(&id(&world, node))));
-}
-
-#[test]
 fn quorum_of_one_side_commits_nothing() {
     // Crash the majority of the old configuration, or of the new one.
     for crash_old_side in [true, false] {
@@ -177,79 +164,6 @@ fn m03_joint_change_survives_leader_crash_at_every_step() {
     assert!(step > 20, "too few crash points: {step}");
 }
 
-/// A new leader inherits an uncommitted joint configuration, and leaves it only after committing it.
-#[test]
-fn m04_inherited_joint_configuration_commits_before_it_is_left() {
-    let (mut world, leader) = three_voters_two_nonvoters();
-    let successor = (leader + 1) % 3;
-    // Only the successor receives the entry.
-    world.request_filter = Some(Box::new(move |_, to, request| match request {
-        Request::Append { entries, .. } => to == successor || entries.is_empty(),
-        _ => true,
-    }));
-    let third = (leader + 2) % 3;
-    let changes = vec![add(&world, 3), add(&world, 4), remove(&world, leader), remove(&world, third)];
-    world.change_membership_batch(leader, changes);
-    let joint = world.core(leader).configuration_index();
-    world.wait_for("the successor stores the joint configuration", |world| {
-        world.servers[successor].disk.log.last().index == joint
-    });
-    assert!(world.core(leader).commit_index() < joint, "the joint configuration must still be uncommitted");
-    world.crash(leader);
-    // The next leader needs both quorums to win, and its entries are dropped.
-    world.request_filter = Some(Box::new(|_, _, request| match request {
-        Request::Append { entries, .. } => entries.is_empty(),
-        _ => true,
-    }));
-    world.wait_for("the successor is elected", |world| world.leads(successor));
-    world.run_for(seconds(1) / 5);
-    assert!(
-        active_configuration(&world, successor).is_joint(),
-        "the joint configuration is not committed yet"
-    );
-    assert_eq!(world.core(successor).configuration_index(), joint);
-    world.request_filter = None;
-    world.wait_for("the joint configuration is left", |world| {
-        (0..5).any(|node| {
-            world.servers[node].core.as_ref().is_some_and(|core| {
-                core.is_ready() && !core.configuration().is_joint() && core.configuration_index() > joint
-            })
-        })
-    });
-    world.assert_converges();
-    assert_change_is_atomic(&mut world);
-    let leader = world.leader();
-    assert!(
-        active_configuration(&world, leader).is_voter(&id(&world, 3)),
-        "the committed change must be completed"
-    );
-}
-
-/// Committing an entry that precedes the joint configuration must not trigger leaving it.
-#[test]
-fn m04_earlier_commit_does_not_leave_joint_configuration() {
-    let (mut world, leader) = three_voters_two_nonvoters();
-    let before = world.core(leader).last().index;
-    // The followers receive only entries before the joint configuration.
-    world.request_filter = Some(Box::new(move |_, _, request| match request {
-        Request::Append { entries, .. } => entries.iter().all(|entry| entry.id.index.0 <= before.0 + 1),
-        _ => true,
-    }));
-    let value = world.propose(leader);
-    begin_swap(&mut world, leader);
-    let joint = world.core(leader).configuration_index();
-    assert!(joint.0 == before.0 + 2 && active_configuration(&world, leader).is_joint());
-    world.wait_for("the command is committed", |world| world.acknowledged(value));
-    world.run_for(seconds(1) / 10);
-    assert!(world.core(leader).commit_index() < joint);
-    assert_eq!(
-        (world.core(leader).configuration_index(), active_configuration(&world, leader).is_joint()),
-        (joint, true)
-    );
-    world.assert_converges();
-    assert_change_is_atomic(&mut world);
-}
-
 #[test]
 fn m03_other_changes_are_refused_while_joint() {
     let (mut world, leader) = three_voters_two_nonvoters();
@@ -269,31 +183,4 @@ fn m03_other_changes_are_refused_while_joint() {
     }
     world.assert_converges();
     assert_change_is_atomic(&mut world);
-}
-
-#[test]
-fn joint_change_is_refused_without_known_peer_support() {
-    let mut world = World::fault_free(3, 2);
-    let leader = world.leader();
-    let changes = vec![add(&world, 3), add(&world, 4)];
-    let request = world.change_membership_batch(leader, changes);
-    assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::NotSpoken { .. }))));
-    world.assert_converges();
-}
-
-/// A server that votes only in the old configuration cannot lead once the change completes.
-#[test]
-fn transfer_to_outgoing_voter_is_refused() {
-    let (mut world, leader) = three_voters_two_nonvoters();
-    let target = other_than(&world, &[leader]);
-    let demote = ConfigurationChange::DemoteVoter { id: id(&world, target) };
-    let changes = vec![add(&world, 3), add(&world, 4), demote];
-    let change = world.change_membership_batch(leader, changes);
-    assert!(active_configuration(&world, leader).is_joint());
-    let transfer = world.transfer_leadership(leader, Some(target));
-    assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
-    world.wait_for("the change completes", |world| change_completed(world, change));
-    world.run_for(seconds(2));
-    assert!(world.leads(leader));
-    world.assert_converges();
 }

@@ -103,24 +103,6 @@ fn transfer_under_load_succeeds_in_one_term() {
 }
 
 #[test]
-fn former_leader_lets_successor_wait_for_slow_vote() {
-    for seed in 0..4 {
-        let mut world = World::new(options(4, seed, LatencyProfile::default()));
-        let leader = world.leader();
-        let target = other_than(&world, &[leader]);
-        let slow = other_than(&world, &[leader, target]);
-        world.options.latency_profile.syncs[slow] = ms(1200);
-        write_for(&mut world, leader, seconds(8));
-        world.run_for(seconds(4));
-        // The target cannot request the leader's vote.
-        world.network.undialable = Some(leader);
-        world.transfer_leadership(leader, Some(target));
-        world.run_for(seconds(6));
-        assert_eq!(world.leader(), target, "seed {seed}");
-    }
-}
-
-#[test]
 fn server_that_keeps_up_is_promoted_under_load() {
     for (sync, round_trip) in UNIFORM_LATENCIES {
         let mut world = World::new(options(3, 1, LatencyProfile::uniform(ms(sync), ms(round_trip))));

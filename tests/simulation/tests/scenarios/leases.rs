@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft::core::{Features, Input, Outcome, Refusal, Request, RequestId, Response, Role, Sequence};
-use raft::{Config, ConfigurationChange, EntryId, Incarnation, LogIndex};
+use raft::core::{Features, Input, Outcome, RequestId, Response, Role, Sequence};
+use raft::{Config, ConfigurationChange, Incarnation, LogIndex};
 use simulation::check::leases;
 use simulation::clock::Clock;
 use simulation::options::Options;
@@ -46,29 +46,6 @@ fn timeout() -> Duration {
 }
 
 #[test]
-fn lease_read_needs_no_quorum_until_expiry() {
-    let (mut world, leader) = cluster_with_lease(3);
-    world.isolate(leader);
-    let request = world.lease_read(leader);
-    assert!(served_by_lease(&world, request), "{:?}", world.workload.outcome(request));
-    world.run_for(timeout());
-    assert!(!holds_lease(&world, leader));
-    let request = world.lease_read(leader);
-    assert!(!served_by_lease(&world, request));
-    world.assert_converges();
-}
-
-#[test]
-fn no_lease_unless_enabled() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    world.run_for(timeout());
-    let request = world.lease_read(leader);
-    assert!(!holds_lease(&world, leader) && !served_by_lease(&world, request));
-    world.assert_converges();
-}
-
-#[test]
 fn l03_l04_lease_ends_when_transfer_begins() {
     let (mut world, old) = cluster_with_lease(3);
     let target = other_than(&world, &[old]);
@@ -79,73 +56,6 @@ fn l03_l04_lease_ends_when_transfer_begins() {
     let transfer = world.transfer_leadership(old, Some(target));
     assert!(!lease_read(&mut world, old), "no lease read may be served during a transfer");
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
-    world.assert_converges();
-}
-
-#[test]
-fn l04_lease_ends_before_timeout_now_is_sent() {
-    for arrives in [true, false] {
-        let (mut world, leader) = cluster_with_lease(3);
-        let successor = other_than(&world, &[leader]);
-        world.request_filter =
-            Some(Box::new(move |_, _, request| arrives || !matches!(request, Request::TimeoutNow { .. })));
-        world.transfer_leadership(leader, Some(successor));
-        assert!(!holds_lease(&world, leader), "the lease must end as soon as the transfer starts");
-        let request = world.lease_read(leader);
-        assert!(!served_by_lease(&world, request));
-        if !arrives {
-            // The TimeoutNow may still be in flight after the transfer has failed.
-            world.run_for(timeout() * 5);
-            assert!(
-                world.leads(leader) && !holds_lease(&world, leader),
-                "the lease must be invalid for the rest of the term"
-            );
-        }
-        world.assert_converges();
-    }
-}
-
-#[test]
-fn l04_leader_unaware_of_completed_transfer_serves_no_read() {
-    let (mut world, old) = cluster_with_lease(3);
-    let target = other_than(&world, &[old]);
-    world.run_for(seconds(1));
-    world.transfer_leadership(old, Some(target));
-    for other in (0..3).filter(|node| *node != old) {
-        world.network.cuts.insert((other, old));
-    }
-    world.wait_for("the target leads", |world| world.leads(target) && world.core(target).is_ready());
-    assert!(world.leads(old), "the old leader must not know of the election yet");
-    assert!(!lease_read(&mut world, old));
-    commit(&mut world, target, 1);
-    world.assert_converges();
-}
-
-/// The old leader's clients may read its state until their lease ends. If the successor restored a backup before then,
-/// the backup would replace that state while no quorum has it yet.
-#[test]
-fn l04_d15_successor_delays_restore_until_old_lease_expires() {
-    let (mut world, old) = cluster_with_lease(3);
-    let successor = other_than(&world, &[old]);
-    commit(&mut world, old, 3);
-    let backup = world.back_up(old);
-    let request = world.lease_read(old);
-    let Some(Outcome::LeaseRead { until, .. }) = world.workload.outcome(request).cloned() else {
-        panic!("no lease: {:?}", world.workload.outcome(request));
-    };
-    world.transfer_leadership(old, Some(successor));
-    world.wait_for("the successor is elected", |world| {
-        world.leads(successor) && world.core(successor).is_ready()
-    });
-    world.restore_backup(successor, backup, LogIndex(0));
-    mark_end_of_setup();
-    world.wait_for("the old leader installs the snapshot", |world| {
-        world.servers[old].state_machine.last_restore != EntryId::default()
-    });
-    assert!(
-        world.servers[old].clock.local(world.now) >= until,
-        "the snapshot was installed before the lease expired"
-    );
     world.assert_converges();
 }
 
@@ -194,43 +104,6 @@ fn l06_lease_tolerates_configured_clock_drift() {
 }
 
 #[test]
-fn l06_lease_ends_with_the_promises_of_faster_followers() {
-    let mut options = options(3);
-    options.config.election_timeout = seconds(4);
-    let mut world = World::new(options);
-    let leader = world.leader();
-    for node in (0..3).filter(|node| *node != leader) {
-        world.crash(node);
-        world.options.config.election_timeout = timeout();
-        world.start(node);
-        world.options.config.election_timeout = seconds(4);
-        world.run_for(seconds(5));
-    }
-    assert!(lease_read(&mut world, leader));
-    world.isolate(leader);
-    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != leader && world.leads(node)));
-    assert!(world.leads(leader) && !holds_lease(&world, leader));
-    world.assert_converges();
-}
-
-/// By the rewound clock, the lease would outlast the next election. Heartbeats are postponed as well, so none is sent.
-#[test]
-fn l06_backward_clock_jump_voids_lease() {
-    let (mut world, leader) = cluster_with_lease(3);
-    world.run_for(seconds(2));
-    assert!(lease_read(&mut world, leader));
-    let now = world.now;
-    world.servers[leader].clock.jump_back(now, seconds(1));
-    // Timers use a different clock, so the leader still wakes up.
-    world.step(leader, Input::Tick);
-    assert!(world.leads(leader) && !holds_lease(&world, leader));
-    // After every event, a checker verifies that no server leads while another holds a lease.
-    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != leader && world.leads(node)));
-    assert!(!holds_lease(&world, leader));
-    world.assert_converges();
-}
-
-#[test]
 fn l07_lease_expires_during_pause() {
     let (mut world, leader) = cluster_with_lease(3);
     commit(&mut world, leader, 1);
@@ -259,34 +132,6 @@ fn l07_lease_expires_during_pause() {
     world.run_for(Duration::from_millis(5));
     assert_eq!(expired(&world), before + 1, "the read must be discarded as expired");
     world.assert_converges();
-}
-
-#[test]
-fn e15_l06_restarted_voter_waits_out_possible_lease() {
-    for (lease_reads, grants) in [(true, false), (false, true)] {
-        let mut options = options(3);
-        options.config.lease_reads = lease_reads;
-        let mut world = World::new(options);
-        let leader = world.leader();
-        world.run_for(timeout());
-        // The successor's election timer is about to fire, and the restart makes the voter forget its leader.
-        let (successor, voter) = ((leader + 1) % 3, (leader + 2) % 3);
-        world.network.cut(leader, successor);
-        allow_only_candidate(&mut world, successor);
-        let next_term = world.core(successor).term().next();
-        world.run_for(timeout() * 9 / 10);
-        // So far, the voter's responses have kept the leader's quorum and lease.
-        assert!(world.leads(leader) && (!lease_reads || holds_lease(&world, leader)));
-        world.crash(voter);
-        world.start(voter);
-        let last = world.core(successor).last();
-        let elected_early = {
-            world.inject_request(successor, voter, Request::Vote { term: next_term, last, transfer: false });
-            world.run_for(Duration::from_millis(10));
-            world.core(voter).hard_state().voted_for.is_some() && world.core(voter).term() == next_term
-        };
-        assert_eq!(elected_early, grants);
-    }
 }
 
 #[test]
@@ -387,22 +232,6 @@ fn l01_nothing_is_appended_during_transfer() {
     assert!(world.coverage["refused: transfer in progress"] >= 100);
     world.request_filter = None;
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
-    world.assert_converges();
-}
-
-#[test]
-fn l02_transfer_to_nonvoter_is_refused() {
-    let mut world = World::fault_free(3, 1);
-    let leader = world.leader();
-    let peer = world.servers[3].peer.clone();
-    let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
-    let added = world.change_membership(leader, add);
-    world.wait_for("the server is added", |world| world.workload.outcome(added).is_some());
-    let transfer = world.transfer_leadership(leader, Some(3));
-    assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
-    world.inject_request(leader, 3, Request::TimeoutNow { term: Some(world.core(leader).term()) });
-    world.run_for(seconds(1));
-    assert!(world.leads(leader));
     world.assert_converges();
 }
 

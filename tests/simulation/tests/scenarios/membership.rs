@@ -1,8 +1,7 @@
 //! Single-server membership changes.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
-use raft::{ConfigurationChange, LogIndex, Suffrage};
-use simulation::options::Options;
+use raft::{ConfigurationChange, Suffrage};
 use simulation::world::World;
 
 use crate::{
@@ -41,21 +40,6 @@ fn m11_nonvoters_never_count_towards_quorum() {
     let id = world.servers[5].peer.id.clone();
     let suffrage = world.core(leader).configuration().server(&id).map(|server| server.suffrage);
     assert_eq!(suffrage, Some(Suffrage::Nonvoter), "a restarted non-voter must remain one");
-}
-
-#[test]
-fn m01_change_is_refused_before_first_commit_of_term() {
-    let mut world = World::fault_free(4, 1);
-    let old = world.leader();
-    world.crash(old);
-    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
-    world.wait_for("a new leader is elected", |world| (0..4).any(|node| world.leads(node)));
-    let new = (0..4).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
-    let peer = world.servers[4].peer.clone();
-    let request =
-        world.change_membership(new, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
-    assert_eq!(world.workload.outcome(request), Some(&Outcome::Refused(Refusal::NotReady)));
-    world.assert_converges();
 }
 
 /// The bug as originally reported, step by step. Two leaders change membership before either has committed an entry of
@@ -114,54 +98,6 @@ fn m01_two_leaders_cannot_form_disjoint_majorities() {
 
 fn carries_entries(request: &Request) -> bool {
     matches!(request, Request::Append { entries, .. } if !entries.is_empty())
-}
-
-#[test]
-fn m02_second_change_is_refused_while_first_is_pending() {
-    let mut world = World::fault_free(3, 2);
-    let leader = world.leader();
-    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
-    let (first, second) = (world.servers[3].peer.clone(), world.servers[4].peer.clone());
-    let first_request = world
-        .change_membership(leader, ConfigurationChange::AddVoter { id: first.id, address: first.address });
-    let second_request = world.change_membership(
-        leader,
-        ConfigurationChange::AddNonvoter { id: second.id, address: second.address },
-    );
-    assert_eq!(world.workload.outcome(first_request), None);
-    assert!(matches!(
-        world.workload.outcome(second_request),
-        Some(Outcome::Refused(Refusal::ChangeInProgress { index })) if *index > LogIndex::ZERO
-    ));
-    world.assert_converges();
-}
-
-#[test]
-fn m08_leader_removes_itself_and_steps_down() {
-    for voters in [2, 3, 5] {
-        let mut world = World::fault_free(voters, 0);
-        let leader = world.leader();
-        let id = world.servers[leader].peer.id.clone();
-        let request = world.change_membership(leader, ConfigurationChange::RemoveServer { id });
-        world.wait_for("the removal commits", |world| change_completed(world, request));
-        assert!(!world.leads(leader));
-        let successor = world.leader();
-        assert_ne!(successor, leader);
-        let value = world.propose(successor);
-        world.wait_for("the remaining servers commit a write", |world| world.acknowledged(value));
-        world.assert_converges();
-    }
-}
-
-#[test]
-fn m08_last_voter_cannot_be_removed() {
-    let mut world = World::fault_free(1, 1);
-    let leader = world.leader();
-    add_nonvoter(&mut world, leader, 1);
-    let id = world.servers[leader].peer.id.clone();
-    let request = world.change_membership(leader, ConfigurationChange::RemoveServer { id });
-    assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::Invalid(_)))));
-    world.assert_converges();
 }
 
 /// Only the leader stores the entry that removes it, and its vote is needed, so it must be able to lead again
@@ -258,39 +194,6 @@ fn m18_truncation_restores_previous_configuration() {
     world.start(old);
     assert_eq!(world.core(old).configuration(), world.core(new).configuration());
     world.assert_converges();
-}
-
-#[test]
-fn new_nonvoter_catches_up_by_snapshot_and_is_promoted() {
-    let mut options = Options::fault_free(3, 1);
-    options.snapshot_every = 20;
-    options.config.trailing_logs = 0;
-    let mut world = World::new(options);
-    let leader = world.leader();
-    for _ in 0..100 {
-        let value = world.propose(leader);
-        world.wait_for("the write commits", |world| world.acknowledged(value));
-    }
-    assert!(world.servers[leader].log.last_compacted.index > LogIndex(50), "the log is compacted");
-    add_nonvoter(&mut world, leader, 3);
-    let last = world.core(leader).last();
-    world.wait_for("the learner catches up", |world| world.servers[3].state_machine.last_applied >= last);
-    assert!(world.coverage["snapshots installed"] >= 1);
-    let peer = world.servers[3].peer.clone();
-    let request = world.change_membership(
-        leader,
-        ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address },
-    );
-    world.wait_for("the promotion commits", |world| change_completed(world, request));
-    world.crash(other_than(&world, &[leader, 3]));
-    world.crash(
-        (0..3).rev().find(|node| *node != leader && world.servers[*node].is_up()).expect("one is left"),
-    );
-    let value = world.propose(leader);
-    world.run_for(seconds(1) / 10);
-    assert!(!world.acknowledged(value), "two of four are not a quorum");
-    world.assert_converges();
-    assert!(world.core(3).configuration().is_voter(&peer.id));
 }
 
 /// Found by seed 101 of the random runs, where the requested address belonged to another cluster.

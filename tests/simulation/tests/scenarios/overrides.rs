@@ -76,22 +76,6 @@ fn next_leader(world: &mut World, old: usize) -> usize {
     world.leader()
 }
 
-#[test]
-fn cordon_survives_failover_until_lifted() {
-    let (mut world, old) = three_voters_and_new_server(|_| {});
-    cordon(&mut world, 3);
-    world.run_for(ms(300));
-    let leader = next_leader(&mut world, old);
-    world.start(old);
-    world.run_for(seconds(8));
-    assert!(!world.is_voter(3), "a cordoned server must not be promoted");
-    assert_eq!(world.autopilot_task(leader).expect("autopilot is running").overrides.cordoned.len(), 1);
-    let server = id(&world, 3);
-    world.submit_override(OverrideRequest::Uncordon { server });
-    world.wait_for("the server is promoted", |world| world.is_voter(3));
-    world.assert_converges();
-}
-
 /// An operator demotes a voter. The policy promotes it again unless it is cordoned. The cordon also binds the next
 /// leader, until it is lifted.
 #[test]

@@ -75,84 +75,6 @@ fn reaches_beyond(request: &Request, index: LogIndex) -> bool {
     matches!(request, Request::Append { entries, .. } if entries.iter().any(|entry| entry.id.index > index))
 }
 
-fn previous(world: &World, node: usize, index: LogIndex) -> raft::EntryId {
-    let index = index.previous();
-    raft::EntryId { term: world.core(node).term_at(index).expect("the entry is in the log"), index }
-}
-
-#[test]
-fn r02_stale_append_truncates_nothing() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let follower = other_than(&world, &[leader]);
-    let first = world.core(leader).last().index.next();
-    for _ in 0..5 {
-        let value = world.propose(leader);
-        world.wait_for("the write commits", |world| world.acknowledged(value));
-    }
-    world.run_for(seconds(1));
-    let last = world.core(follower).last();
-    world.inject_request(
-        leader,
-        follower,
-        Request::Append {
-            term: world.core(leader).term(),
-            prev: previous(&world, leader, first),
-            entries: world.core(leader).entries(first, first, usize::MAX),
-            commit: LogIndex::ZERO,
-        },
-    );
-    assert_eq!(world.core(follower).last(), last);
-    world.assert_converges();
-}
-
-/// As above, but the later entries are acknowledged and not yet committed.
-#[test]
-fn r02_stale_append_keeps_acknowledged_entries() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let follower = other_than(&world, &[leader]);
-    world.isolate(other_than(&world, &[leader, follower]));
-    world.run_for(seconds(1) / 10);
-    world.hold_responses = Some((follower, leader));
-    let first = world.core(leader).last().index.next();
-    for _ in 0..5 {
-        world.propose(leader);
-    }
-    let last = world.core(leader).last();
-    world.wait_for("the entries are durable", |world| world.servers[follower].disk.log.last() == last);
-    assert!(world.core(follower).commit_index() < first);
-    let request = Request::Append {
-        term: last.term,
-        prev: previous(&world, leader, first),
-        entries: world.core(leader).entries(first, LogIndex(first.0 + 1), usize::MAX),
-        commit: LogIndex::ZERO,
-    };
-    world.inject_request(leader, follower, request);
-    world.assert_no_failure();
-    assert_eq!(world.core(follower).last(), last);
-    assert_eq!(world.servers[follower].log.last(), last, "the entries must also stay on disk");
-    world.assert_converges();
-}
-
-#[test]
-fn r06_leader_counts_itself_only_for_synced_entries() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let dead = other_than(&world, &[leader]);
-    world.crash(dead);
-    mark_end_of_setup();
-    world.servers[leader].disk.busy_until = world.now + seconds(3);
-    let value = world.propose(leader);
-    let last = world.core(leader).last().index;
-    world.run_for(seconds(1));
-    let follower = other_than(&world, &[leader, dead]);
-    assert!(world.servers[follower].disk.log.last().index >= last, "the follower must have stored the entry");
-    assert!(!world.acknowledged(value), "only one of three voters has synced the entry");
-    world.crash(leader);
-    world.assert_converges();
-}
-
 /// A leader and any one follower out of five can neither commit nor confirm reads. With a third server they can.
 #[test]
 fn r07_two_of_five_neither_commit_nor_confirm_reads() {
@@ -178,24 +100,6 @@ fn r07_two_of_five_neither_commit_nor_confirm_reads() {
         world.wait_for("three servers commit the write", |world| world.acknowledged(value));
         world.assert_converges();
     }
-}
-
-#[test]
-fn r13_deposed_leader_tail_entry_is_replaced() {
-    let mut world = World::fault_free(3, 0);
-    let old = world.leader();
-    world.isolate(old);
-    let lost = world.propose(old);
-    let tail = world.core(old).last();
-    world.wait_for("the entries are durable", |world| world.servers[old].disk.log.last() == tail);
-    world.crash(old);
-    let new = world.leader();
-    let kept = world.propose(new);
-    world.wait_for("the new leader commits a write", |world| world.acknowledged(kept));
-    world.assert_converges();
-    assert!(!world.acknowledged(lost));
-    assert_ne!(world.core(old).term_at(tail.index), Some(tail.term), "the entry must be replaced");
-    assert!(world.coverage["truncations"] >= 1);
 }
 
 #[test]

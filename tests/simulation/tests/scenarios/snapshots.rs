@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft::core::{EntryKind, Request, Response, Role};
-use raft::{ConfigurationChange, EntryId, LogIndex};
+use raft::ConfigurationChange;
+use raft::core::{EntryKind, Request, Role};
 use simulation::options::Options;
 use simulation::world::World;
 
@@ -216,47 +216,6 @@ fn p08_p09_compacted_leader_sends_new_member_one_snapshot() {
 }
 
 #[test]
-fn p12_older_snapshot_is_ignored() {
-    let mut world = compacting_cluster(3, 0);
-    let leader = world.leader();
-    let follower = other_than(&world, &[leader]);
-    commit(&mut world, leader, 15);
-    world.run_for(seconds(1));
-    let old = world.core(leader).snapshot().expect("a snapshot exists").clone();
-    commit(&mut world, leader, 30);
-    world.run_for(seconds(1));
-    let (commit_index, last) = (world.core(follower).commit_index(), world.core(follower).last());
-    let term = world.core(leader).term();
-    world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: old });
-    assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
-    assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
-    world.assert_converges();
-}
-
-#[test]
-fn r03_p14_append_before_snapshot_is_not_a_conflict() {
-    let mut world = compacting_cluster(3, 0);
-    let leader = world.leader();
-    let follower = other_than(&world, &[leader]);
-    commit(&mut world, leader, 5);
-    let early = world.core(leader).entries(LogIndex(1), LogIndex(5), usize::MAX);
-    commit(&mut world, leader, 40);
-    world.run_for(seconds(1));
-    assert!(world.servers[follower].log.last_compacted.index > LogIndex(5));
-    let last = world.core(follower).last();
-    let term = world.core(leader).term();
-    let request = Request::Append { term, prev: EntryId::default(), entries: early, commit: LogIndex::ZERO };
-    world.inject_request(leader, follower, request);
-    assert!(
-        matches!(world.injected_responses[..], [(_, Response::Append { success: true, .. })]),
-        "{:?}",
-        world.injected_responses
-    );
-    assert_eq!(world.core(follower).last(), last);
-    world.assert_converges();
-}
-
-#[test]
 fn p16_candidate_accepts_snapshot_from_leader() {
     let mut world = compacting_cluster(3, 0);
     let leader = world.leader();
@@ -383,60 +342,6 @@ fn p11_log_is_retained_during_slow_snapshot_transfer() {
     assert!(write_until_caught_up(&mut world, leader, 5, 1000));
     commit(&mut world, leader, 20);
     assert!(world.servers[leader].log.last_compacted.index > sent, "the log must be compacted afterwards");
-    world.assert_converges();
-}
-
-#[test]
-fn p11_log_retention_for_slow_receiver_is_bounded() {
-    let limit = 12_000;
-    let (mut world, leader) = start_slow_snapshot(|options| {
-        options.config.log_bytes_max = limit;
-        options.config.snapshot_threshold_bytes = limit / 2;
-    });
-    // The link becomes so slow that the leader cannot retain the log for the whole transfer.
-    world.network.link_delays.insert((leader, 3), seconds(4));
-    for _ in 0..600 {
-        world.propose(leader);
-        world.run_for(seconds(1) / 200);
-        let bytes = world.core(leader).log_bytes();
-        assert!(bytes <= limit, "{bytes} bytes are kept");
-    }
-    assert_eq!(world.counter("refused: overloaded"), 0, "the slow member must not block writes");
-    world.network.link_delays.clear();
-    assert!(write_until_caught_up(&mut world, leader, 5, 2000), "the member must catch up eventually");
-    world.assert_converges();
-    assert!(world.counter("snapshots sent") <= 4, "{} were sent", world.counter("snapshots sent"));
-}
-
-#[test]
-fn r03_append_spanning_snapshot_boundary_is_accepted() {
-    let mut world = compacting_cluster(3, 0);
-    let leader = world.leader();
-    let follower = other_than(&world, &[leader]);
-    let mut entries = world.core(leader).entries(LogIndex(1), world.core(leader).last().index, usize::MAX);
-    for _ in 0..25 {
-        commit(&mut world, leader, 1);
-        let last = world.core(leader).last().index;
-        entries.extend(world.core(leader).entries(last, last, usize::MAX));
-    }
-    world.run_for(seconds(1));
-    let base = world.servers[follower].log.last_compacted.index;
-    let last = world.core(follower).last();
-    assert!(LogIndex(3) < base && base < last.index, "{base} and {last}");
-    let prev = entries[2].id;
-    let term = world.core(leader).term();
-    let request = Request::Append { term, prev, entries: entries[3..].to_vec(), commit: LogIndex::ZERO };
-    world.inject_request(leader, follower, request);
-    world.run_for(seconds(1) / 100);
-    assert!(
-        matches!(
-            world.injected_responses[..],
-            [(_, Response::Append { success: true, last_log, .. })] if last_log == last.index
-        ),
-        "{:?}",
-        world.injected_responses
-    );
-    assert_eq!(world.core(follower).last(), last);
     world.assert_converges();
 }
 

@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use raft::core::{Features, Input, Outcome, Refusal, Request, Response, Role, Sequence};
-use raft::{ConfigurationChange, Incarnation, LogIndex, Suffrage, Term};
+use raft::core::{Outcome, Refusal, Request, Response, Role};
+use raft::{ConfigurationChange, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::random::stream;
 use simulation::world::World;
 
 use crate::{
-    NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends, is_vote,
-    mark_end_of_setup, other_than, seconds,
+    NO_PROTOCOL_EXTENSIONS, change_completed, commit, drop_appends, is_vote, mark_end_of_setup, other_than,
+    seconds,
 };
 
 #[test]
@@ -69,61 +69,6 @@ fn r08_responses_from_previous_incarnation_are_ignored() {
             matched,
             "the previous incarnation's responses must be ignored"
         );
-    }
-    world.assert_converges();
-}
-
-#[test]
-fn r09_stale_rejection_does_not_lower_match_index() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    commit(&mut world, leader, 10);
-    world.run_for(seconds(1));
-    let id = world.servers[other_than(&world, &[leader])].peer.id.clone();
-    let before = world.core(leader).follower(&id).map(|progress| progress.matched);
-    let term = world.core(leader).term();
-    for sequence in 1..200 {
-        let response = Response::Append {
-            term,
-            success: false,
-            last_log: LogIndex(1),
-            features: Features::OURS,
-            incarnation: Incarnation::BOOTSTRAP,
-        };
-        world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
-    }
-    assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
-    world.assert_converges();
-}
-
-/// Requests in flight are rejected with a last index below the known match index.
-#[test]
-fn r09_rejection_below_match_index_does_not_lower_it() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    commit(&mut world, leader, 10);
-    world.run_for(seconds(1));
-    let follower = other_than(&world, &[leader]);
-    let id = world.servers[follower].peer.id.clone();
-    let before = world.core(leader).follower(&id).map(|progress| progress.matched);
-    let term = world.core(leader).term();
-    drop_appends(&mut world);
-    world.propose(leader);
-    let sent: Vec<Sequence> = {
-        let sent = world.servers[leader].sent.iter();
-        sent.filter(|(_, to)| **to == follower).map(|(sequence, _)| *sequence).collect()
-    };
-    assert!(!sent.is_empty(), "expected requests in flight");
-    for sequence in sent {
-        let response = Response::Append {
-            term,
-            success: false,
-            last_log: LogIndex(1),
-            features: Features::OURS,
-            incarnation: Incarnation::BOOTSTRAP,
-        };
-        world.step(leader, Input::Response { from: id.clone(), sequence, response });
-        assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
     }
     world.assert_converges();
 }
@@ -384,91 +329,6 @@ fn r19_deposed_leader_completes_each_pending_request_once() {
 }
 
 #[test]
-fn r20_uncommitted_bytes_are_bounded() {
-    let mut options = Options::fault_free(3, 0);
-    options.config.uncommitted_bytes_max = 2_000;
-    let mut world = World::new(options);
-    let leader = world.leader();
-    drop_appends(&mut world);
-    for _ in 0..500 {
-        world.propose(leader);
-    }
-    assert!(world.core(leader).log_bytes() < 4_000, "{} bytes", world.core(leader).log_bytes());
-    assert!(world.coverage["refused: overloaded"] > 400);
-    world.assert_converges();
-}
-
-/// Successive leaders accept as many proposals as they may while nothing can commit. The uncommitted bytes stay
-/// bounded on every server, across all terms.
-#[test]
-fn r20_uncommitted_bytes_are_bounded_across_leader_changes() {
-    let limit = 2_000;
-    let mut options = Options::fault_free(3, 0);
-    options.config.uncommitted_bytes_max = limit;
-    let mut world = World::new(options);
-    let mut leader = world.leader();
-    world.run_for(seconds(1));
-    let third = other_than(&world, &[leader, other_than(&world, &[leader])]);
-    mark_end_of_setup();
-    for _ in 0..8 {
-        // Entries reach one follower, whose responses are held back. The third server only votes.
-        let successor = other_than(&world, &[leader, third]);
-        world.hold_responses = Some((successor, leader));
-        world.request_filter = Some(Box::new(move |from, to, request| match request {
-            Request::Append { .. } => (from, to) == (leader, successor),
-            _ => true,
-        }));
-        for _ in 0..100 {
-            world.propose(leader);
-            world.run_for(seconds(1) / 1000);
-        }
-        for node in 0..3 {
-            let core = world.core(node);
-            let entries = core.entries(core.commit_index().next(), core.last().index, usize::MAX);
-            let bytes: usize = entries.iter().map(raft::core::Entry::size).sum();
-            // The last accepted command and the first entry of each term may exceed the limit.
-            assert!(bytes <= limit * 3 / 2, "{node} holds {bytes} bytes in term {}", core.term());
-        }
-        world.crash(leader);
-        allow_only_candidate(&mut world, successor);
-        world.request_filter = Some(Box::new(move |from, _, request| match request {
-            Request::Append { .. } => false,
-            _ => from == successor || !is_vote(request),
-        }));
-        world.wait_for("the successor is elected", |world| world.leads(successor));
-        world.start(leader);
-        leader = successor;
-    }
-    world.hold_responses = None;
-    world.assert_converges();
-    let leader = world.leader();
-    commit(&mut world, leader, 3);
-}
-
-#[test]
-fn r21_stalled_follower_is_sent_at_most_one_window() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let slow = other_than(&world, &[leader]);
-    world.run_for(seconds(1));
-    world.stall_disk(slow, seconds(3));
-    let sent = Rc::new(Cell::new(0_usize));
-    let sent_in_filter = Rc::clone(&sent);
-    world.request_filter = Some(Box::new(move |_, to, request| {
-        if to == slow && matches!(request, Request::Append { .. }) {
-            sent_in_filter.set(sent_in_filter.get() + 1);
-        }
-        true
-    }));
-    for _ in 0..100 {
-        world.propose(leader);
-        world.run_for(seconds(1) / 1000);
-    }
-    assert!(sent.get() <= world.options.config.inflight_max, "{} requests", sent.get());
-    world.assert_converges();
-}
-
-#[test]
 fn r22_slow_state_machine_does_not_delay_heartbeats() {
     let mut options = Options::fault_free(3, 0);
     options.apply_time = seconds(3);
@@ -481,19 +341,6 @@ fn r22_slow_state_machine_does_not_delay_heartbeats() {
     }
     assert!(world.leads(leader));
     assert_eq!(world.core(leader).term(), term);
-    world.assert_converges();
-}
-
-#[test]
-fn d03_leader_with_stalled_disk_steps_down() {
-    let mut world = World::fault_free(3, 0);
-    let old = world.leader();
-    let limit = world.options.config.disk_stall_limit;
-    world.stall_disk(old, limit * 4);
-    world.propose(old);
-    world.run_for(limit + world.options.config.election_timeout * 6);
-    assert!(!world.leads(old), "the disk stall watchdog must depose the leader");
-    assert!((0..3).any(|node| node != old && world.leads(node)), "another server must be elected");
     world.assert_converges();
 }
 

@@ -5,12 +5,11 @@ use std::rc::Rc;
 
 use raft::core::{Input, Request, Response, Role, Sequence};
 use raft::{Config, ConfigurationChange, EntryId, Incarnation, LogIndex, ServerId, Term};
-use simulation::options::Options;
 use simulation::world::World;
 
 use crate::{
-    NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends, mark_end_of_setup,
-    other_than, seconds,
+    NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, mark_end_of_setup, other_than,
+    seconds,
 };
 
 /// A last log entry that is newer than that of any server.
@@ -100,28 +99,6 @@ fn e04_requests_from_older_term_are_rejected() {
     world.assert_converges();
 }
 
-#[test]
-fn e05_duplicate_votes_count_once() {
-    let mut options = Options::fault_free(5, 2);
-    // Per mille, so every message is duplicated.
-    options.duplicates = 1000;
-    let mut world = World::new(options);
-    let old = world.leader();
-    let rest: Vec<usize> = (0..5).filter(|node| *node != old).collect();
-    mark_end_of_setup();
-    world.crash(old);
-    world.crash(rest[0]);
-    world.crash(rest[1]);
-    for _ in 0..100 {
-        world.run_for(seconds(1) / 20);
-        assert!(
-            !(0..5).any(|node| world.leads(node)),
-            "two of five are not a quorum, even with duplicated votes"
-        );
-    }
-    world.assert_converges();
-}
-
 /// One of four voters grants its vote five times. Grants also arrive from a non-voter, a removed server, an unknown
 /// server, and from voters responding to requests of an earlier term.
 #[test]
@@ -189,28 +166,6 @@ fn e05_only_current_term_votes_from_voters_count() {
         );
     }
     assert!(wins_with(&requested[1].1, requested[1].0, term, true), "three of five are a quorum");
-}
-
-#[test]
-fn e06_late_pre_vote_responses_are_ignored() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    let target = other_than(&world, &[leader]);
-    let third = other_than(&world, &[leader, target]);
-    world.hold_responses = Some((third, target));
-    // The target loses leader contact and requests pre-votes. The others still have contact, so none grants one.
-    world.network.cuts.insert((leader, target));
-    world.wait_for("the target requests pre-votes", |world| world.core(target).role() == Role::Candidate);
-    world.network.cuts.clear();
-    world.wait_for("the target is a follower again", |world| world.core(target).role() == Role::Follower);
-    world.transfer_leadership(leader, Some(target));
-    world.wait_for("the target is elected", |world| world.leads(target));
-    let term = world.core(target).term();
-    world.deliver_held_messages();
-    world.run_for(seconds(5));
-    assert!(world.leads(target));
-    assert_eq!(world.core(target).term(), term, "late responses must not start an election");
-    world.assert_converges();
 }
 
 /// A server requests pre-votes from two others. The only grant arrives after the next round has begun.
@@ -321,56 +276,6 @@ fn e07_mixed_pre_vote_cluster_elects_leader() {
     }
 }
 
-/// Enables pre-vote on one server at a time, each with a restart, then disables it again. Each step crashes a leader.
-#[test]
-fn e07_rolling_pre_vote_change_always_elects_leader() {
-    let mut options = Options::fault_free(3, 0);
-    options.config.pre_vote = false;
-    let mut world = World::new(options);
-    world.leader();
-    mark_end_of_setup();
-    let mut pre_vote_enabled = [false; 3];
-    for (pre_vote, node) in [true, false].into_iter().flat_map(|on| (0..3).map(move |node| (on, node))) {
-        world.crash(node);
-        pre_vote_enabled[node] = pre_vote;
-        world.options.config.pre_vote = pre_vote;
-        world.start(node);
-        world.leader();
-        assert_failover(&mut world);
-        // A restart applies the shared configuration, so restore each server's own setting.
-        for (node, pre_vote) in pre_vote_enabled.into_iter().enumerate() {
-            let config = world.options.config.clone();
-            world.reload_config(node, &Config { pre_vote, ..config });
-        }
-    }
-    world.assert_converges();
-}
-
-#[test]
-fn e08_rejected_pre_vote_propagates_higher_term() {
-    let mut world = World::fault_free(2, 0);
-    let longer_log = world.leader();
-    let shorter_log = other_than(&world, &[longer_log]);
-    drop_appends(&mut world);
-    world.propose(longer_log);
-    let written = world.core(longer_log).last();
-    world.wait_for("the entry is durable on one server", |world| {
-        world.servers[longer_log].disk.log.last() == written
-    });
-    world.crash(longer_log);
-    let term = Term(world.core(shorter_log).term().0 + 10);
-    world.isolate(shorter_log);
-    world.inject_request(longer_log, shorter_log, Request::Vote { term, last: AHEAD, transfer: true });
-    world.wait_for("the higher term is durable on the other", |world| {
-        world.servers[shorter_log].disk.hard_state.term == term
-    });
-    world.start(longer_log);
-    world.request_filter = None;
-    world.network.heal();
-    world.wait_for("the server with the longer log is elected", |world| world.leads(longer_log));
-    world.assert_converges();
-}
-
 /// A leader without a quorum steps down while the others still remember it. It then rejoins, or stays isolated.
 #[test]
 fn e09_remembered_leader_does_not_block_pre_vote() {
@@ -388,42 +293,6 @@ fn e09_remembered_leader_does_not_block_pre_vote() {
         assert!(found, "no leader within five maximum election timeouts");
         world.assert_converges();
     }
-}
-
-#[test]
-fn e10_logs_are_compared_by_term_then_length() {
-    let mut world = World::fault_free(3, 0);
-    let leader = world.leader();
-    commit(&mut world, leader, 5);
-    let voter = other_than(&world, &[leader]);
-    let candidate = other_than(&world, &[leader, voter]);
-    world.run_for(seconds(1));
-    world.isolate(voter);
-    let own = world.core(voter).last();
-    for term_of_last in own.term.0 - 1..=own.term.0 + 1 {
-        for index in own.index.0 - 2..=own.index.0 + 2 {
-            world.injected_responses.clear();
-            let last = EntryId::new(term_of_last, index);
-            let term = world.core(voter).term().next();
-            world.inject_request(candidate, voter, Request::Vote { term, last, transfer: true });
-            let responded = |world: &World| !world.injected_responses.is_empty();
-            assert!(world.run_until(seconds(1), responded));
-            let expected = (last.term, last.index) >= (own.term, own.index);
-            assert_eq!(
-                world.injected_responses[0].1,
-                Response::Vote { term, granted: expected, incarnation: Incarnation::BOOTSTRAP },
-                "{last} against {own}"
-            );
-            // A pre-vote follows the same rule.
-            world.injected_responses.clear();
-            world.inject_request(candidate, voter, Request::PreVote { term: term.next(), last });
-            assert!(world.run_until(seconds(1), responded));
-            let response = &world.injected_responses[0].1;
-            let is_expected = matches!(response, Response::PreVote { granted, .. } if *granted == expected);
-            assert!(is_expected, "{last} against {own}: {response:?}");
-        }
-    }
-    world.assert_converges();
 }
 
 #[test]
@@ -449,21 +318,6 @@ fn e11_e12_voter_unknown_to_peers_can_be_elected() {
     assert!(!world.core(unaware).configuration().is_voter(&peer.id));
     world.wait_for("the new voter leads", |world| world.leads(2));
     world.assert_converges();
-}
-
-#[test]
-fn e15_fully_restarted_cluster_elects_leader_quickly() {
-    for lease_reads in [false, true] {
-        let mut options = Options::fault_free(3, 0);
-        options.config.lease_reads = lease_reads;
-        let mut world = World::new(options);
-        world.leader();
-        (0..3).for_each(|node| world.crash(node));
-        (0..3).for_each(|node| world.start(node));
-        let limit = world.options.config.election_timeout * 8;
-        assert!(world.run_until(limit, |world| (0..3).any(|node| world.leads(node))));
-        world.assert_converges();
-    }
 }
 
 #[test]

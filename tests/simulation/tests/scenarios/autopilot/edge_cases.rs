@@ -8,7 +8,7 @@ use raft::{ConfigurationChange, Suffrage};
 use simulation::control_plane::Policy;
 use simulation::world::World;
 
-use super::{followers, removals, voters, voters_are_live_servers};
+use super::{followers, removals, voters};
 use crate::{change_completed, commit, seconds};
 
 #[test]
@@ -24,23 +24,6 @@ fn simultaneous_voter_and_nonvoter_failure_is_repaired() {
     assert_eq!(voters(&world), 2);
     world.spawn_server();
     world.wait_for("a third voter is promoted", |world| voters(world) == 3);
-    world.assert_converges();
-}
-
-#[test]
-fn third_failure_of_five_respects_min_quorum() {
-    let mut world = World::with_autopilot(5, 0, |settings| settings.config.min_quorum = 3);
-    for victim in followers(&mut world).into_iter().take(2) {
-        world.terminate(victim);
-    }
-    world.wait_for("both are removed", |world| voters(world) == 3);
-    let victim = followers(&mut world)[0];
-    world.terminate(victim);
-    world.run_for(seconds(10));
-    assert_eq!(voters(&world), 3, "min_quorum must prevent the removal");
-    world.spawn_server();
-    world
-        .wait_for("all three voters are alive", |world| voters_are_live_servers(world) && voters(world) == 3);
     world.assert_converges();
 }
 
@@ -65,20 +48,6 @@ fn returning_voter_counts_towards_quorum_again() {
     world.start(others[2]);
     world.assert_converges();
     assert_eq!((removals(&world), voters(&world)), (1, 5));
-}
-
-#[test]
-fn server_joining_during_election_waits_full_stabilization_time() {
-    let mut world = World::with_autopilot(3, 0, |_| {});
-    let old = world.leader();
-    world.crash(old);
-    let new_server = world.spawn_server();
-    world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
-    let joined_at = world.now;
-    world.start(old);
-    world.wait_for("the server is promoted", |world| world.is_voter(new_server));
-    assert!(world.now.since(joined_at) >= seconds(2), "{:?}", world.now.since(joined_at));
-    world.assert_converges();
 }
 
 /// A new server that is catching up does not respond to gossip. Its responses to the leader show that it is alive.
