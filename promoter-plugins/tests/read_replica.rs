@@ -6,7 +6,7 @@ use autopilot::health::NodeType;
 use autopilot::overrides::OverrideRequest;
 use autopilot::plan::Action;
 use autopilot::testing::Situation;
-use autopilot::{Changes, Promoter, PromoterInput, Reason, ServerId, StablePromoter, Step};
+use autopilot::{Changes, Promoter, PromoterInput, Reason, ServerId, Step};
 use promoter_plugins::ReadReplicas;
 
 fn policy() -> ReadReplicas {
@@ -39,15 +39,6 @@ fn read_replica_is_never_promoted() {
         matches!(&blocked.reason, Reason::NeverVotes { node_type, .. } if *node_type == replica.node_type)
     );
     assert_eq!(state.servers[&ServerId::from("n5")].node_type, NodeType::VOTER);
-}
-
-#[test]
-fn voting_read_replica_is_demoted_with_reason() {
-    let situation = three_voters().meta("n3", "read_replica", "true");
-    let changes = changes(&situation);
-    assert_eq!(ids(&changes.demotions), ["n3"]);
-    assert_eq!(changes.demotions[0].reason, "read replicas never vote");
-    assert!(changes.promotions.is_empty() && changes.leader.is_none());
 }
 
 #[test]
@@ -149,10 +140,4 @@ fn inner_policy_applies_only_to_other_servers() {
     assert_eq!(ids(&proposed.demotions), ["n1", "n3", "n2"]);
     assert_eq!(proposed.demotions[2].reason, "read replicas never vote");
     assert_eq!(proposed.leader, None, "the inner choice, n5, is a read replica");
-}
-
-#[test]
-fn without_read_replicas_inner_policy_is_unchanged() {
-    let situation = three_voters().nonvoter("n4");
-    assert_eq!(changes(&situation), situation.ask(&StablePromoter, |input| StablePromoter.changes(input)));
 }

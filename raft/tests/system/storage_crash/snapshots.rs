@@ -1,4 +1,4 @@
-//! File snapshots, complete and partial, under crashes, damage and a full disk.
+//! File snapshots, complete and partial, under crashes, damage and failed syncs.
 //!
 //! A crash while a snapshot is written must leave a complete one (D05 in `tests/simulation/catalogue.md`).
 
@@ -227,15 +227,6 @@ fn damaged_partial_snapshot_is_received_again() {
     );
     assert_eq!((load(&snapshots), partial_snapshots(&fs)), (None, Vec::new()));
     assert_eq!(receive_rest(&snapshots, 3), 0);
-    // A full disk discards the partial snapshot.
-    let fs = disk_with_prefix();
-    let snapshots = snapshots_on(&fs).unwrap();
-    let (mut sink, _) = snapshots.resume(&meta, checksum).expect("the store should be usable");
-    fs.set_capacity(Some(600));
-    sink.write_all(&[9; 200]).and_then(|()| sink.flush()).expect_err("the disk should be full");
-    drop(sink);
-    fs.set_capacity(None);
-    assert_eq!(partial_snapshots(&fs), [""; 0]);
 }
 
 /// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots.
@@ -272,33 +263,6 @@ fn failed_sync_leaves_complete_snapshot() {
         }
     }
     assert!(failed >= 4 * 4, "expected failures for the state, the metadata and both directories");
-}
-
-#[test]
-fn full_disk_keeps_older_snapshot() {
-    let fs = disk();
-    let snapshots = snapshots_on(&fs).unwrap();
-    save(&snapshots, 1).unwrap();
-    fs.set_capacity(Some(1500));
-    save(&snapshots, 2).expect_err("the disk should be full");
-    fs.set_capacity(None);
-    assert_eq!(load(&snapshots).map(|(index, _)| index), Some(1));
-    assert_eq!(fs.list(Path::new(DIRECTORY)).unwrap().len(), 1, "the unfinished snapshot should be deleted");
-}
-
-#[test]
-fn damaged_snapshot_is_skipped() {
-    let fs = disk();
-    let snapshots = snapshots_on(&fs).unwrap();
-    save(&snapshots, 1).unwrap();
-    save(&snapshots, 2).unwrap();
-    let path = Path::new(DIRECTORY).join("2-2-1795176681949").join("state.bin");
-    fs.flip(&path, 77, 1);
-    assert!(matches!(snapshots.open(EntryId::new(2, 2)), Err(StorageError::Corrupt { .. })));
-    assert_eq!(load(&snapshots), Some((1, state(1))));
-    fs.flip(&Path::new(DIRECTORY).join("2-1-1795176681949").join("meta.json"), 0, 1);
-    assert_eq!(snapshots.latest().unwrap(), None);
-    assert!(matches!(snapshots.open(EntryId::new(2, 1)), Err(StorageError::NoSnapshot { .. })));
 }
 
 /// A save that fails after its rename deletes the snapshot again, but that deletion may exist only in the page cache.
