@@ -238,12 +238,6 @@ impl Disk {
         removed
     }
 
-    /// Snapshots that may or may not be on the disk.
-    #[must_use]
-    pub fn uncertain_snapshots(&self) -> &[Snapshot] {
-        &self.uncertain_snapshots
-    }
-
     /// Reads a snapshot; `None` if there is none at this entry.
     ///
     /// # Errors

@@ -76,12 +76,6 @@ impl RefinementChecker {
         self.disabled = true;
     }
 
-    /// Whether the checker is still enabled.
-    #[must_use]
-    pub const fn is_enabled(&self) -> bool {
-        !self.disabled
-    }
-
     /// The server's current node. Creates the nodes on first use, and stops checking if they are used up.
     fn current_node(&mut self, server: usize) -> Node {
         if self.state.servers.is_empty() {

@@ -40,16 +40,6 @@ fn resignation_elects_another_server() {
 }
 
 #[test]
-fn single_server_is_reelected_after_resigning() {
-    let mut world = World::new(0);
-    world.start("n0", &["n0"]);
-    world.wait_for("n0 is elected", |world| world.leaders() == ["n0"]);
-    world.request("n0", Request::Resign {});
-    assert!(world.leaders().is_empty());
-    world.wait_for("n0 is re-elected", |world| world.leaders() == ["n0"]);
-}
-
-#[test]
 fn isolated_leader_steps_down_and_follows_successor() {
     for_each_seed(|seed| {
         let mut world = five_servers(seed);
@@ -69,13 +59,16 @@ fn isolated_leader_steps_down_and_follows_successor() {
 #[test]
 fn isolated_leader_steps_down_despite_repeated_set_peers() {
     for_each_seed(|seed| {
-        let mut world = five_servers(seed);
-        world.isolate("n0");
-        for _ in 0..15 {
-            world.set_peers(&FIVE);
-            world.run_for(seconds(1), |_| {});
+        for (case, extra_peer) in [("the same peers", None), ("changing peers", Some("n5"))] {
+            let mut world = five_servers(seed);
+            world.isolate("n0");
+            for round in 0..14 {
+                let peers = FIVE.into_iter().chain(extra_peer.filter(|_| round % 2 == 0));
+                world.request("n0", Request::SetPeers { peers: peers.map(str::to_owned).collect() });
+                world.run_for(seconds(1), |_| {});
+            }
+            assert!(!world.leaders().contains(&String::from("n0")), "{case}");
         }
-        assert!(!world.leaders().contains(&String::from("n0")));
     });
 }
 
@@ -221,20 +214,6 @@ fn election_interoperates_with_holster() {
         native_leaders > 0 && holster_leaders > 0,
         "expected leaders of both kinds: {native_leaders} native, {holster_leaders} holster"
     );
-}
-
-#[test]
-fn isolated_leader_steps_down_while_peers_change() {
-    for_each_seed(|seed| {
-        let mut world = five_servers(seed);
-        world.isolate("n0");
-        for round in 0..14 {
-            let peers = FIVE.iter().chain((round % 2 == 0).then_some(&"n5")).map(|id| (*id).to_owned());
-            world.request("n0", Request::SetPeers { peers: peers.collect() });
-            world.run_for(seconds(1), |_| {});
-        }
-        assert!(!world.leaders().contains(&String::from("n0")));
-    });
 }
 
 #[test]

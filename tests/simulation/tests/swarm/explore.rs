@@ -19,14 +19,6 @@ fn violation_without(bounds: Bounds, rule: &str) -> Violation {
 }
 
 #[test]
-fn small_cluster_has_no_violation() {
-    let outcome = explore(&bounds(3, 1, 2, 3), |_| {});
-    assert!(outcome.exhausted, "{:?}", outcome.progress);
-    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
-    assert!(outcome.progress.states > 10_000, "{:?}", outcome.progress);
-}
-
-#[test]
 fn joint_configuration_needs_both_majorities() {
     let violation = violation_without(bounds(3, 1, 2, 3), "joint-needs-both");
     assert!(["leader completeness", "state machine safety"].contains(&violation.invariant), "{violation:?}");

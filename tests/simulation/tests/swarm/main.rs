@@ -21,41 +21,26 @@ static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
     swarm_with(1_000_000..1_000_200, 2, |seed| Options::with_autopilot(seed, 2 * EVENTS), |_| {})
 });
 
-#[test]
-fn fixed_seeds_violate_no_invariant() {
-    let totals = &*FIXED;
+/// Asserts that no seed failed. `replay` is the command that replays one, without the seed.
+fn assert_no_failures(totals: &Totals, replay: &str) {
     let failures: Vec<String> = totals
         .failed
         .iter()
         .filter_map(|report| report.failure.as_ref().map(|failure| (report.seed, failure)))
-        .map(|(seed, failure)| {
-            format!(
-                "{}: {}\n  cargo sim replay --seed {seed} --events {EVENTS}",
-                failure.checker, failure.message
-            )
-        })
+        .map(|(seed, failure)| format!("{}: {}\n  {replay} --seed {seed}", failure.checker, failure.message))
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
+fn fixed_seeds_violate_no_invariant() {
+    assert_no_failures(&FIXED, &format!("cargo sim replay --events {EVENTS}"));
+}
+
+#[test]
 fn fixed_seeds_violate_no_autopilot_invariant() {
-    let totals = &*FIXED_WITH_AUTOPILOT;
-    let failures: Vec<String> = totals
-        .failed
-        .iter()
-        .filter_map(|report| report.failure.as_ref().map(|failure| (report.seed, failure)))
-        .map(|(seed, failure)| {
-            let replay = "cargo sim replay --autopilot";
-            format!(
-                "{}: {}\n  {replay} --seed {seed} --events {}",
-                failure.checker,
-                failure.message,
-                2 * EVENTS
-            )
-        })
-        .collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let replay = format!("cargo sim replay --autopilot --events {}", 2 * EVENTS);
+    assert_no_failures(&FIXED_WITH_AUTOPILOT, &replay);
 }
 
 /// Asserts that all effects, disk contents and counters are equal in two runs of a seed, and differ for another seed.

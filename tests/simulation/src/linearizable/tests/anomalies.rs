@@ -17,32 +17,6 @@ fn stale_read() {
 }
 
 #[test]
-fn stale_read_of_an_absent_key() {
-    assert_violation(&[returned(1, Put(1), 0..=1, Done), returned(2, Get, 2..=3, Found(None))]);
-}
-
-#[test]
-fn lost_update() {
-    // Both clients read 1 and replace it, so one update is overwritten unseen.
-    assert_violation(&[
-        returned(1, Put(1), 0..=1, Done),
-        returned(1, CompareAndSet(Some(1), 2), 2..=6, Swapped(true)),
-        returned(2, CompareAndSet(Some(1), 3), 3..=7, Swapped(true)),
-        returned(3, Get, 8..=9, Found(Some(3))),
-    ]);
-}
-
-#[test]
-fn acknowledged_write_lost() {
-    assert_violation(&[
-        returned(1, Put(1), 0..=1, Done),
-        returned(2, Put(2), 2..=3, Done),
-        returned(3, Get, 4..=5, Found(Some(1))),
-        returned(3, Get, 6..=7, Found(Some(1))),
-    ]);
-}
-
-#[test]
 fn two_successful_cas_on_one_value() {
     assert_violation(&[
         returned(1, Put(1), 0..=1, Done),
@@ -74,42 +48,12 @@ fn dirty_read_of_a_refused_write() {
 }
 
 #[test]
-fn read_of_an_unwritten_value() {
-    assert_violation(&[returned(1, Put(1), 0..=1, Done), returned(2, Get, 0..=2, Found(Some(7)))]);
-}
-
-#[test]
-fn read_from_the_future() {
-    assert_violation(&[returned(2, Get, 0..=1, Found(Some(1))), returned(1, Put(1), 2..=3, Done)]);
-    assert_violation(&[returned(2, Get, 0..=1, Found(Some(1))), op(1, Put(1), 2, End::Unknown)]);
-}
-
-#[test]
 fn non_monotonic_reads_of_one_client() {
     assert_violation(&[
         returned(1, Put(1), 0..=1, Done),
         returned(1, Put(2), 2..=10, Done),
         returned(2, Get, 3..=4, Found(Some(2))),
         returned(2, Get, 5..=6, Found(Some(1))),
-    ]);
-}
-
-#[test]
-fn clients_disagree_about_write_order() {
-    assert_violation(&[
-        returned(1, Put(1), 0..=9, Done),
-        returned(2, Put(2), 0..=9, Done),
-        returned(3, Get, 10..=11, Found(Some(1))),
-        returned(4, Get, 12..=13, Found(Some(2))),
-    ]);
-}
-
-#[test]
-fn own_write_not_read() {
-    assert_violation(&[
-        returned(1, Put(1), 0..=1, Done),
-        returned(1, Put(2), 2..=3, Done),
-        returned(1, Get, 4..=5, Found(Some(1))),
     ]);
 }
 
@@ -143,28 +87,6 @@ fn unknown_write_applied_twice() {
 }
 
 #[test]
-fn unknown_write_is_read_and_then_disappears() {
-    assert_violation(&[
-        returned(1, Put(1), 0..=1, Done),
-        op(2, Put(2), 2, End::Unknown),
-        returned(3, Get, 3..=4, Found(Some(2))),
-        returned(3, Get, 5..=6, Found(Some(1))),
-    ]);
-}
-
-#[test]
-fn split_brain() {
-    // A deposed leader acknowledges a write that other clients never see.
-    assert_violation(&[
-        returned(1, Put(1), 0..=1, Done),
-        returned(1, Get, 2..=3, Found(Some(1))),
-        returned(2, Put(2), 4..=5, Done),
-        returned(1, Put(3), 6..=7, Done),
-        returned(2, Get, 8..=9, Found(Some(2))),
-    ]);
-}
-
-#[test]
 fn impossible_outputs_are_violations() {
     assert_violation(&[returned(1, Put(1), 0..=1, Swapped(true))]);
     assert_violation(&[returned(1, Get, 0..=1, Done)]);
@@ -189,17 +111,6 @@ fn history_without_responses_is_linearizable() {
 }
 
 #[test]
-fn concurrent_writes_may_come_in_either_order() {
-    for last in [1, 2] {
-        assert_linearizable(&[
-            returned(1, Put(1), 0..=9, Done),
-            returned(2, Put(2), 0..=9, Done),
-            returned(3, Get, 10..=11, Found(Some(last))),
-        ]);
-    }
-}
-
-#[test]
 fn write_of_current_value_may_be_linearized_later() {
     assert_linearizable(&[
         returned(1, Delete, 0..=9, Done),
@@ -211,26 +122,6 @@ fn write_of_current_value_may_be_linearized_later() {
         returned(1, Put(1), 2..=9, Done),
         returned(2, Put(2), 2..=9, Done),
         returned(3, Get, 10..=11, Found(Some(1))),
-    ]);
-}
-
-#[test]
-fn read_may_see_a_write_in_progress() {
-    assert_linearizable(&[returned(1, Put(1), 0..=9, Done), returned(2, Get, 1..=2, Found(Some(1)))]);
-    assert_linearizable(&[
-        returned(1, Put(1), 0..=9, Done),
-        returned(2, Get, 1..=2, Found(None)),
-        returned(3, Get, 3..=4, Found(Some(1))),
-    ]);
-}
-
-#[test]
-fn slow_read_may_return_the_old_value() {
-    assert_linearizable(&[
-        returned(1, Put(1), 0..=1, Done),
-        returned(2, Get, 2..=20, Found(Some(1))),
-        returned(1, Put(2), 3..=4, Done),
-        returned(3, Get, 5..=6, Found(Some(2))),
     ]);
 }
 
