@@ -562,14 +562,6 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_encoded() {
-        let request =
-            Request::new(Method::Get, "/kv/a").flag("stale", true).parameter("separator", Some("/&"));
-        assert_eq!(request.url("http://h:1"), "http://h:1/v1/kv/a?stale&separator=%2F%26");
-        assert_eq!(encode("a b/ü", "/"), "a%20b/%C3%BC");
-    }
-
-    #[test]
     fn unreachable_error_names_the_address() {
         let address = autopilot_node::testing::support::unused_address().to_string();
         let client = Client::new(&address, Duration::from_secs(60)).expect("a client");

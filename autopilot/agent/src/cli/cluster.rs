@@ -152,20 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn join_tries_every_address() {
-        let (outcome, requests) = join(&["a:1", "[::1]:2"]);
+    fn join_normalizes_and_validates_addresses() {
+        let (outcome, requests) = join(&["10.0.0.2,HTTP://[::1]:2"]);
         assert_eq!(
             outcome.expect("joined"),
             Outcome::line("Successfully joined cluster by contacting 2 nodes.")
         );
-        assert_eq!(requests, ["PUT /v1/agent/join/a:1", "PUT /v1/agent/join/[::1]:2"]);
-    }
-
-    #[test]
-    fn join_normalizes_and_validates_addresses() {
-        let (outcome, requests) = join(&["10.0.0.2,HTTP://a:1"]);
-        outcome.expect("joined");
-        assert_eq!(requests, ["PUT /v1/agent/join/10.0.0.2:8301", "PUT /v1/agent/join/a:1"]);
+        assert_eq!(requests, ["PUT /v1/agent/join/10.0.0.2:8301", "PUT /v1/agent/join/[::1]:2"]);
         let (outcome, requests) = join(&["a:1", "10.0.0.256"]);
         let error = outcome.expect_err("a mistyped address").to_string();
         assert!(error.starts_with("\"10.0.0.256\" is not a gossip address"), "{error}");

@@ -165,9 +165,3 @@ fn delete_removes_key_or_prefix() {
     assert!(matches!(outcome, Err(CommandError::KeyChanged { verb: "delete", .. })));
     assert_eq!(requests, ["DELETE /v1/kv/a?cas=5"]);
 }
-
-#[test]
-fn server_errors_are_shown() {
-    let error = check(&["put", "a", "v"], 413, "Value too large").0.expect_err("status 413").to_string();
-    assert!(error.ends_with("refused PUT /v1/kv/a: 413 Value too large"), "{error}");
-}

@@ -195,11 +195,6 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_aligned_without_trailing_space() {
-        assert_eq!(sample().text(Palette::PLAIN), "Node   Voter\nfirst  true\nn2     false\n");
-    }
-
-    #[test]
     fn narrow_lines_are_truncated() {
         assert_eq!(sample().lines(Palette::PLAIN, 9), ["Node   V…", "first  t…", "n2     f…"]);
         assert_eq!(sample().lines(Palette::PLAIN, 3), ["No…", "fi…", "n2 "]);

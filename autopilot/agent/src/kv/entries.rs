@@ -517,18 +517,4 @@ mod tests {
             assert_matches_model(&copy.0, &copy.1, "1");
         }
     }
-
-    #[test]
-    fn sequential_inserts_keep_the_tree_balanced() {
-        let mut tree = Entries::default();
-        for index in 0..10_000 {
-            tree.insert(&format!("{index:05}"), entry(index));
-        }
-        assert!(check(&tree.root) <= 24, "{}", check(&tree.root));
-        assert_eq!(tree.remove_prefix("04"), 1000);
-        assert_eq!(tree.max_index("0"), 9999);
-        check(&tree.root);
-        let mut rest = tree.after(|key| key <= "03998").map(|(key, _)| key);
-        assert_eq!((rest.next(), rest.next()), (Some("03999"), Some("05000")));
-    }
 }

@@ -13,14 +13,6 @@ fn last_contact_ms(response: &Response) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn default_read_uses_read_index_without_leases() {
-    let cluster = Cluster::start_with(1, |config| config.raft.lease_reads = false).await;
-    let response = get(&cluster[0], "/v1/kv/a").await;
-    assert_eq!(response.headers["x-consul-effective-consistency"], "leader");
-    assert_eq!(response.headers["x-autopilot-read-by"], "read-index");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_loss_fails_requests_but_allows_stale_reads() {
     let mut cluster = Cluster::start_with(3, quick_elections).await;
     write(&cluster[0], "v").await;

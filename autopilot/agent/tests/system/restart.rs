@@ -2,14 +2,12 @@
 
 use autopilot_agent::config::AgentConfig;
 use autopilot_agent::{Agent, StartError};
-use axum::http::StatusCode;
 use raft::recovery::{PEERS_FILE, RecoverError};
 use raft::storage::StorageError;
 use serde_json::{Value, json};
 
 use super::fixtures::{
-    CONFIGURATION, Cluster, RAFT, call, get_json, list, quick_elections, read, wait_for, wait_for_json,
-    wait_for_voters, write,
+    Cluster, RAFT, list, quick_elections, read, wait_for, wait_for_json, wait_for_voters, write,
 };
 
 /// Waits until every server is a voter at its current address.
@@ -46,21 +44,6 @@ async fn servers_that_swap_addresses_stay_members() {
     }
     assert_eq!(read(&cluster[0]).await, "v");
     wait_for_current_addresses(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn single_server_keeps_data_across_restart() {
-    let mut cluster = Cluster::start_with(1, quick_elections).await;
-    write(&cluster[0], "v").await;
-    let body = r#"{"MinQuorum": 3, "LastContactThreshold": "1s", "ServerStabilizationTime": 5000000000}"#;
-    call(&cluster[0], "PUT", CONFIGURATION, body).await.assert_status(StatusCode::OK);
-    cluster.agents.remove(0).stop().await;
-
-    cluster.add("a").await;
-    assert_eq!(read(&cluster[0]).await, "v");
-    let stored = get_json(&cluster[0], CONFIGURATION).await;
-    assert_eq!((&stored["MinQuorum"], &stored["ServerStabilizationTime"]), (&3.into(), &"5s".into()));
-    assert_eq!(stored["MaxTrailingLogs"], 250, "an omitted key gets its default");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

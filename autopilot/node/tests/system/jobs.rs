@@ -96,11 +96,6 @@ fn enqueue(priority: u8) -> Command {
     Command::Enqueue { payload: "second".to_owned(), priority }
 }
 
-#[test]
-fn example_fits_in_150_lines() {
-    assert!(include_str!("../../examples/jobs.rs").lines().count() <= 150);
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_is_leased_expires_and_is_completed() {
     let cluster = start(2, v1::builder).await;

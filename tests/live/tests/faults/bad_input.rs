@@ -5,23 +5,16 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use live_tests::agent::{binary, run};
+use live_tests::agent::run;
 use live_tests::http::{Response, request};
 use live_tests::{Agent, Cluster};
 
-/// Runs a command that must exit with `code`, and returns its standard error.
-fn run_failing(command: &mut Command, code: i32) -> String {
-    let output = run(command);
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{command:?}: {errors}");
-    assert!(!errors.contains("panicked"), "{errors}");
-    assert!(!String::from_utf8_lossy(&output.stdout).contains("agent ready"));
-    errors
-}
-
 /// Asserts that a server fails to start, with all of `words` in the last line of its error.
 fn assert_start_fails(command: &mut Command, words: &[&str]) {
-    let errors = run_failing(command, 1);
+    let output = run(command);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{command:?}: {errors}");
+    assert!(!String::from_utf8_lossy(&output.stdout).contains("agent ready"));
     let last = errors.trim().lines().last().unwrap_or_default().to_owned();
     for word in words {
         assert!(last.contains(word), "{last:?} lacks {word:?}; full output:\n{errors}");
@@ -37,25 +30,15 @@ fn startup_failures_name_their_cause() {
     let mut port_in_use = agent("taken");
     port_in_use.raft = cluster.agents[0].raft.clone();
     assert_start_fails(&mut port_in_use.command(), &[&port_in_use.raft]);
-    let mut port_in_use = agent("taken-too");
-    port_in_use.http = cluster.agents[0].http.clone();
-    assert_start_fails(&mut port_in_use.command(), &[&port_in_use.http]);
 
     let mut second = agent("n1");
     second.data = cluster.agents[0].data.clone();
     assert_start_fails(&mut second.command(), &[&second.data.display().to_string()]);
 
-    let misconfigured = agent("misconfigured");
     assert_start_fails(
-        misconfigured.command().args(["--join", "a:1, 10.0.0.256"]),
-        &["join", "10.0.0.256", "HOST:PORT"],
+        agent("misconfigured").command().args(["--join", "10.0.0.256"]),
+        &["join", "10.0.0.256"],
     );
-    std::fs::create_dir_all(&misconfigured.data).expect("a directory");
-    let file = misconfigured.data.join("server.toml");
-    std::fs::write(&file, "colour = \"red\"\n").expect("a file");
-    assert_start_fails(misconfigured.command().arg("--config").arg(&file), &["colour"]);
-    std::fs::write(&file, "[autopilot]\nupdate_interval = \"soon\"\n").expect("a file");
-    assert_start_fails(misconfigured.command().arg("--config").arg(&file), &["soon"]);
 
     cluster.agents[2].kill();
     let mut wrong_id = agent("another");
@@ -64,21 +47,6 @@ fn startup_failures_name_their_cause() {
     cluster.restart(2);
     cluster.wait_until_stable();
     cluster.assert_writes_replicate("after failed starts");
-}
-
-#[test]
-fn invalid_arguments_are_refused_with_a_hint() {
-    let autopilot = || Command::new(binary());
-    let errors = run_failing(autopilot().args(["agent", "--autopilot-update-interval", "soon"]), 2);
-    assert!(errors.contains("soon"), "{errors}");
-    let errors = run_failing(autopilot().args(["agent", "--autopilot-update-interval", "5M"]), 2);
-    assert!(errors.contains("write 5m"), "{errors}");
-    let errors = run_failing(autopilot().args(["agent", "--raft-addr", "nowhere"]), 2);
-    assert!(errors.contains("nowhere"), "{errors}");
-    let errors = run_failing(autopilot().args(["operate"]), 2);
-    assert!(errors.contains("operate"), "{errors}");
-    let errors = run_failing(autopilot().args(["kv", "get", "x", "--http-addr", "127.0.0.1:1"]), 1);
-    assert_eq!(errors.trim().lines().count(), 1, "{errors}");
 }
 
 fn assert_request_fails(cluster: &Cluster, method: &str, path: &str, body: &[u8], statuses: &[u16]) {

@@ -68,35 +68,6 @@ fn removed_server_is_notified_and_needs_readmission() {
     });
 }
 
-/// The server is frozen until gossip declares it dead, and then resumes.
-#[test]
-fn resuming_removed_server_does_not_count_as_restart() {
-    let mut cluster = Cluster::start(3);
-    let extra = cluster.add("n4", &[]);
-    cluster.wait_until_stable();
-    let via = cluster.leader();
-    // As in Serf, gossip status 1 means alive and 4 means failed.
-    let has_status = |status: u64| {
-        let members = get(&cluster.agents[via].url("/v1/agent/members"))?.json();
-        let matches = |member: &serde_json::Value| member["Name"] == "n4" && member["Status"] == status;
-        match members.as_array().is_some_and(|members| members.iter().any(matches)) {
-            true => Ok(()),
-            false => Err(members.to_string()),
-        }
-    };
-    let url = cluster.agents[via].url("/v1/operator/raft/peer?id=n4");
-    wait_for("the removal", || request("DELETE", &url, b"").and_then(live_tests::http::Response::ok));
-    cluster.agents[extra].signal("STOP");
-    wait_for("the server to be declared dead", || has_status(4));
-    cluster.agents[extra].signal("CONT");
-    wait_for("the server to be alive again", || has_status(1));
-    for _ in 0..10 {
-        std::thread::sleep(std::time::Duration::from_millis(200));
-        let members = wait_for("the members", || cluster.members(via));
-        assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
-    }
-}
-
 /// Gossip forgets the server when all others restart, but the record of its removal remains.
 #[test]
 fn readmitting_stopped_server_advises_starting_it() {

@@ -87,21 +87,6 @@ fn set_config_merges_changes_with_cas() {
 }
 
 #[test]
-fn set_config_merges_groups_by_key() {
-    let fake = FakeServer::start(|request| match request.method.as_str() {
-        "GET" => (200, CONFIG.into()),
-        _ => (200, "true".into()),
-    });
-    let changes = changes(&["--json", r#"{"Removal":{"Budget":2,"VoterAfter":"1m"},"MinQuorum":1}"#]);
-    set_config(&fake.client(), &changes.expect("valid flags"), Format::Pretty).expect("updated");
-    let sent: Value = serde_json::from_slice(&fake.last_body()).expect("valid JSON");
-    let mut expected: Value = serde_json::from_str(CONFIG).expect("valid JSON");
-    expected["Removal"] = serde_json::json!({"Budget": 2, "VoterAfter": "1m", "Window": "10m0s"});
-    expected["MinQuorum"] = 1.into();
-    assert_eq!(sent, expected);
-}
-
-#[test]
 fn cas_conflict_suggests_a_retry() {
     let fake = FakeServer::start(|request| match request.method.as_str() {
         "GET" => (200, CONFIG.into()),

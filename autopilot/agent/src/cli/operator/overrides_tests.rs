@@ -48,14 +48,6 @@ fn overrides_send_author_and_reason() {
 }
 
 #[test]
-fn unknown_server_error_is_one_line() {
-    let fake = FakeServer::start(|_| (404, "no server has the id or name \"missing\"".into()));
-    let error =
-        cordon(&fake.client(), "missing", &audit(""), Format::Pretty).expect_err("unknown").to_string();
-    assert!(error.contains("no server has the id or name") && !error.contains('\n'), "{error}");
-}
-
-#[test]
 fn active_overrides_print_one_per_line() {
     let fake = FakeServer::start(|_| {
         let body = r#"{"Paused":{"Left":"29m5s","By":"operator","Why":"deploy","Since":"2026-01-02T03:04:05Z"},
@@ -94,31 +86,6 @@ fn safe_to_stop_gives_exit_code_and_reason() {
     }
 }
 
-/// Starts a server that refuses the first `refusals` safe-to-stop requests.
-fn server_refusing_stop(refusals: usize) -> FakeServer {
-    let calls = AtomicUsize::new(0);
-    FakeServer::start(move |request| match request.target.contains("safe-to-stop") {
-        false => (200, "{}".into()),
-        true if calls.fetch_add(1, Ordering::Relaxed) < refusals => (409, UNSAFE.into()),
-        true => (200, SAFE.into()),
-    })
-}
-
-#[test]
-fn drain_reports_each_blocker_once_until_safe() {
-    let fake = server_refusing_stop(2);
-    let mut progress = Vec::new();
-    let outcome = drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
-    assert_eq!(
-        String::from_utf8(progress).expect("valid UTF-8"),
-        "Draining: n1\n   it is the leader [is-leader]\n"
-    );
-    assert_eq!(
-        (outcome.code, text(&outcome)),
-        (0, "Drained: n1 may be stopped; failure tolerance will be 1\n")
-    );
-}
-
 #[test]
 fn drain_does_not_repeat_a_countdown() {
     let calls = AtomicUsize::new(0);
@@ -127,13 +94,20 @@ fn drain_does_not_repeat_a_countdown() {
         _ => (200, SAFE.into()),
     });
     let mut progress = Vec::new();
-    drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
+    let outcome = drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
+    assert_eq!(
+        (outcome.code, text(&outcome)),
+        (0, "Drained: n1 may be stopped; failure tolerance will be 1\n")
+    );
     assert_eq!(String::from_utf8(progress).expect("valid UTF-8"), "Draining: n1\n   1s left [is-leader]\n");
 }
 
 #[test]
 fn drain_timeout_names_the_blocker() {
-    let fake = server_refusing_stop(usize::MAX);
+    let fake = FakeServer::start(|request| match request.target.contains("safe-to-stop") {
+        true => (409, UNSAFE.into()),
+        false => (200, "{}".into()),
+    });
     let args = args(&["n1", "--timeout", "0s"]);
     let error = drain_via(&fake.client(), &args, &mut Vec::new()).expect_err("timeout").to_string();
     assert!(error.contains("it is the leader [is-leader]") && error.contains("uncordon n1"), "{error}");

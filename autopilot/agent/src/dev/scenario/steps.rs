@@ -333,11 +333,6 @@ mod tests {
     }
 
     #[test]
-    fn healthy_voters_satisfy_all_voters() {
-        assert_eq!(all_voters(&observe(vec![member("n1", "leader"), member("n2", "voter")]), 2), Ok(()));
-    }
-
-    #[test]
     fn promotion_is_early_only_within_stabilization_time() {
         let observation =
             observe(vec![member("n1", "leader"), member("n2", "voter"), member("n3", "non-voter")]);

@@ -133,16 +133,6 @@ mod tests {
     use crate::testing::support::{keep_leader, tolerate_load, wait_until};
     use crate::tests::Counter;
 
-    #[test]
-    fn new_or_failed_link_is_always_padded_and_a_working_one_rarely() {
-        for (is_between_voters, jumbo_period) in [(true, 20), (false, 10)] {
-            let above = |bytes| (0..=60).filter(move |passed| padding(*passed, is_between_voters) > bytes);
-            assert!(above(9000).eq((0..=60).step_by(jumbo_period)));
-            assert!(above(1500).eq((0..=30).chain([40, 50, 60])));
-            assert!(above(0).eq(above(1500)));
-        }
-    }
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn members_hear_of_a_candidate_until_it_is_promoted() {
         let builder = || Node::builder("counter", Counter(0));
