@@ -158,13 +158,7 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
 mod tests {
     use super::super::fake_server::FakeServer;
     use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct TestCli {
-        #[command(flatten)]
-        args: MembersArgs,
-    }
+    use crate::tests::{args, try_args};
 
     const BODY: &str = r#"[
         {"Name":"n2","Addr":"127.0.0.1","Port":8302,"Status":4,"Tags":{"role":"consul","dc":"dc1","build":"0.1.0:abc","vsn":"2"}},
@@ -172,9 +166,7 @@ mod tests {
 
     fn check(line: &[&str]) -> Outcome {
         let fake = FakeServer::start(|_| (200, BODY.into()));
-        let TestCli { args } =
-            TestCli::try_parse_from([&["members"], line].concat()).expect("a valid command line");
-        list(&fake.client(), &args, Palette::PLAIN).expect("a response")
+        list(&fake.client(), &args::<MembersArgs>(line), Palette::PLAIN).expect("a response")
     }
 
     #[test]
@@ -228,7 +220,7 @@ n2    127.0.0.1:8302  failed  server  0.1.0  2         dc1  default    <all>
 
     #[test]
     fn unknown_states_are_usage_errors() {
-        let error = TestCli::try_parse_from(["members", "--status", "dead"]).expect_err("not a state");
+        let error = try_args::<MembersArgs>(&["--status", "dead"]).expect_err("not a state");
         assert!(error.to_string().contains("\"dead\" is not a state"), "{error}");
     }
 }

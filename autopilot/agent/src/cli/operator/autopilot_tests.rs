@@ -1,11 +1,11 @@
 //! Tests of `operator autopilot` against a fake server.
 
-use clap::Parser;
 use serde_json::Value;
 
 use super::configuration::{ConfigChanges, get_config, set_config};
 use super::*;
 use crate::cli::fake_server::FakeServer;
+use crate::tests::{text, try_args};
 
 const CONFIG: &str = r#"{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,
     "MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"zone","DisableUpgradeMigration":false,
@@ -27,20 +27,6 @@ const STATE: &str = r#"{"Healthy":true,"FailureTolerance":0,"OptimisticFailureTo
 const HEALTH: &str = r#"{"Healthy":false,"FailureTolerance":0,"Servers":[{"ID":"id-1","Name":"n1",
     "Address":"127.0.0.1:1","SerfStatus":"alive","Version":"0.1.0","Leader":true,"LastContact":"0s","LastTerm":2,
     "LastIndex":30,"Healthy":false,"Voter":true,"StableSince":"2026-01-02T03:04:05Z"}]}"#;
-
-fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
-}
-
-#[derive(Debug, Parser)]
-struct TestCli {
-    #[command(flatten)]
-    changes: ConfigChanges,
-}
-
-fn changes(line: &[&str]) -> Result<ConfigChanges, clap::Error> {
-    TestCli::try_parse_from([&["set-config"], line].concat()).map(|line| line.changes)
-}
 
 #[test]
 fn get_config_prints_consuls_lines() {
@@ -69,8 +55,12 @@ fn set_config_merges_changes_with_cas() {
         "GET" => (200, CONFIG.into()),
         _ => (200, "true".into()),
     });
-    let changes =
-        changes(&["--min-quorum=3", "--cleanup-dead-servers=false", "--last-contact-threshold", "1.5s"]);
+    let changes = try_args::<ConfigChanges>(&[
+        "--min-quorum=3",
+        "--cleanup-dead-servers=false",
+        "--last-contact-threshold",
+        "1.5s",
+    ]);
     let outcome =
         set_config(&fake.client(), &changes.expect("valid flags"), Format::Pretty).expect("updated");
     assert_eq!(outcome, Outcome::line("Configuration updated!"));
@@ -92,7 +82,8 @@ fn cas_conflict_suggests_a_retry() {
         "GET" => (200, CONFIG.into()),
         _ => (200, "false".into()),
     });
-    let changes = changes(&["--disable-upgrade-migration"]).expect("a bare flag means true");
+    let changes =
+        try_args::<ConfigChanges>(&["--disable-upgrade-migration"]).expect("a bare flag means true");
     assert_eq!(changes.values(), [("DisableUpgradeMigration", Value::from(true))]);
     let error = set_config(&fake.client(), &changes, Format::Pretty).expect_err("concurrent update");
     assert!(matches!(error, CommandError::ConfigConflict), "{error:?}");
@@ -110,7 +101,7 @@ fn invalid_flags_are_usage_errors() {
         (&["--json", "@/nowhere/at/all"], "cannot read /nowhere/at/all"),
         (&[], "required arguments were not provided"),
     ] {
-        let error = changes(line).expect_err(expected);
+        let error = try_args::<ConfigChanges>(line).expect_err(expected);
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().contains(expected), "{error}");
     }

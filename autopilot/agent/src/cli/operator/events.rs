@@ -119,20 +119,9 @@ fn row([time, actor, kind, server, reason]: [String; 5]) -> String {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use clap::Parser;
-
     use super::*;
     use crate::cli::fake_server::FakeServer;
-
-    #[derive(Debug, Parser)]
-    struct TestCli {
-        #[command(flatten)]
-        args: EventsArgs,
-    }
-
-    fn args(line: &[&str]) -> EventsArgs {
-        TestCli::try_parse_from([&["events"], line].concat()).expect("valid flags").args
-    }
+    use crate::tests::args;
 
     fn event(index: u64, kind: &str) -> String {
         format!(
@@ -180,7 +169,7 @@ Time                  By            What              Server        Why
             1 => (200, "[]".into()),
             _ => (200, event(9, "promoted")),
         });
-        let args = args(&["--follow", "--format", "json", "--timeout", "2s"]);
+        let args: EventsArgs = args(&["--follow", "--format", "json", "--timeout", "2s"]);
         let first = request(&args, 0, None);
         let mut out = ClosingPipe(2, Vec::new());
         follow(&fake.client(), &args, &first, event(7, "added").as_bytes(), &mut out)

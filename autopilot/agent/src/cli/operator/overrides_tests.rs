@@ -2,27 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use clap::Parser;
-
 use super::*;
 use crate::cli::fake_server::FakeServer;
-
-fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
-}
+use crate::tests::{args, text, try_args};
 
 fn audit(why: &str) -> AuditArgs {
     AuditArgs { why: why.to_owned(), by: "operator".to_owned() }
-}
-
-#[derive(Debug, Parser)]
-struct TestCli<T: Args> {
-    #[command(flatten)]
-    args: T,
-}
-
-fn args<T: Args>(line: &[&str]) -> T {
-    TestCli::<T>::try_parse_from([&["verb"], line].concat()).expect("valid flags").args
 }
 
 #[test]
@@ -116,7 +101,7 @@ fn drain_timeout_names_the_blocker() {
 #[test]
 fn invalid_durations_are_usage_errors() {
     for line in [&["--for", "30"][..], &["--for=-5m"], &["--in", "soon"], &["--end", "--for", "5m"]] {
-        let parsed = TestCli::<MaintenanceArgs>::try_parse_from([&["verb"], line].concat());
+        let parsed = try_args::<MaintenanceArgs>(line);
         assert_eq!(parsed.expect_err("refused").exit_code(), 2, "{line:?}");
     }
 }

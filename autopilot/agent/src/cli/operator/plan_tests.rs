@@ -7,10 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::cli::fake_server::FakeServer;
-
-fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
-}
+use crate::tests::text;
 
 /// Builds inputs with a failed voter that is due for removal.
 fn failed_voter() -> Situation {

@@ -6,26 +6,16 @@ use autopilot::StablePromoter;
 use autopilot::core::Round;
 use autopilot::testing::Situation;
 use autopilot_node::testing::support::unused_address;
-use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::*;
 use crate::cli::fake_server::FakeServer;
-
-fn text(outcome: &Outcome) -> &str {
-    std::str::from_utf8(&outcome.out).expect("valid UTF-8")
-}
+use crate::tests::{args, text};
 
 /// Builds inputs with a failed voter that is due for removal.
 fn failed_voter() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3").failed("n3")
-}
-
-#[derive(Debug, Parser)]
-struct TestCli {
-    #[command(flatten)]
-    args: ReplayArgs,
 }
 
 #[test]
@@ -52,8 +42,9 @@ fn replay_reports_rounds_that_differ() {
     let differing: Vec<ReplayedRound> = serde_json::from_str(text(&grouped)).expect("rounds");
     assert!(differing.len() == 1 && differing[0].replayed.is_none(), "{differing:?}");
     std::fs::write(&file, "{}\n").expect("write succeeds");
-    let line = TestCli::try_parse_from(["replay", file.to_str().expect("valid UTF-8")]).expect("valid flags");
-    let error = run(&line.args).expect_err("not a record").to_string();
+    let error = run(&args::<ReplayArgs>(&[file.to_str().expect("valid UTF-8")]))
+        .expect_err("not a record")
+        .to_string();
     std::fs::remove_file(&file).expect("removed");
     assert!(error.contains("line 1 of"), "{error}");
 }
@@ -88,8 +79,7 @@ fn replay_uses_recorded_policy_by_default() {
 }
 
 fn run_replay(files: &[&str], flags: &[&str]) -> Outcome {
-    let line = TestCli::try_parse_from([&["replay"], files, flags].concat()).expect("valid flags");
-    run(&line.args).expect("replayed")
+    run(&args::<ReplayArgs>(&[files, flags].concat())).expect("replayed")
 }
 
 /// Consecutive rounds, one per line, two seconds apart. Each passes its health history to the next.
