@@ -98,47 +98,62 @@ const fn refused<T>(reason: String) -> Result<T, ClusterError> {
 mod tests {
     use super::*;
     use crate::wire::Number;
+    use Kind::{DeadLearner, DeadVoter, Learner, UnreachableVoter, Voter};
 
-    /// One letter per member, starting at id 1: `V`oter or `L`earner, lowercase if dead; `?` is unreachable.
-    fn members(letters: &str, version: &str) -> Vec<Member> {
-        let member = |(letter, id): (char, u64)| {
-            let mut member = Member { follows_leader: letter.is_uppercase(), ..Member::default() };
+    #[derive(Clone, Copy, Debug)]
+    enum Kind {
+        Voter,
+        DeadVoter,
+        UnreachableVoter,
+        Learner,
+        DeadLearner,
+    }
+
+    /// The ids start at 1, which is the leader.
+    fn members(kinds: &[Kind], version: &str) -> Vec<Member> {
+        let member = |(kind, id): (Kind, u64)| {
+            let mut member = Member { follows_leader: matches!(kind, Voter | Learner), ..Member::default() };
             member.info.id = Number(id);
-            member.info.is_learner = "Ll".contains(letter);
+            member.info.is_learner = matches!(kind, Learner | DeadLearner);
             member.info.peer_urls = vec![format!("at{id}")];
             member.status.version = version.to_owned();
             member.status.header.member_id = Number(id);
             member.status.leader = Number(1);
-            member.liveness = match letter {
-                '?' => NodeStatus::Unknown,
-                'v' | 'l' => NodeStatus::Failed,
-                _ => NodeStatus::Alive,
+            member.liveness = match kind {
+                UnreachableVoter => NodeStatus::Unknown,
+                DeadVoter | DeadLearner => NodeStatus::Failed,
+                Voter | Learner => NodeStatus::Alive,
             };
             member
         };
-        letters.chars().zip(1..).map(member).collect()
+        kinds.iter().copied().zip(1..).map(member).collect()
     }
 
     #[test]
     fn change_is_checked_against_current_members() {
         let promote = || Change::Promote("4".into(), "at4".into());
-        for (letters, version, change, expected) in [
-            ("VVvL", "3.5.24", promote(), "member/promote"),
-            ("VVVL", "3.5.19", promote(), "no learner is promoted"),
-            ("VVVl", "3.5.24", promote(), "does not follow"),
-            ("Vv?L", "3.5.24", promote(), "only 1 of 3"),
-            ("VVVV", "3.5.24", promote(), "Ok(None)"),
-            ("VVVv", "3.5.19", Change::Remove("4".into()), "member/remove"),
-            ("VVVv", "3.5.24", Change::Remove("3".into()), "may be alive"),
-            ("VVV?", "3.5.24", Change::Remove("4".into()), "may be alive"),
-            ("VVvv", "3.5.24", Change::Remove("4".into()), "only 2 of 4"),
-            ("VVVl", "3.5.24", Change::Add("new".into(), "at4".into()), "Ok(None)"),
-            ("VVVL", "3.5.24", Change::Add("4".into(), "at5".into()), "Unsupported"),
-            ("VVv", "3.5.24", Change::Transfer("2".into()), "transfer-leadership"),
-            ("VVv", "3.5.24", Change::Transfer("3".into()), "not a voter that follows"),
+        for (kinds, version, change, expected) in [
+            (&[Voter, Voter, DeadVoter, Learner][..], "3.5.24", promote(), "member/promote"),
+            (&[Voter, Voter, Voter, Learner], "3.5.19", promote(), "no learner is promoted"),
+            (&[Voter, Voter, Voter, DeadLearner], "3.5.24", promote(), "does not follow"),
+            (&[Voter, DeadVoter, UnreachableVoter, Learner], "3.5.24", promote(), "only 1 of 3"),
+            (&[Voter, Voter, Voter, Voter], "3.5.24", promote(), "Ok(None)"),
+            (&[Voter, Voter, Voter, DeadVoter], "3.5.19", Change::Remove("4".into()), "member/remove"),
+            (&[Voter, Voter, Voter, DeadVoter], "3.5.24", Change::Remove("3".into()), "may be alive"),
+            (&[Voter, Voter, Voter, UnreachableVoter], "3.5.24", Change::Remove("4".into()), "may be alive"),
+            (&[Voter, Voter, DeadVoter, DeadVoter], "3.5.24", Change::Remove("4".into()), "only 2 of 4"),
+            (
+                &[Voter, Voter, Voter, DeadLearner],
+                "3.5.24",
+                Change::Add("new".into(), "at4".into()),
+                "Ok(None)",
+            ),
+            (&[Voter, Voter, Voter, Learner], "3.5.24", Change::Add("4".into(), "at5".into()), "Unsupported"),
+            (&[Voter, Voter, DeadVoter], "3.5.24", Change::Transfer("2".into()), "transfer-leadership"),
+            (&[Voter, Voter, DeadVoter], "3.5.24", Change::Transfer("3".into()), "not a voter that follows"),
         ] {
-            let outcome = format!("{:?}", request(&members(letters, version), &change));
-            assert!(outcome.contains(expected), "{letters}, {change}: {outcome}");
+            let outcome = format!("{:?}", request(&members(kinds, version), &change));
+            assert!(outcome.contains(expected), "{kinds:?}, {change}: {outcome}");
         }
     }
 }

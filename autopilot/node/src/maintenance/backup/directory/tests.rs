@@ -10,13 +10,13 @@ use crate::config::application::Application;
 use crate::maintenance::backup::Meta;
 use crate::maintenance::backup::pack::Packer;
 
-/// Creates the files `app-none-NAME`. A name that ends in `?` is undelivered.
+/// Creates the files `app-none-NAME`. A name may end in `(undelivered)`.
 fn directory(retain: usize, command: Option<&str>, names: &str) -> (tempfile::TempDir, Arc<Directory>) {
     let dir = tempfile::tempdir().unwrap();
     for name in names.split_whitespace() {
-        let path = dir.path().join(format!("app-none-{}", name.trim_end_matches('?')));
+        let path = dir.path().join(format!("app-none-{}", name.trim_end_matches("(undelivered)")));
         files::create(&path).unwrap();
-        if name.ends_with('?') {
+        if name.ends_with("(undelivered)") {
             files::create(&marker_of(&path)).unwrap();
         }
     }
@@ -57,9 +57,13 @@ fn retention_is_per_cluster_and_by_index() {
 
 #[test]
 fn undelivered_backups_displace_only_each_other() {
-    let after = pruned(2, Some("upload"), "T-1.snap T-2.snap T-3.snap? T-4.snap? T-5.snap?");
+    let after = pruned(
+        2,
+        Some("upload"),
+        "T-1.snap T-2.snap T-3.snap(undelivered) T-4.snap(undelivered) T-5.snap(undelivered)",
+    );
     assert_eq!(after, "T-1.snap T-2.snap T-4.snap T-5.snap");
-    assert_eq!(pruned(1, Some("upload"), "T-1.snap T-2.snap? T-3.snap"), "T-3.snap");
+    assert_eq!(pruned(1, Some("upload"), "T-1.snap T-2.snap(undelivered) T-3.snap"), "T-3.snap");
 }
 
 #[test]
@@ -87,7 +91,8 @@ fn simultaneous_backups_keep_the_newest() {
 
 #[test]
 fn newest_delivered_backup_never_gives_way() {
-    let (_dir, directory) = directory(9, Some("upload"), "T-1.snap T-2.snap T-3.snap? T-4.snap?");
+    let (_dir, directory) =
+        directory(9, Some("upload"), "T-1.snap T-2.snap T-3.snap(undelivered) T-4.snap(undelivered)");
     assert_eq!(names(directory.expendable()), "T-3.snap T-1.snap");
     while directory.remove_undelivered().unwrap() {}
     assert_eq!(remaining(&directory), "T-1.snap T-2.snap");
@@ -95,7 +100,7 @@ fn newest_delivered_backup_never_gives_way() {
 
 #[test]
 fn only_backup_is_kept_even_if_undelivered() {
-    let (_dir, directory) = directory(9, Some("upload"), "T-1.snap?");
+    let (_dir, directory) = directory(9, Some("upload"), "T-1.snap(undelivered)");
     assert!(directory.expendable().is_empty() && !directory.remove_undelivered().unwrap());
 }
 
