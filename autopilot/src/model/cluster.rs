@@ -92,3 +92,15 @@ pub struct ClusterView {
     #[serde(default)]
     pub installing: BTreeSet<ServerId>,
 }
+
+impl ClusterView {
+    /// Returns whether this server is the leader of `term`.
+    pub(crate) fn leads_in(&self, term: Term) -> bool {
+        self.is_leader && self.term == term
+    }
+
+    /// Returns whether no membership change is under way.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.configuration_committed && !self.configuration.is_joint()
+    }
+}

@@ -236,8 +236,7 @@ impl Run {
     pub fn is_first_round_complete(&self, view: &ClusterView, state: &State, caught_up: bool) -> bool {
         // The engine may report the election before its view shows the result.
         let outdated = view.term < self.term || (view.term == self.term && view.leader.is_none());
-        let leads = view.is_leader && view.term == self.term;
-        !outdated && (caught_up || !leads) && all_responded(state)
+        !outdated && (caught_up || !view.leads_in(self.term)) && all_responded(state)
     }
 
     /// If an update is needed before the update interval has passed, returns the delay until then and the cause.
@@ -474,8 +473,7 @@ impl Run {
         } = gathered;
         self.moves_votes =
             capabilities.demotion && self.config.as_ref().is_some_and(|config| config.removal.swap);
-        self.may_write =
-            view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
+        self.may_write = view.leads_in(self.term) && reconciliation_enabled && self.config.is_some();
         let is_unhealthy = |id: &ServerId| self.memory.servers.get(id).is_some_and(|it| !it.healthy);
         self.superseded.take_if(|id| !(view.configuration.is_voter(id) && is_unhealthy(id)));
         let known = self.known.clone();
@@ -490,11 +488,9 @@ impl Run {
         };
         self.roster.inform(&view.configuration, &mut evidence);
         self.recovered_as = recovered_as(&view.configuration);
-        let is_alive =
-            |id: &ServerId| known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
         let members =
             view.configuration.servers().iter().map(|it| &it.id).filter(|_| config.health.witnesses > 0);
-        for id in members.filter(|id| !is_alive(id) && **id != view.id) {
+        for id in members.filter(|id| !known.is_alive(id) && **id != view.id) {
             // The leader is no witness of its own observation.
             let others =
                 evidence.reports.iter().filter(|(from, _)| **from != view.id).map(|(_, report)| report);

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::compat::codes;
 use crate::model::{
-    Capabilities, ClusterView, Config, History, KnownServer, Overrides, ServerStats, State, Step, Witnesses,
-    duration_text,
+    Capabilities, ClusterView, Config, History, KnownServer, NodeStatus, Overrides, ServerStats, State, Step,
+    Witnesses, duration_text,
 };
 use crate::promoter::PromoterInput;
 
@@ -127,6 +127,11 @@ pub struct KnownServers {
 }
 
 impl KnownServers {
+    /// Returns whether the application reports this server as alive.
+    pub(crate) fn is_alive(&self, id: &ServerId) -> bool {
+        self.servers.get(id).is_some_and(|server| server.node_status == NodeStatus::Alive)
+    }
+
     pub(crate) fn has_incarnation(&self, id: &ServerId) -> bool {
         self.servers.get(id).is_some_and(|server| server.incarnation.is_some())
     }

@@ -91,8 +91,11 @@ impl<'a> Handler<'a, '_> {
     }
 
     pub(super) fn check_leads(&self, view: &ClusterView) -> Flow<()> {
-        let leads = view.is_leader && view.term == self.leader.run.term();
-        if leads { Ok(()) } else { Err(ClusterError::NotLeader { leader: view.leader.clone() }.into()) }
+        if view.leads_in(self.leader.run.term()) {
+            Ok(())
+        } else {
+            Err(ClusterError::NotLeader { leader: view.leader.clone() }.into())
+        }
     }
 
     pub(super) fn round(&mut self, mode: Mode) -> Flow<()> {
@@ -145,8 +148,7 @@ impl<'a> Handler<'a, '_> {
     /// and another leader could replace it at the same index, which would then not identify it.
     pub(super) fn check_committed(&self) -> Flow<()> {
         let view = &self.leader.inputs.view;
-        let is_settled = view.configuration_committed && !view.configuration.is_joint();
-        if is_settled {
+        if view.is_settled() {
             Ok(())
         } else {
             Err(ClusterError::ChangeInProgress { index: view.configuration_index }.into())

@@ -61,14 +61,9 @@ impl Context {
         self.shared.plan.borrow().clone()
     }
 
-    /// Whether this server leads in the term of this run.
-    pub(crate) fn leads(&self, view: &ClusterView) -> bool {
-        view.is_leader && view.term == self.shared.term()
-    }
-
     pub(crate) async fn leader_view(&self) -> Result<ClusterView, ClusterError> {
         let view = self.external.view().await?;
-        if self.leads(&view) {
+        if view.leads_in(self.shared.term()) {
             return Ok(view);
         }
         Err(ClusterError::NotLeader { leader: view.leader })

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_types::ServerId;
+
 use super::context::Context;
 use crate::core::{Evidence, Inputs};
 use crate::model::duration_text::short;
@@ -33,7 +35,7 @@ impl LedgerStore {
 
     /// Loads the ledger into the inputs of a round if that is due, and tells the round if it is still missing.
     pub(crate) async fn load_once(&mut self, cx: &mut Context, inputs: &mut Inputs, evidence: &mut Evidence) {
-        if self.load_error.is_some() && self.caught_up && cx.leads(&inputs.view) {
+        if self.load_error.is_some() && self.caught_up && inputs.view.leads_in(cx.shared.term()) {
             self.load(cx, inputs, evidence).await;
         }
         inputs.orders_unread.clone_from(&self.load_error);
@@ -104,9 +106,9 @@ impl LedgerStore {
             Some(error) => {
                 tracing::warn!(%error, code = error.code(), "rejected the previous leader's ledger");
                 let reason = Reason::LedgerRefused { error: error.to_string() };
-                cx.publisher.emit(EventKind::LedgerRefused, leader, reason);
+                cx.publisher.emit(EventKind::LedgerRefused, leader.clone(), reason);
                 if error.is_unreadable() {
-                    pause_for_operator(cx, inputs, &error);
+                    pause_for_operator(cx, inputs, leader, &error);
                 }
             }
         }
@@ -176,13 +178,12 @@ fn audit_expired(cx: &mut Context, stored: &Overrides, active: &Overrides, age: 
 /// Pauses automatic changes, because an undecodable ledger may have contained any override. An operator
 /// must reapply the overrides, if any, and resume. The pause is itself an override, so later leaders
 /// inherit it through the new ledger.
-fn pause_for_operator(cx: &mut Context, inputs: &mut Inputs, error: &LedgerError) {
+fn pause_for_operator(cx: &mut Context, inputs: &mut Inputs, leader: ServerId, error: &LedgerError) {
     let why = format!("{error}; reapply any operator overrides, then resume");
     let why = why.chars().take(Overrides::TEXT_BYTES_MAX / 4).collect();
     let pause = OverrideRequest::Pause { lasts: Overrides::SPAN_MAX, why };
     let reason = pause.reason(&Actor::AUTOPILOT);
     if cx.overrides.apply(pause, &Actor::AUTOPILOT, cx.now()).is_ok() {
-        let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         cx.publisher.emit(EventKind::Paused, leader, reason);
         cx.publish_overrides();
     }

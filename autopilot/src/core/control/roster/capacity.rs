@@ -98,8 +98,7 @@ impl RosterEntry {
             }
             _ => false,
         };
-        let known = round.inputs.known.servers.get(&self.machine.id);
-        is_current && round.is_missing(self) && known.is_none_or(|it| it.node_status != NodeStatus::Alive)
+        is_current && round.is_missing(self) && !round.inputs.known.is_alive(&self.machine.id)
     }
 
     /// Returns whether it is a running server that the cluster has no use for.

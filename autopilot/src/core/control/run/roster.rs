@@ -7,9 +7,7 @@ use crate::core::control::roster::tracked::Tracked;
 use crate::core::control::round::Round;
 use crate::core::input::evidence::Evidence;
 use crate::core::input::inputs::Inputs;
-use crate::model::{
-    Actor, Capacity, CapacityConfig, Finding, Machine, NodeStatus, Overrides, RosterEntry, Slot,
-};
+use crate::model::{Actor, Capacity, CapacityConfig, Finding, Machine, Overrides, RosterEntry, Slot};
 use crate::notes;
 use crate::promoter::Requirements;
 
@@ -40,14 +38,14 @@ impl Run {
     ) -> Option<Capacity> {
         let (Round { state, plan, .. }, view) = (round, &inputs.view);
         let replicating = state.servers.values().filter(|it| it.is_healthy_voter() || it.is_unready_voter());
-        let leads = view.is_leader && view.term == self.term && replicating.count() >= state.quorum;
+        let leads = view.leads_in(self.term) && replicating.count() >= state.quorum;
         if !leads || inputs.overrides_load_error().is_some() || !state.is_health_known() {
             return None;
         }
         let (settings, config) = (&self.settings(), self.capacity_config);
         let round = &Tracked { inputs, evidence, settings, state, plan, required, config };
         let before = self.roster.marks();
-        if view.configuration_committed && !view.configuration.is_joint() {
+        if view.is_settled() {
             self.roster.update(round);
         }
         self.roster.note_unique_writes(round);
@@ -129,8 +127,10 @@ impl Run {
     /// Returns the findings for an engine that cannot call removed servers.
     #[must_use]
     pub fn not_readmitted(&self) -> Vec<Finding> {
-        let runs = |id| self.known.servers.get(id).is_some_and(|it| it.node_status == NodeStatus::Alive);
-        let relevant = self.roster.removed().filter(|it| it.slot == Slot::Assigned || runs(&it.machine.id));
+        let relevant = self
+            .roster
+            .removed()
+            .filter(|it| it.slot == Slot::Assigned || self.known.is_alive(&it.machine.id));
         let finding = |RosterEntry { machine, .. }: &RosterEntry| {
             let text = format!(
                 "{} was removed for silence, and this engine cannot readmit it; if it returns, add it again",
