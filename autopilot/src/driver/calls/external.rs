@@ -84,6 +84,15 @@ struct EngineReport {
 }
 
 impl ExternalCalls {
+    /// Calls the application in `slot`, with the timeout of a query.
+    fn ask_application<F: Future<Output: Send + 'static> + Send + 'static>(
+        &self,
+        slot: &CallSlot,
+        call: impl FnOnce(Arc<dyn ApplicationIntegration>) -> F,
+    ) -> impl Future<Output = Result<F::Output, CallError>> {
+        slot.call(self.intervals.query, call(self.application.clone()))
+    }
+
     pub(crate) async fn view(&self) -> Result<ClusterView, ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
@@ -147,17 +156,14 @@ impl ExternalCalls {
     }
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
-        let application = self.application.clone();
-        let query = async move { application.leader_reachability().await };
-        let result = self.slots.reachability.call(self.intervals.query, query).await;
-        self.faults.record("leader_reachability", result).ok().flatten()
+        let result = self
+            .ask_application(&self.slots.reachability, |it| async move { it.leader_reachability().await });
+        self.faults.record("leader_reachability", result.await).ok().flatten()
     }
 
     /// Returns `None` if the call fails.
     async fn member_reports(&self) -> Option<BTreeMap<ServerId, MemberReport>> {
-        let application = self.application.clone();
-        let result =
-            self.slots.reports.call(self.intervals.query, async move { application.member_reports().await });
+        let result = self.ask_application(&self.slots.reports, |it| async move { it.member_reports().await });
         self.faults.record("member_reports", result.await).ok()
     }
 
@@ -209,27 +215,20 @@ impl ExternalCalls {
         view: &ClusterView,
         known: &KnownServers,
     ) -> BTreeMap<ServerId, Witnesses> {
-        let alive = |id: &ServerId| {
-            known.servers.get(id).is_some_and(|server| server.node_status == NodeStatus::Alive)
-        };
         let members = view.configuration.servers().iter().filter(|_| enabled);
-        let suspects: Vec<ServerId> = members.map(|m| m.id.clone()).filter(|id| !alive(id)).collect();
+        let suspects: Vec<ServerId> =
+            members.map(|m| m.id.clone()).filter(|id| !known.is_alive(id)).collect();
         if suspects.is_empty() {
             self.faults.clear("witnesses");
             return BTreeMap::new();
         }
-        let application = self.application.clone();
-        let result = self
-            .slots
-            .witnesses
-            .call(self.intervals.query, async move { application.witnesses(&suspects).await });
+        let result =
+            self.ask_application(&self.slots.witnesses, |it| async move { it.witnesses(&suspects).await });
         self.faults.record("witnesses", result.await).unwrap_or_default()
     }
 
     pub(crate) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
-        let application = self.application.clone();
-        let result =
-            self.slots.load.call(self.intervals.query, async move { application.load_ledger().await });
+        let result = self.ask_application(&self.slots.load, |it| async move { it.load_ledger().await });
         self.faults.record("load_ledger", flatten_error(result.await))
     }
 
@@ -244,8 +243,7 @@ impl ExternalCalls {
 
     /// Returns `None` if the call fails or the result is invalid, so that the previous configuration stays in use.
     async fn config(&self) -> Option<Option<Config>> {
-        let application = self.application.clone();
-        let result = self.slots.config.call(self.intervals.query, async move { application.config().await });
+        let result = self.ask_application(&self.slots.config, |it| async move { it.config().await });
         let config = self.faults.record("config", result.await).ok()?;
         if let Some(Err(error)) = config.as_ref().map(Config::validate) {
             let text =
@@ -257,31 +255,22 @@ impl ExternalCalls {
     }
 
     async fn capacity_config(&self) -> Option<CapacityConfig> {
-        let application = self.application.clone();
-        let result = self
-            .slots
-            .capacity
-            .call(self.intervals.query, async move { application.capacity_config().await });
+        let result =
+            self.ask_application(&self.slots.capacity, |it| async move { it.capacity_config().await });
         let valid = result.await.map_err(|error| error.to_string()).and_then(|it| it.validate().map(|()| it));
         self.faults.record("capacity_config", valid).ok()
     }
 
     /// Returns the application's current promoter.
     pub(crate) async fn current_promoter(&self) -> Result<Arc<dyn Promoter>, CallError> {
-        let application = self.application.clone();
-        let result = self
-            .slots
-            .current_promoter
-            .call(self.intervals.query, async move { application.promoter().await });
+        let result =
+            self.ask_application(&self.slots.current_promoter, |it| async move { it.promoter().await });
         Ok(self.faults.record("promoter", result.await)?.unwrap_or_else(|| self.promoter.clone()))
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, String> {
-        let application = self.application.clone();
-        let result = self
-            .slots
-            .known_servers
-            .call(self.intervals.query, async move { application.known_servers().await });
+        let result =
+            self.ask_application(&self.slots.known_servers, |it| async move { it.known_servers().await });
         self.faults.record("known_servers", flatten_error(result.await))
     }
 
@@ -292,26 +281,19 @@ impl ExternalCalls {
     ) -> Option<BTreeMap<ServerId, ServerStats>> {
         let is_present = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(is_present).cloned().collect();
-        let application = self.application.clone();
-        let result = self
-            .slots
-            .fetch_stats
-            .call(self.intervals.query, async move { application.fetch_server_stats(&servers).await });
+        let result = self.ask_application(&self.slots.fetch_stats, |it| async move {
+            it.fetch_server_stats(&servers).await
+        });
         self.faults.record("fetch_server_stats", result.await).unwrap_or_else(|_| Some(BTreeMap::new()))
     }
 
     /// Delivers a new state and the events concurrently, so that both fit in one timeout.
     pub(crate) async fn notify(&self, state: Arc<State>, events: Vec<Event>) {
-        let application = self.application.clone();
-        let state_result = self
-            .slots
-            .state
-            .call(self.intervals.query, async move { application.notify_state(&state).await });
-        let application = self.application.clone();
-        let no_events = events.is_empty();
-        let events_result = self.slots.events.call(self.intervals.query, async move {
-            if !no_events {
-                application.notify_events(&events).await;
+        let state_result =
+            self.ask_application(&self.slots.state, |it| async move { it.notify_state(&state).await });
+        let events_result = self.ask_application(&self.slots.events, |it| async move {
+            if !events.is_empty() {
+                it.notify_events(&events).await;
             }
         });
         let (state_result, events_result) = tokio::join!(state_result, events_result);
@@ -320,12 +302,10 @@ impl ExternalCalls {
     }
 
     pub(crate) async fn notify_removed(&self, server: KnownServer) {
-        let application = self.application.clone();
         let id = server.id.clone();
-        let result = self
-            .slots
-            .notify_removed
-            .call(self.intervals.query, async move { application.remove_failed_server(&server).await });
+        let result = self.ask_application(&self.slots.notify_removed, |it| async move {
+            it.remove_failed_server(&server).await;
+        });
         if let Err(error) = result.await {
             tracing::warn!(%error, server = %id, "failed to notify the application of a removal");
         }
