@@ -15,7 +15,7 @@ use super::calls::intervals::Intervals;
 use super::handle::autopilot::{Autopilot, Shared};
 use super::serve::launch;
 use super::state::context::Context;
-use super::state::publisher::{Published, Subscriptions};
+use super::state::publisher::Published;
 use super::task::Task;
 use crate::compat::modes as implied;
 use crate::model::{Actor, ChosenModes, HealthRules, VoterFloor};
@@ -202,8 +202,7 @@ impl Builder {
             previous.stop().await;
         }
         let (requests, request_rx) = mpsc::channel(COMMANDS_MAX);
-        let (published, Subscriptions { state, plan, status, overrides, findings, capacity }) =
-            Published::new();
+        let published = Published::new();
         let shared = Arc::new(Shared {
             term: AtomicU64::new(term.0),
             follows_terms: AtomicBool::new(!self.reconciliation),
@@ -215,12 +214,12 @@ impl Builder {
             requests,
             runtime: tokio::runtime::Handle::current(),
             ledger_wait: self.intervals.within_bounds().change * 3,
-            state,
-            plan,
-            status,
-            overrides,
-            findings,
-            capacity,
+            state: published.state.subscribe(),
+            plan: published.plan.subscribe(),
+            status: published.status.subscribe(),
+            overrides: published.overrides.subscribe(),
+            findings: published.findings.subscribe(),
+            capacity: published.capacity.subscribe(),
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
             modes: parking_lot::Mutex::default(),
             inherited_audit: parking_lot::Mutex::default(),

@@ -587,13 +587,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::driver::state::publisher::{Published, Subscriptions};
+    use crate::driver::state::publisher::Published;
 
     #[tokio::test(start_paused = true)]
     async fn request_left_in_closed_queue_fails() {
         let (requests, mut queue) = mpsc::channel(1);
-        let (_published, Subscriptions { state, plan, status, overrides, findings, capacity }) =
-            Published::new();
+        let published = Published::new();
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
             ledger_wait: Duration::ZERO,
@@ -606,12 +605,12 @@ mod tests {
             cancel: CancellationToken::new(),
             reconciliation: AtomicBool::new(true),
             requests,
-            state,
-            plan,
-            status,
-            overrides,
-            findings,
-            capacity,
+            state: published.state.subscribe(),
+            plan: published.plan.subscribe(),
+            status: published.status.subscribe(),
+            overrides: published.overrides.subscribe(),
+            findings: published.findings.subscribe(),
+            capacity: published.capacity.subscribe(),
             events: broadcast::Sender::new(1),
             inherited_audit: Mutex::default(),
         });

@@ -16,40 +16,24 @@ use crate::model::{
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
 pub(crate) struct Published {
-    state: watch::Sender<Arc<State>>,
-    plan: watch::Sender<Arc<Plan>>,
-    status: watch::Sender<Status>,
-    overrides: watch::Sender<Arc<Overrides>>,
-    findings: watch::Sender<Arc<[Finding]>>,
-    capacity: watch::Sender<Option<Arc<Capacity>>>,
-}
-
-/// The receiving ends of [`Published`].
-pub(crate) struct Subscriptions {
-    pub(crate) state: watch::Receiver<Arc<State>>,
-    pub(crate) plan: watch::Receiver<Arc<Plan>>,
-    pub(crate) status: watch::Receiver<Status>,
-    pub(crate) overrides: watch::Receiver<Arc<Overrides>>,
-    pub(crate) findings: watch::Receiver<Arc<[Finding]>>,
-    pub(crate) capacity: watch::Receiver<Option<Arc<Capacity>>>,
+    pub(crate) state: watch::Sender<Arc<State>>,
+    pub(crate) plan: watch::Sender<Arc<Plan>>,
+    pub(crate) status: watch::Sender<Status>,
+    pub(crate) overrides: watch::Sender<Arc<Overrides>>,
+    pub(crate) findings: watch::Sender<Arc<[Finding]>>,
+    pub(crate) capacity: watch::Sender<Option<Arc<Capacity>>>,
 }
 
 impl Published {
-    pub(crate) fn new() -> (Self, Subscriptions) {
-        let (state, state_rx) = watch::channel(Arc::default());
-        let (plan, plan_rx) = watch::channel(Arc::default());
-        let (status, status_rx) = watch::channel(Status::Running);
-        let (overrides, overrides_rx) = watch::channel(Arc::default());
-        let (findings, capacity) = (watch::Sender::new(Arc::default()), watch::Sender::new(None));
-        let subscriptions = Subscriptions {
-            state: state_rx,
-            plan: plan_rx,
-            status: status_rx,
-            overrides: overrides_rx,
-            findings: findings.subscribe(),
-            capacity: capacity.subscribe(),
-        };
-        (Self { state, plan, status, overrides, findings, capacity }, subscriptions)
+    pub(crate) fn new() -> Self {
+        Self {
+            state: watch::Sender::new(Arc::default()),
+            plan: watch::Sender::new(Arc::default()),
+            status: watch::Sender::new(Status::Running),
+            overrides: watch::Sender::new(Arc::default()),
+            findings: watch::Sender::new(Arc::default()),
+            capacity: watch::Sender::new(None),
+        }
     }
 
     pub(crate) fn clear(&self) {
