@@ -164,18 +164,19 @@ impl Overrides {
                 self.windows.push(window);
                 Ok(true)
             }
-            OverrideRequest::EndWindow { server, why } => {
-                let before = self.windows.len();
-                self.windows
-                    .retain(|window| window.server.as_ref() != Some(&server) || window.order.why != why);
-                Ok(self.windows.len() != before)
-            }
+            OverrideRequest::EndWindow { server, why } => Ok(self
+                .remove_windows(|window| window.server.as_ref() == Some(&server) && window.order.why == why)),
             OverrideRequest::Unschedule { server } => {
-                let before = self.windows.len();
-                self.windows.retain(|window| window.server != server);
-                Ok(self.windows.len() != before)
+                Ok(self.remove_windows(|window| window.server == server))
             }
         }
+    }
+
+    /// Removes the maintenance windows that match, and returns whether there were any.
+    fn remove_windows(&mut self, matches: impl Fn(&MaintenanceWindow) -> bool) -> bool {
+        let before = self.windows.len();
+        self.windows.retain(|window| !matches(window));
+        self.windows.len() != before
     }
 
     fn new_override(request: &OverrideRequest, by: &Actor, now: Time) -> Result<Override, InvalidOverride> {

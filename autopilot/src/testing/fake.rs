@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use raft_types::{
     Configuration, ConfigurationChange, EntryId, LogIndex, Server, ServerAddress, ServerId, Term,
 };
@@ -166,17 +166,23 @@ impl FakeCluster {
         self.inner.lock().fail_next = Some(error);
     }
 
+    /// Behaves or fails as the test has asked, and then returns the state to change.
+    async fn begin_change(&self) -> Result<MutexGuard<'_, EngineState>, ClusterError> {
+        let behaviour = self.inner.lock().on_change;
+        behaviour.act().await;
+        let mut inner = self.inner.lock();
+        match inner.fail_next.take() {
+            Some(error) => Err(error),
+            None => Ok(inner),
+        }
+    }
+
     async fn change(
         &self,
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        let behaviour = self.inner.lock().on_change;
-        behaviour.act().await;
-        let mut inner = self.inner.lock();
-        if let Some(error) = inner.fail_next.take() {
-            return Err(error);
-        }
+        let mut inner = self.begin_change().await?;
         let view = &mut inner.view;
         if !view.is_leader {
             return Err(ClusterError::NotLeader { leader: view.leader.clone() });
@@ -260,12 +266,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        let behaviour = self.inner.lock().on_change;
-        behaviour.act().await;
-        let mut inner = self.inner.lock();
-        if let Some(error) = inner.fail_next.take() {
-            return Err(error);
-        }
+        let mut inner = self.begin_change().await?;
         inner.view.leader = Some(to);
         inner.view.is_leader = false;
         Ok(())

@@ -2,7 +2,7 @@
 
 use raft_types::Time;
 
-use crate::model::{History, MemoryEntries, Overrides, ServerHistory};
+use crate::model::{History, MemoryEntries, Overrides};
 
 /// Converts a time to another clock, on which `from` corresponds to `to`.
 pub(crate) fn shift(at: &mut Time, from: Time, to: Time) {
@@ -11,7 +11,13 @@ pub(crate) fn shift(at: &mut Time, from: Time, to: Time) {
 
 pub(crate) fn shift_history(history: &mut History, from: Time, to: Time) {
     let shift_time = |at: &mut Time| shift(at, from, to);
-    history.servers.values_mut().for_each(|server| shift_server(server, from, to));
+    for server in history.servers.values_mut() {
+        shift_time(&mut server.since);
+        shift_time(&mut server.flaps_at);
+        server.stats_at.iter_mut().for_each(shift_time);
+        server.sampled_at.iter_mut().for_each(shift_time);
+        server.progress_at.iter_mut().for_each(shift_time);
+    }
     history.first_state_at.iter_mut().for_each(shift_time);
     history.last_state_at.iter_mut().for_each(shift_time);
     history.changes.iter_mut().for_each(shift_time);
@@ -19,15 +25,6 @@ pub(crate) fn shift_history(history: &mut History, from: Time, to: Time) {
     history.voter_removed_at.iter_mut().for_each(shift_time);
     history.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
     history.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
-}
-
-fn shift_server(history: &mut ServerHistory, from: Time, to: Time) {
-    let shift_time = |at: &mut Time| shift(at, from, to);
-    shift_time(&mut history.since);
-    shift_time(&mut history.flaps_at);
-    history.stats_at.iter_mut().for_each(shift_time);
-    history.sampled_at.iter_mut().for_each(shift_time);
-    history.progress_at.iter_mut().for_each(shift_time);
 }
 
 pub(crate) fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
