@@ -38,13 +38,23 @@ pub(crate) fn desired_voter_count(
         return published;
     }
     let census = Census::of(candidates, versions);
-    let mut size = match view.state.promoter_memory().get::<UpgradeSize>(MEMORY_KEY) {
-        // An operator who removes servers without replacements lowers the stable size, and shrinks the cluster.
-        Some(remembered) if versions.target() == Some(&remembered.version) => {
-            remembered.voters.min(view.state.stable_size.unwrap_or(usize::MAX))
+    // Without the policy's number, as under a wrapper that drops it, the stable size grows with every promotion.
+    let is_hidden = view.is_round() && view.state.voters_wanted().is_none();
+    let stable_size = view.state.stable_size.filter(|_| !is_hidden);
+    let remembered = view.state.promoter_memory().get::<UpgradeSize>(MEMORY_KEY);
+    let mut size = match remembered {
+        // A larger stable size means that the cluster has grown under a leader that did not update the entry. A smaller
+        // one means that an operator has removed servers without replacements.
+        Some(it) if versions.target() == Some(&it.version) && stable_size <= Some(it.voters) => {
+            it.voters.min(view.state.stable_size.unwrap_or(usize::MAX))
         }
-        _ => estimate(&census, view),
+        _ => estimate(&census, view, is_hidden, versions.upgrade.canary.is_some()),
     };
+    // A leader without the memory, such as one of release 0.1.4, takes two equal halves for a cutover, and demotes one of
+    // them. Around that point an even cluster therefore states one voter more, which demotes no server.
+    if census.all_vote && census.voters >= 2 * VOTERS_MIN && census.voters == size - size % 2 {
+        size = census.voters + usize::from(census.new_voters.abs_diff(census.old_voters) <= 2);
+    }
     // An operator may also grow the cluster, with servers of the version that is in service.
     size = size.max(size_in_service(&census, candidates.size, is_rollback));
 
@@ -66,25 +76,23 @@ pub(crate) fn desired_voter_count(
 /// The size before the upgrade, if nothing is remembered: in its first round, under a new leader without a ledger, or
 /// under a wrapper that does not forward the memory.
 ///
-/// It is the stable size if that is reliable. Otherwise the membership decides, which never gives fewer voters than either
-/// version has, and never takes a cluster below three. A number that is too high only makes the upgrade wait for more
-/// servers.
-fn estimate(census: &Census, view: &View<'_>) -> usize {
+/// It is the stable size if that is reliable. Otherwise every voter counts, unless the membership shows a cutover or a
+/// canary. A number that is too high only makes the upgrade wait for more servers.
+fn estimate(census: &Census, view: &View<'_>, is_hidden: bool, has_canary: bool) -> usize {
+    // Throughout a cutover, one version has the full number of voters.
     let larger = census.old_voters.max(census.new_voters);
-    // Throughout a cutover, one version has the full number of voters, and the other has as many servers.
-    let is_cutover = larger >= VOTERS_MIN
+    let has_both_in_full = larger >= VOTERS_MIN
         && census.new_servers >= larger
         && census.old_voters + census.old_standbys >= larger;
-    // The stable size counts both versions if they were promoted before the policy was enabled, or if a wrapper keeps the
-    // policy's number from autopilot.
-    let is_doubled = is_cutover && view.state.stable_size == Some(2 * larger);
-    let is_hidden = view.is_round() && view.state.voters_wanted().is_none();
+    let has_successors = census.new_servers >= census.old_voters && census.new_servers > census.new_voters;
     match view.state.stable_size {
-        Some(stable_size) if !is_doubled && !is_hidden => stable_size,
-        _ if is_cutover => larger,
-        _ if census.voters <= VOTERS_MIN => census.voters,
-        // One of an even number may be a canary or the last old voter, and adds no failure tolerance.
-        _ => larger.max(odd_at_most(census.voters)),
+        // It counts both versions if they were promoted before the policy was enabled.
+        Some(stable_size) if has_both_in_full && (is_hidden || stable_size == 2 * larger) => larger,
+        Some(stable_size) if !is_hidden => stable_size,
+        _ if census.old_standbys > 0 => larger,
+        _ if has_canary && census.new_voters == 1 && census.voters.is_multiple_of(2) => census.old_voters,
+        _ if has_successors => larger,
+        _ => census.voters,
     }
 }
 
@@ -118,6 +126,7 @@ struct Census {
     new_servers: usize,
     old_servers: usize,
     old_standbys: usize,
+    all_vote: bool,
     /// The largest number of healthy voters that run the same old version.
     largest_old_group: usize,
 }
@@ -138,6 +147,7 @@ impl Census {
             new_servers: candidates.eligible.iter().filter(|it| it.is_new()).count(),
             old_servers: old_servers.clone().count(),
             old_standbys: old_servers.filter(|it| !it.server.is_voter()).count(),
+            all_vote: candidates.eligible.iter().all(|it| it.server.is_voter()),
             largest_old_group: old_groups.into_values().max().unwrap_or(0),
         }
     }

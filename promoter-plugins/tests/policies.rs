@@ -107,6 +107,7 @@ fn reused_buffers_keep_no_stale_descriptions() {
 #[test]
 fn zones_are_reported_as_data_and_text() {
     let state = six_servers().failed("n6").state(&zones());
+    assert!(Policies::default().zones(&state).is_empty());
     let report = zones().zones(&state);
     assert_eq!(report.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
     assert_eq!(report["a"].servers, ["n1".into(), "n4".into()]);
@@ -457,4 +458,22 @@ fn read_replica_is_demoted_despite_permanently_failed_voter() {
     let situation = situation.config(|config| config.cleanup_dead_servers = false);
     let step = situation.round(&policies).plan.step.map(|it| it.step);
     assert_eq!(step, Some(Step::Demote { id: "n2".into() }));
+}
+
+#[test]
+fn last_server_of_a_zone_is_kept_only_if_the_zones_set_the_number_of_voters() {
+    let cluster = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").failed("n4");
+    let cluster = cluster
+        .meta("n1", "zone", "a")
+        .meta("n2", "zone", "b")
+        .meta("n3", "zone", "c")
+        .meta("n4", "zone", "d");
+    let is_kept = |policies: &Policies| {
+        let decisions = cluster.round(policies).plan.decisions;
+        decisions.iter().any(|it| it.reason.to_string().contains("last server in zone d"))
+    };
+    let mut policies = zones();
+    assert!(is_kept(&policies));
+    policies.target = Some(3);
+    assert!(!is_kept(&policies));
 }

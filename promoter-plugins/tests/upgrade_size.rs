@@ -45,7 +45,7 @@ fn size_is_remembered_across_a_failover_until_the_upgrade_ends() {
     let mut cluster = restart(voters(6), &["n6", "n5", "n4"], "2");
     cluster.fail_over(&policies(), "n2");
     cluster.settle(&policies());
-    assert_eq!(remembered(&cluster), Some(json!({"version": "2", "voters": 6})));
+    assert_eq!(remembered(&cluster), Some(json!({"version": "2", "voters": 7})));
     assert_eq!(cluster.state(&policies()).voters.len(), 6);
     assert_eq!(remembered(&restart(cluster, &["n3", "n2", "n1"], "2")), None);
 }
@@ -62,9 +62,12 @@ fn size_is_remembered_while_the_application_lists_no_servers() {
 #[test]
 fn size_of_another_upgrade_is_ignored() {
     // A leader of an earlier release has kept the entry while the cluster grew.
-    let cluster = restart(voters(3), &["n3"], "2").voter("n4").meta("n4", "version", "2");
-    let cluster = cluster.voter("n5").meta("n5", "version", "3").with(|it| it.memory.stable_size = Some(5));
-    assert_eq!(remembered(&cluster), Some(json!({"version": "3", "voters": 5})));
+    for version in ["2", "3"] {
+        let cluster = restart(voters(3), &["n3"], "2").voter("n4").meta("n4", "version", "2");
+        let cluster =
+            cluster.voter("n5").meta("n5", "version", version).with(|it| it.memory.stable_size = Some(5));
+        assert_eq!(remembered(&cluster), Some(json!({"version": version, "voters": 5})));
+    }
 }
 
 /// Forwards the proposals of its promoter, and as much else as its fields say.

@@ -33,12 +33,27 @@ fn size_is_estimated_if_nothing_is_remembered() {
             // The servers are replaced one by one.
             (&[UPGRADE], "V1 V1 V1 V1 V2 S2", 5),
             (&[UPGRADE], "V1 V1 V2 V2 V2", 5),
-            // A canary, or the last old voter, makes the number of voters even.
+            (&[UPGRADE], "V1 V1 V1 V2", 4),
+            // A canary makes the number of voters even.
             (&[CANARY], "V1 V1 V1 V2", 3),
-            (&[UPGRADE], "V2 V2 V2 V1", 3),
+            (&[CANARY], "V1 V1 V1 V1 V2", 5),
             // No cluster is taken below three voters.
             (&[UPGRADE], "V1 V1 V2 S2", 3),
             (&[UPGRADE], "V1 V2", 3),
+        ],
+    );
+}
+
+#[test]
+fn half_upgraded_cluster_of_six_states_seven_for_a_leader_without_the_memory() {
+    check(
+        size,
+        &[
+            (&[UPGRADE], "V1 V1 V1 V2 V2 V2", 7),
+            (&[UPGRADE], "V1 V1 V1 v1 V2 V2 =6", 7),
+            (&[UPGRADE], "V1 V2 V2 V2 V2 V2 =7", 6),
+            (&[UPGRADE], "V1 V1 V1 V1 V2 V2 =5", 5),
+            (&[UPGRADE], "V1 V1 V1 V1 V2 V2 S1 =6", 6),
         ],
     );
 }
