@@ -233,6 +233,8 @@ fn leadership_moves_only_if_writes_get_faster() {
     let outcome = Leader::of(three_voters()).sync_time("n1", ms(400)).after(40, &StablePromoter);
     assert_eq!((outcome.step(), outcome.reasons()), (None, vec!["no-gain"]));
     assert_eq!(outcome.findings(), ["outlier"]);
+    let outcome = Leader::of(healthy(3, 1)).sync_time("n1", ms(400)).after(40, &KeepThreeVoters);
+    assert_eq!(outcome.step(), None);
 
     let outcome = Leader::of(three_voters()).distant().after(40, &StablePromoter);
     let reason = outcome.round.plan.step.unwrap().reason.to_string();

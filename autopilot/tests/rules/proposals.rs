@@ -1,13 +1,14 @@
 //! What becomes of the promoter's proposals.
 
-use autopilot::core::CoolDown;
+use autopilot::core::{CoolDown, Evidence, successors};
 use autopilot::testing::Situation;
+use autopilot::{Changes, Promoter};
 use serde_json::json;
 
 use super::{Edit, NOW, decides, ms, scripted};
 use crate::support::id;
-use crate::support::promoters::{Remembering, take};
-use crate::support::rounds::{findings, healthy, promote, stable};
+use crate::support::promoters::{Remembering, proposing, take};
+use crate::support::rounds::{demote, findings, healthy, promote, stable, step_of};
 
 /// Three voters whose leadership has just moved twice, which is the limit.
 fn after_transfers() -> Situation {
@@ -184,4 +185,29 @@ fn failure_costs_no_healthy_voter_below_three() {
         &scripted().promote("n4").demote("n3").demote("n2"),
         "promote n4 replaces, demote n3 one-step-at-a-time, demote n2 awaits-repair",
     );
+}
+
+#[test]
+fn drained_voter_is_not_swapped_if_swaps_are_off() {
+    let cluster = healthy(3, 1).config(|it| it.removal.swap = false).drained("n3");
+    assert_eq!(step_of(&cluster, &scripted().promote("n4")), demote("n3"));
+}
+
+#[test]
+fn unhealthy_voter_is_not_surplus_unless_the_cluster_shrinks() {
+    let cluster = healthy(3, 1).config(|it| it.removal.swap = false).hung("n3");
+    // This promoter asks for three voters, as many as there are.
+    let three_healthy = proposing(|input| match input.state.healthy_voters_count() {
+        3 => Changes::default(),
+        _ => scripted().promote("n4").changes(input),
+    });
+    decides(&cluster, &three_healthy, "promote n4 policy");
+}
+
+#[test]
+fn leader_without_a_successor_gets_each_obstacle() {
+    let situation = healthy(2, 0).cordoned("n2");
+    let state = situation.state(&scripted());
+    let obstacles = successors(&situation.inputs, &Evidence::default(), &state, &scripted()).unwrap_err();
+    assert_eq!((obstacles[0].0.as_str(), obstacles[0].1.code()), ("n2", "cordoned"));
 }

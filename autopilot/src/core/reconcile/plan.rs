@@ -235,7 +235,7 @@ impl Blockers<'_> {
         if origin != Origin::Cleanup && !inputs.reconciliation_enabled {
             return Err(Reason::ReconciliationDisabled);
         }
-        // A maintenance window of the whole cluster is a pause too.
+        // A maintenance window of the whole cluster stops the same steps.
         if origin.requires(Check::Pause)
             && let Some(reason) =
                 overrides.pause_reason(inputs.now).or_else(|| overrides.maintenance_reason(None, inputs.now))

@@ -8,6 +8,7 @@ use super::wanted::WantedVoters;
 use super::{removal, what_if};
 use crate::core::input::inputs::Inputs;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::checks::{Safety, stabilization_wait};
 use crate::core::safety::limits;
 use crate::core::update::returning;
@@ -161,7 +162,10 @@ impl ProposalRules<'_> {
         // removals apply.
         if !server.health.healthy {
             removal::check_witnesses(self.inputs, config, server)?;
-            limits::check_demotion_rate(self.inputs, config, state, server)?;
+            let origin = Origin::Automatic.or_replacement(server, state, self.safety.evidence);
+            origin.check(Check::RateLimits, || {
+                limits::check_demotion_rate(self.inputs, config, state, server)
+            })?;
         }
         Ok(Step::Demote { id: server.id.clone() })
     }
@@ -191,12 +195,13 @@ impl ProposalRules<'_> {
     /// Returns whether a transfer to `target` is a mere preference. It is not if the leader is unhealthy, makes way for
     /// another version, or is to lose its vote afterwards.
     fn is_optional_transfer(&self, target: &ServerState, promoter: &mut GuardedPromoter<'_>) -> bool {
-        let Some(leader) = self.voting_leader() else { return false };
-        if !leader.health.healthy || leader.version != target.version {
-            return false;
+        match self.voting_leader() {
+            Some(leader) if leader.health.healthy && leader.version == target.version => {
+                let afterwards = what_if::changes_under(self.input, promoter, &target.id);
+                afterwards.demotions.iter().all(|it| it.server != leader.id)
+            }
+            _ => false,
         }
-        let afterwards = what_if::changes_under(self.input, promoter, &target.id);
-        afterwards.demotions.iter().all(|it| it.server != leader.id)
     }
 
     /// Moves leadership to a voter that stays, if the leader is to be demoted or is ineligible. The next leader makes

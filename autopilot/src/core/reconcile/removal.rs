@@ -167,10 +167,7 @@ impl<'a> RemovalRules<'a> {
             origin.check(Check::Floor, || self.check_floor(state.voters.len() - 1, promoter))?;
         }
         self.check_dead(server, origin, promoter)?;
-        // The limits keep a wrong failure detector from shrinking the cluster, and this removal does not shrink it.
-        if !server.is_voter() && self.safety.evidence.is_replaced(&server.id) {
-            return Ok(());
-        }
+        let origin = origin.or_replacement(server, state, self.safety.evidence);
         origin.check(Check::RateLimits, || limits::check_removal_rate(self.inputs, config, state, server))
     }
 

@@ -49,14 +49,12 @@ pub(super) fn transfers_endlessly(
         if let Some(memory) = promoter.remember(&PromoterInput { state: &state, ..*input }) {
             state.set_promoter_memory(&memory);
         }
-        let Some(next) = promoter.changes(&PromoterInput { state: &state, ..*input }).leader else {
-            return false;
-        };
-        // A transfer that would be refused ends the chain too.
-        if !state.server(&next.server).is_some_and(|it| it.is_healthy_voter() && !it.is_leader()) {
-            return false;
+        let proposed = promoter.changes(&PromoterInput { state: &state, ..*input }).leader;
+        match proposed.and_then(|it| state.server(&it.server)) {
+            Some(next) if next.is_healthy_voter() && !next.is_leader() => target = next.id.clone(),
+            // A transfer that would be refused ends the chain too.
+            _ => return false,
         }
-        target = next.server;
     }
     true
 }

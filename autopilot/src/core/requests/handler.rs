@@ -182,7 +182,8 @@ impl<'a> Handler<'a, '_> {
         if !change.is_transfer() {
             self.check_committed()?;
         }
-        if self.caller.is_forced {
+        // The caller has forced its own change, and not a vote for a standby that it has never named.
+        if self.caller.is_forced && origin != Origin::MakesRoom {
             return Ok(Ok(self.gate().forced_permit(change, reason)));
         }
         let purpose = Purpose::of(origin, &change);

@@ -271,6 +271,18 @@ fn removal_promotes_a_standby_and_stores_its_tombstone_first() {
 }
 
 #[test]
+fn forced_request_gives_no_vote_without_a_probe_and_the_ledger() {
+    let forced = || on(cluster(3, 1).failed("n3")).forced();
+    forced().hung(&["n4"]).check(
+        add("n9", "n3"),
+        "round ask probe refused ask store remove(n3, forced) round add(n9) round store => ok",
+    );
+    let mut driver = forced();
+    driver.actual.orders_unread = Some("timeout".into());
+    driver.check(add("n9", "n3"), "round ask remove(n3, forced) round add(n9) round store => ok");
+}
+
+#[test]
 fn another_server_gets_a_turn_only_if_the_first_was_at_fault() {
     let declined: Event =
         |_, it| *it = Some(Outcome::Failed(ClusterError::Refused { reason: "behind".into() }));

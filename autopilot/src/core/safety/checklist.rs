@@ -1,7 +1,8 @@
 //! Which check applies to which change, and why the others do not. Only this table exempts a change from one of these
 //! checks.
 //!
-//! The quorum is not in it, because [the gate](super::gate) checks that for every change that is not forced.
+//! The quorum is not in it, because [the gate](super::gate) checks that. A change that is forced skips the gate, but a step
+//! that makes room for it does not.
 
 use raft_types::ServerId;
 
@@ -15,10 +16,14 @@ use crate::model::{Config, PlannedStep, Reason, ServerState, State, Step};
 pub(crate) enum Origin {
     /// Any other step of the reconcile loop.
     Automatic,
-    /// An automatic step that replaces an unhealthy or lost voter.
+    /// An automatic step that replaces an unhealthy or lost voter, or removes a server that has been replaced.
     Replacement,
     /// The last step for a voter whose replacement already votes. This row applies in addition to the step's own.
     Replaced,
+    /// The demotion of a voter that is down, while its grace period keeps it a member.
+    DownVoter,
+    /// The demotion of a voter that runs but does not work.
+    HungVoter,
     /// An automatic transfer away from a leader that cannot persist or serve.
     FaultyLeader,
     /// The automatic removal of a server that the application reports as having left.
@@ -44,7 +49,7 @@ pub(crate) enum Origin {
     Transfer,
     /// A requested transfer away from a leader that cannot serve.
     Handover,
-    /// A forced eviction, removal or transfer.
+    /// A forced eviction, removal or transfer. Other forced requests keep their rows, and skip only the gate.
     Forced,
     Override,
 }
@@ -60,7 +65,7 @@ pub(crate) enum Check {
     Alarm,
     MinQuorum,
     Floor,
-    /// The limit on all steps, the removal budget and the cool-down.
+    /// The limit on all steps, the removal budget and the cool-down. [`limits`] defines what each of them counts.
     RateLimits,
     /// The server is not joining, witnesses confirm its failure, and its grace period has passed.
     GracePeriod,
@@ -74,6 +79,10 @@ enum Applies {
     Urgent,
     /// As many voters remain as before the replacement.
     SameSize,
+    /// A vote can be given back.
+    Undoable,
+    /// The floor limits removals, and this server stays a member.
+    Stays,
     /// This leader may never be able to read it.
     Unreadable,
     /// A crashed leader would be replaced too.
@@ -107,6 +116,8 @@ impl Origin {
             Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes],
             Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes],
             Self::Replaced       => [Yes,        Yes,        Yes,    SameSize,  Yes,     Urgent,    Yes],
+            Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable],
+            Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable],
             Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss],
             Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain],
             Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
@@ -162,6 +173,16 @@ impl Origin {
         let is_replaced =
             limits::is_replaced(state, voter) || evidence.superseded.as_ref() == Some(&voter.id);
         if is_replaced && config.removal.swap { Self::Replaced } else { Self::Automatic }
+    }
+
+    /// Returns the row for the rate limits on a server that loses its vote or its membership.
+    pub(crate) fn or_replacement(self, server: &ServerState, state: &State, evidence: &Evidence) -> Self {
+        let is_replaced = if server.is_voter() {
+            limits::is_replaced(state, server)
+        } else {
+            evidence.is_replaced(&server.id)
+        };
+        if is_replaced { Self::Replacement } else { self }
     }
 
     pub(crate) fn of_eviction(member: &ServerState) -> Self {

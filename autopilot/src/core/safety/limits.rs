@@ -87,9 +87,6 @@ pub(crate) fn check_removal_rate(
     state: &State,
     server: &ServerState,
 ) -> Result<(), Reason> {
-    if is_replaced(state, server) {
-        return Ok(());
-    }
     let is_voter = server.is_voter();
     let policy = &config.removal;
     let history = inputs.history();

@@ -35,7 +35,7 @@ impl Prober {
         cx: &mut Context,
         purpose: Purpose,
     ) -> Result<Option<Probe>, ClusterError> {
-        let Some(mut running) = self.begin(cx, purpose).await? else { return Ok(None) };
+        let mut running = self.begin(cx, purpose).await?.expect("only a periodic probe can be turned off");
         loop {
             running.due().await;
             if running.poll(cx).await {

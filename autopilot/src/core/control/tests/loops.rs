@@ -96,3 +96,13 @@ fn step_waits_if_its_probe_cannot_begin() {
     });
     assert!(operations.contains("defer") && !operations.contains("perform"), "{operations}");
 }
+
+#[test]
+fn step_waits_if_the_round_after_a_slow_probe_fails() {
+    let operations = Driver::new(&cluster(3, 1)).update(Trigger::Return, |it, name| match name {
+        "probe" => it.now = NOW + SECOND * 3,
+        "round" if it.now > NOW => it.outcome = Outcome::Failed(Reason::NoState),
+        _ => {}
+    });
+    assert!(operations.ends_with(Reason::NoState.code()), "{operations}");
+}

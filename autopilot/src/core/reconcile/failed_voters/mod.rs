@@ -13,8 +13,10 @@ use super::plan::Candidate;
 use super::proposed_changes::{demotion_of, first_promotion};
 use super::what_if;
 use crate::core::input::promoter::GuardedPromoter;
+use crate::core::safety::checklist::{Check, Origin};
 use crate::core::safety::limits;
 use crate::model::{Action, NodeStatus, Reason, ServerState, Step};
+use crate::promoter::PromoterInput;
 
 impl FailedVoters<'_> {
     /// Gives a failed voter's vote to the next server that would be promoted.
@@ -115,7 +117,8 @@ impl FailedVoters<'_> {
     ) -> Result<(), Reason> {
         let remaining = self.input.state.voters.len() - earlier - 1;
         // The cluster shrinks as it would by the removal, so that must be allowed once the grace period is over.
-        if !self.is_hung(voter) {
+        let origin = if self.is_hung(voter) { Origin::HungVoter } else { Origin::DownVoter };
+        if origin.requires(Check::Floor) {
             self.removal.check_allowed_later(voter, remaining, promoter)?;
             if voter.node_status == NodeStatus::Alive {
                 return Err(Reason::ReportedAlive);
@@ -128,6 +131,8 @@ impl FailedVoters<'_> {
         self.safety.check_demotion(voter)?;
         limits::min_quorum(self.input.config, remaining)?;
         limits::check_budget_after(self.inputs, self.input.config, earlier)?;
-        limits::check_demotion_rate(self.inputs, self.input.config, self.input.state, voter)
+        let PromoterInput { config, state, .. } = *self.input;
+        let origin = origin.or_replacement(voter, state, self.safety.evidence);
+        origin.check(Check::RateLimits, || limits::check_demotion_rate(self.inputs, config, state, voter))
     }
 }
