@@ -55,6 +55,12 @@ pub(crate) fn desired_voter_count(
     if census.all_vote && census.voters >= 2 * VOTERS_MIN && census.voters == size - size % 2 {
         size = census.voters + usize::from(census.new_voters.abs_diff(census.old_voters) <= 2);
     }
+    // A new leader without a ledger may count the last old voter of a cutover, because the demoted servers are not stable yet.
+    let has_cut_over =
+        census.new_voters >= VOTERS_MIN && census.new_voters == census.old_voters + census.old_standbys;
+    if has_cut_over && size.is_multiple_of(2) {
+        size = size.min(census.new_voters);
+    }
     // An operator may also grow the cluster, with servers of the version that is in service.
     size = size.max(size_in_service(&census, candidates.size, is_rollback));
 

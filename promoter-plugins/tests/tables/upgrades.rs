@@ -27,6 +27,8 @@ fn size_is_estimated_if_nothing_is_remembered() {
             (&[UPGRADE], "V1 V1 V1 V2 V2 S2 =5", 5),
             (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =7", 7),
             (&[UPGRADE], "V1 V1 V1 V2 V2 V2 =6", 3),
+            // A new leader has counted the last old voter before the demoted servers were stable.
+            (&[UPGRADE], "V2 V2 V2 V1 S1 S1 =4", 3),
             // Without it: a cutover is promoting, or demoting.
             (&[UPGRADE], "V1 V1 V1 V2 V2 S2", 3),
             (&[UPGRADE], "V1 V1 V2 V2 V2 S1", 3),
