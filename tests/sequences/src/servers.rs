@@ -29,6 +29,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, DEAD_AFTER, Reply, Report, Shape, Statements, number, tags};
+use crate::judge::Outcome;
 use crate::promoter::TestPromoter;
 
 /// Eight times the default, because heartbeats would take most of the processor time.
@@ -189,12 +190,14 @@ impl Cluster for Servers {
             return Reply { result: Err(RequestError::NotRunning), was_concurrent: false };
         };
         let mut events = autopilot.events();
-        let result = self.complete(send(&autopilot, request));
-        let mut events = std::iter::from_fn(|| events.try_recv().ok());
-        Reply {
-            result,
-            was_concurrent: events.any(|it| it.actor == Actor::AUTOPILOT && it.decided_on.is_some()),
+        let mut reply = Reply { result: self.complete(send(&autopilot, request)), was_concurrent: false };
+        // A step that has waited for the request begins at once, but has its event only when it has committed.
+        if Outcome::of(&reply) == Outcome::Refused {
+            self.complete(async { sleep(Duration::from_millis(1)).await });
         }
+        let mut events = std::iter::from_fn(|| events.try_recv().ok());
+        reply.was_concurrent = events.any(|it| it.actor == Actor::AUTOPILOT && it.decided_on.is_some());
+        reply
     }
 
     fn query(&mut self) -> Option<DryRunPlan> {
