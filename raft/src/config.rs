@@ -10,7 +10,7 @@ const APPEND_BYTES_LIMIT: usize = 16 << 20;
 /// The receivers' default limit of entries per append request: `Limits::items_max` of the wire format.
 const APPEND_ENTRIES_LIMIT: usize = 65_536;
 /// No deadline is further away than this, so that arithmetic with times never overflows.
-const DURATION_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const DURATION_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A longer queue only hides an overload. Memory is allocated as it fills.
 const PROPOSAL_QUEUE_LIMIT: usize = 1 << 20;
 /// The default of [`Config::snapshot_threshold`].

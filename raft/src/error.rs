@@ -105,6 +105,9 @@ pub enum ProposeError {
     /// was not proposed. Certainly not applied.
     #[error("not proposed, because an earlier command of the batch failed")]
     Skipped,
+    /// The command could not be [sent to the leader](crate::Raft::propose_to_leader). Certainly not applied.
+    #[error(transparent)]
+    NotForwarded(CallError),
 }
 
 impl ProposeError {
@@ -118,9 +121,61 @@ impl ProposeError {
             | Self::TooLarge { .. }
             | Self::Stopped
             | Self::Skipped
+            | Self::NotForwarded(_)
             | Self::WithinStateMachine => false,
             Self::OutcomeUnknown | Self::AbortedByRestore => true,
         }
+    }
+}
+
+/// Why a [call to the leader](crate::Raft::call_leader) failed.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CallError {
+    /// No leader accepted the call in time. Certainly not executed; a retry is safe.
+    #[error("no leader accepted the request, so nothing was changed: {cause}")]
+    Unavailable {
+        /// Why the last attempt failed.
+        cause: String,
+    },
+    /// The transport or the leader does not support the call. Certainly not executed; a retry fails until that changes.
+    #[error("{reason}; nothing was changed")]
+    Unsupported {
+        /// Who lacks what.
+        reason: String,
+    },
+    /// Every address was invalid, or led to a server that rejects this one, as for its cluster id or its certificate.
+    /// Certainly not executed; a retry fails until that is corrected.
+    #[error("no server accepts this one, so nothing was changed: {reason}")]
+    Rejected {
+        /// Each address, with its error.
+        reason: String,
+    },
+    /// The request is larger than [`Config::command_bytes_max`](crate::Config::command_bytes_max). Certainly not executed; a
+    /// retry fails again.
+    #[error("the request is {size} bytes, the limit is {limit}")]
+    TooLarge {
+        /// Its size in bytes.
+        size: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// The request was sent, and no response arrived. It **may** have been executed, or still be.
+    #[error("the outcome of the request is unknown: {cause}")]
+    OutcomeUnknown {
+        /// What happened instead.
+        cause: String,
+    },
+    /// This server was shut down or its storage failed. Certainly not executed.
+    #[error("the server has stopped")]
+    Stopped,
+}
+
+impl CallError {
+    /// Whether the leader may have executed the request, or still may. If false, a retry is safe.
+    #[must_use]
+    pub const fn may_be_executed(&self) -> bool {
+        matches!(self, Self::OutcomeUnknown { .. })
     }
 }
 

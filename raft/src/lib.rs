@@ -6,6 +6,7 @@
 //! | start a server | [`Raft::builder`], [`Config`], [`storage::DataDirectory`], [`transport::TcpTransport`] |
 //! | create a cluster | [`Raft::bootstrap`], [`Configuration`] |
 //! | write and read | [`Raft::propose`], [`Raft::linearizable_read`] |
+//! | reach the leader from any server | [`Raft::propose_to_leader`], [`Raft::call_leader`], [`Service`] |
 //! | follow leadership and progress | [`Raft::leadership`], [`Raft::metrics`] |
 //!
 //! The crate `autopilot` manages the members of such a cluster. [`Raft`] and [`transport`] need the default feature
@@ -121,12 +122,13 @@ pub use config::{Config, ConfigError, ReloadableConfig, SnapshotSchedule};
 pub use core::Role;
 #[cfg(feature = "tokio")]
 pub use driver::{
-    Applied, ConfigurationState, Executor, Leadership, LeadershipWatch, LeaseRead, Metrics, Observation,
-    Observer, Operation, PeerMetrics, Proposed, Raft, RaftBuilder, Rebuild, StartFailure, Stats, WeakRaft,
+    Applied, Call, CallOptions, Calls, ConfigurationState, Executor, Leadership, LeadershipWatch, LeaseRead,
+    Metrics, Observation, Observer, Operation, PeerMetrics, Proposed, Raft, RaftBuilder, Rebuild, Service,
+    StartFailure, Stats, WeakRaft,
 };
 #[cfg(feature = "tokio")]
 pub use error::{
-    BootstrapError, ChangeError, DigestError, EntryError, IdentifyError, ProposeError, ReadError,
+    BootstrapError, CallError, ChangeError, DigestError, EntryError, IdentifyError, ProposeError, ReadError,
     ReloadError, RepairError, RestoreError, SnapshotError, StartError, TransferError,
 };
 pub use intercept::InterceptStateMachine;

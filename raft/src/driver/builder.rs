@@ -10,22 +10,25 @@ use rand::RngExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::calls::receive::Receiver;
+use super::calls::service::Service;
 use super::executor::{Executor, Jobs};
 use super::handle::{Inner, Raft};
 use super::log_reads::cache_limit;
 use super::resume::{Resumed, log_gap_error, resume};
 use super::state::{Actor, Parts};
-use crate::config::{Config, SnapshotSchedule};
+use crate::config::{Config, DURATION_LIMIT, SnapshotSchedule};
 use crate::core::{Input, Peer, RaftCore};
 use crate::error::StartError;
 use crate::state_machine::StateMachine;
 use crate::storage::{LogStore, SnapshotStore};
 use crate::telemetry;
-use crate::transport::Transport;
+use crate::transport::{CallHandler, Transport};
 
 /// Capacity of the queue of requests from other servers.
 const INBOX: usize = 1024;
 const LOG_CACHE_BYTES: usize = 16 << 20;
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds a server. A log store, a snapshot store and a transport are required.
 pub struct RaftBuilder {
@@ -41,6 +44,8 @@ pub struct RaftBuilder {
     meeting_timeout: Duration,
     log_cache_bytes: usize,
     snapshot_schedule: Option<SnapshotSchedule>,
+    services: Vec<Service>,
+    call_timeout: Duration,
 }
 
 /// Why [`RaftBuilder::try_start`] failed.
@@ -105,6 +110,32 @@ impl RaftBuilder {
     #[must_use]
     pub fn transport(mut self, transport: impl Transport) -> Self {
         self.transport = Some(Arc::new(transport));
+        self
+    }
+
+    /// Serves this service while the server leads. It replaces an earlier one of the same name.
+    #[must_use]
+    pub fn service(mut self, service: Service) -> Self {
+        self.services.retain(|earlier| earlier.name() != service.name());
+        self.services.push(service);
+        self
+    }
+
+    /// Sets for how long a [call](Raft::call_leader) looks for a leader, and then waits for its response. Default: 10 s; at
+    /// most 365 days.
+    #[must_use]
+    pub fn call_timeout(mut self, timeout: Duration) -> Self {
+        self.call_timeout = timeout.min(DURATION_LIMIT);
+        self
+    }
+
+    /// Replaces the state machine with the result of `wrap`, for a library that adds a layer around it.
+    #[must_use]
+    pub fn wrap_state_machine<S: StateMachine>(
+        mut self,
+        wrap: impl FnOnce(Box<dyn StateMachine>) -> S,
+    ) -> Self {
+        self.state_machine = Box::new(wrap(self.state_machine));
         self
     }
 
@@ -219,7 +250,18 @@ impl RaftBuilder {
         let parts =
             Parts { log_store, state_machine, storage, snapshots, transport: Arc::clone(&transport), jobs };
         let (actor, views) = Actor::new(core, self.config.clone(), seed, parts).map_err(StartFailure::new)?;
+        let receiver = Receiver {
+            me: me.clone(),
+            metrics: views.metrics.clone(),
+            commands: commands.clone(),
+            command_bytes_max: self.config.command_bytes_max,
+            services: self.services,
+            timeout: self.call_timeout,
+        };
+        let call_handler = CallHandler::new(move |from, request| receiver.handle(from, request));
+        transport.serve_calls(call_handler.clone());
         transport.start(me.clone(), inbox);
+        let weak_transport = Arc::downgrade(&transport);
         drop(transport);
         let (signal, actor_stop) = (StopSignal(stopped_sender), stop.clone());
         tokio::spawn(self.executor.with_local_recorder(async move {
@@ -230,6 +272,9 @@ impl RaftBuilder {
             me,
             command_bytes_max: self.config.command_bytes_max,
             snapshots: weak_snapshots,
+            transport: weak_transport,
+            call_handler,
+            call_timeout: self.call_timeout,
             commands,
             batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
             batch_max: self.config.proposal_queue,
@@ -269,6 +314,8 @@ impl Raft {
             meeting_timeout: Duration::ZERO,
             log_cache_bytes: LOG_CACHE_BYTES,
             snapshot_schedule: None,
+            services: Vec::new(),
+            call_timeout: CALL_TIMEOUT,
         }
     }
 }

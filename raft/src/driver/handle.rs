@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use raft_types::{Clock, Configuration, EntryId, LogIndex, ServerAddress, ServerId, Time};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -19,7 +20,7 @@ use crate::config::{ReloadableConfig, SnapshotSchedule};
 use crate::core::{Peer, SnapshotMeta};
 use crate::error::{BootstrapError, ReadError, ReloadError, SnapshotError, TransferError};
 use crate::storage::{SnapshotStore, StorageError};
-use crate::transport::SnapshotState;
+use crate::transport::{CallHandler, SnapshotState, Transport};
 
 /// A handle to a running server. Cheap to clone and usable from any task. The server stops when the last
 /// handle is dropped or [`Raft::shutdown`] is called; a [`WeakRaft`](crate::WeakRaft) does not count.
@@ -70,6 +71,11 @@ pub(super) struct Inner {
     pub(super) command_bytes_max: usize,
     /// Released when the server stops, so that its directory can be reopened.
     pub(super) snapshots: Weak<dyn SnapshotStore>,
+    /// Released when the server stops, like `snapshots`.
+    pub(super) transport: Weak<dyn Transport>,
+    /// Handles this server's own calls while it leads.
+    pub(super) call_handler: CallHandler,
+    pub(super) call_timeout: Duration,
     pub(super) commands: mpsc::Sender<Command>,
     /// One permit for each command of `propose_all` that may be queued.
     pub(super) batch_permits: Arc<Semaphore>,

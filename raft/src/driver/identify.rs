@@ -1,7 +1,6 @@
 //! Asks a server whether it has data of this cluster. Neither side's core sees the exchange, and neither side reports
 //! the other as foreign, because the address of a removed server may have been given to any other.
 
-use std::io;
 use std::time::Duration;
 
 use raft_types::{ServerAddress, ServerId, Term};
@@ -70,7 +69,7 @@ impl Actor {
         let earlier = rejections.iter().position(|it| it.server == server).map(|at| rejections.remove(at));
         let _ = reply.send(match result {
             Ok(response) => Ok(response.term() > Some(Term(0))),
-            Err(error) if is_rejection(&error) => {
+            Err(error) if error.is_rejection() => {
                 if rejections.len() >= CALLS_MAX {
                     rejections.remove(0);
                 }
@@ -94,17 +93,5 @@ impl Actor {
             && core.superseded_by().is_none();
         let term = if has_data { core.term() } else { Term(0) };
         responder.respond(Response::PreVote { term, granted: false, incarnation: core.incarnation() });
-    }
-}
-
-/// Whether a process runs at the address, but is not the server or does not accept this one.
-fn is_rejection(error: &SendError) -> bool {
-    match error {
-        SendError::Refused(_) | SendError::OtherCluster { .. } => true,
-        // This is how TLS reports a wrong certificate.
-        SendError::Unreachable { source, .. } | SendError::Broken(source) => {
-            source.kind() == io::ErrorKind::InvalidData
-        }
-        SendError::QueueFull { .. } | SendError::TimedOut => false,
     }
 }

@@ -155,7 +155,7 @@ impl Raft {
     /// Replicates a command and applies it. Resolves once the state machine **of this server** has applied
     /// it.
     ///
-    /// During a leadership transfer, the command waits until the next leader is known.
+    /// Only the leader accepts it; [`Raft::propose_to_leader`] works on any server. During a leadership transfer, the command waits until the next leader is known.
     ///
     /// Resolves at the latest when the server stops, as applied, certainly not applied, or unknown
     /// ([`ProposeError::may_be_applied`]). For a deadline, wrap it in `tokio::time::timeout`; after a timeout
@@ -249,7 +249,7 @@ impl Raft {
     pub(super) async fn barrier_with(&self, extensions: Bytes) -> Result<EntryId, ProposeError> {
         self.reject_reentrant_call()?;
         let (reply, done) = oneshot::channel();
-        self.queue_now(Command::Barrier { extensions, reply: ApplyReply::One(reply) })?;
+        queue_now(&self.inner.commands, Command::Barrier { extensions, reply: ApplyReply::One(reply) })?;
         let done = done.await.unwrap_or(Err(ProposeError::OutcomeUnknown));
         self.sync_metrics_on_error(done.map(|applied| applied.id)).await
     }
@@ -270,21 +270,21 @@ impl Raft {
         appended: Option<oneshot::Sender<EntryId>>,
         fence: Option<Fence>,
     ) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
-        let size = data.len() + extensions.len();
-        let limit = self.inner.command_bytes_max;
-        if size > limit {
-            return Err(ProposeError::TooLarge { size, limit });
-        }
+        check_size(data.len() + extensions.len(), self.inner.command_bytes_max)?;
         let (done, receiver) = oneshot::channel();
         let client = Client { appended, done: ApplyReply::One(done), fence };
-        self.queue_now(Command::Propose { data, extensions, client })?;
+        queue_now(&self.inner.commands, Command::Propose { data, extensions, client })?;
         Ok(receiver)
     }
+}
 
-    fn queue_now(&self, command: Command) -> Result<(), ProposeError> {
-        self.inner.commands.try_send(command).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
-        })
-    }
+pub(super) const fn check_size(size: usize, limit: usize) -> Result<(), ProposeError> {
+    if size > limit { Err(ProposeError::TooLarge { size, limit }) } else { Ok(()) }
+}
+
+pub(super) fn queue_now(commands: &mpsc::Sender<Command>, command: Command) -> Result<(), ProposeError> {
+    commands.try_send(command).map_err(|error| match error {
+        mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
+        mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
+    })
 }

@@ -9,6 +9,9 @@ use super::{Header, Reply};
 use crate::driver::{Applied, Raft};
 use crate::error::ProposeError;
 
+/// How often a command is sent to the leader while its outcome is unknown.
+const ATTEMPTS_MAX: usize = 4;
+
 /// Why a session request failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
@@ -72,6 +75,16 @@ impl Session {
         Self::opened(nonce, &applied.response)
     }
 
+    /// Like [`Session::open`], on any server. See [`Raft::propose_to_leader`].
+    ///
+    /// # Errors
+    /// See [`SessionError`]. Dropping the future may leave an unused session.
+    pub async fn open_on_leader(raft: &Raft) -> Result<Self, SessionError> {
+        let nonce = rand::rng().random();
+        let applied = propose_repeatedly(raft, Bytes::new(), Self::opening(nonce)).await?;
+        Self::opened(nonce, &applied.response)
+    }
+
     /// Returns the entry extensions of an empty command that opens a session, for a client that reaches the leader by
     /// its own means. `nonce` is a random number.
     #[must_use]
@@ -125,6 +138,17 @@ impl SessionRequest<'_> {
         Ok(SessionResponse { id, response: Self::decode(&response)? })
     }
 
+    /// Like [`SessionRequest::send`], on any server. Unlike [`Raft::propose_to_leader`], it also repeats an attempt whose
+    /// outcome is unknown, a few times. If the outcome stays unknown, call it again.
+    ///
+    /// # Errors
+    /// See [`SessionError`]. Cancel safe: it may be dropped and called again.
+    pub async fn send_to_leader(&self, raft: &Raft) -> Result<SessionResponse, SessionError> {
+        let Applied { id, response } =
+            propose_repeatedly(raft, self.command.clone(), self.extensions()).await?;
+        Ok(SessionResponse { id, response: Self::decode(&response)? })
+    }
+
     /// Returns the extensions to propose with the command, for a client that reaches the leader by its own
     /// means.
     #[must_use]
@@ -146,4 +170,16 @@ impl SessionRequest<'_> {
             Some(Reply::Opened(_) | Reply::Malformed) | None => Err(SessionError::NoSessions),
         }
     }
+}
+
+async fn propose_repeatedly(raft: &Raft, command: Bytes, extensions: Bytes) -> Result<Applied, ProposeError> {
+    for attempt in 0..ATTEMPTS_MAX {
+        match raft.propose_to_leader_with(command.clone(), extensions.clone()).await {
+            Err(ProposeError::OutcomeUnknown) => {}
+            // This attempt was not applied, but an earlier one may be.
+            Err(error) if attempt > 0 && !error.may_be_applied() => break,
+            result => return result,
+        }
+    }
+    Err(ProposeError::OutcomeUnknown)
 }

@@ -3,6 +3,7 @@
 //! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
 //! out-of-range numbers and names that are not valid text.
 
+mod calls;
 mod history;
 
 use std::str;
@@ -13,6 +14,7 @@ use raft_types::{
     ServerId, Suffrage, Term, is_valid_name,
 };
 
+pub(crate) use self::calls::{accepts_calls, read_call_opening};
 use super::SendError;
 use super::wire::{
     self, AppendEntriesRequest, AppendEntriesResponse, Header, InstallSnapshotRequest,

@@ -145,7 +145,7 @@ pub trait StreamLayer: Send + Sync + 'static {
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>>;
 
     /// Dials a server at the given address, including any handshake. The ID lets a layer verify the peer's
-    /// identity.
+    /// identity. It is empty if this server knows only the address, as when it joins.
     fn dial(&self, to: &Peer) -> Handshake;
 
     /// Stops listening immediately. Existing connections stay open.
@@ -243,7 +243,8 @@ pub(super) struct Dialer {
 impl Dialer {
     /// Returns the peer with the provider's address, falling back to the one in the Raft configuration.
     pub(super) fn resolve(&self, to: &Peer) -> Peer {
-        let resolved = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
+        let provider = self.provider.as_ref().filter(|_| !to.id.as_str().is_empty());
+        let resolved = provider.and_then(|provider| provider.address(&to.id));
         Peer { id: to.id.clone(), address: resolved.unwrap_or_else(|| to.address.clone()) }
     }
 

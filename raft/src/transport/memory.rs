@@ -15,7 +15,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
+use super::{
+    Answer, CallHandler, Inbox, Incoming, OutgoingCall, Responder, SendError, SnapshotState, Transport,
+};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,6 +32,7 @@ pub struct MemoryNetwork {
 #[derive(Debug, Default)]
 struct State {
     servers: BTreeMap<ServerAddress, (ServerId, Inbox)>,
+    call_handlers: BTreeMap<ServerAddress, CallHandler>,
     /// The partitioned links, as (from, to).
     cut: BTreeSet<(ServerAddress, ServerAddress)>,
     faults: Option<FaultInjection>,
@@ -155,7 +158,7 @@ impl State {
             return Err(unreachable(io::ErrorKind::TimedOut));
         }
         match self.servers.get(to) {
-            Some((id, inbox)) if *id == peer.id => Ok(inbox.clone()),
+            Some((id, inbox)) if *id == peer.id || peer.id.as_str().is_empty() => Ok(inbox.clone()),
             Some((id, _)) => Err(SendError::Refused(format!("this is server {id}, not {}", peer.id))),
             None => Err(unreachable(io::ErrorKind::ConnectionRefused)),
         }
@@ -323,6 +326,34 @@ async fn deliver_with_faults(
     result
 }
 
+async fn deliver_call(network: MemoryNetwork, from: Peer, to: Peer, call: OutgoingCall) {
+    let faults = network.draw_faults(&from.address, &to.address, false);
+    if let Some(faults) = faults {
+        tokio::time::sleep_until(faults.arrival).await;
+    }
+    let handler = {
+        let state = network.lock();
+        state.inbox(&from.address, &to).map(|_| state.call_handlers.get(&to.address).cloned())
+    };
+    let handler = match handler {
+        Ok(Some(handler)) => handler,
+        Ok(None) => return call.fail_as_unsupported(),
+        Err(error) => return call.fail(&error),
+    };
+    let Some(request) = call.take_request() else { return };
+    if !faults.is_some_and(|it| it.request_lost) {
+        let response = handler.handle(&from, &request).await;
+        if let Some(faults) = faults {
+            tokio::time::sleep(faults.response_delay).await;
+        }
+        if !faults.is_some_and(|it| it.response_lost) && !network.is_partitioned(&to.address, &from.address) {
+            return call.respond(response);
+        }
+    }
+    tokio::time::sleep(RESPONSE_TIMEOUT).await;
+    call.fail(&SendError::TimedOut);
+}
+
 async fn await_response(response: oneshot::Receiver<Answer>) -> Result<Response, SendError> {
     match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
         Ok(response) => to_send_result(response.ok()),
@@ -406,11 +437,23 @@ impl Transport for MemoryTransport {
         });
     }
 
+    fn serve_calls(&self, handler: CallHandler) {
+        self.endpoint.network.lock().call_handlers.insert(self.endpoint.address.clone(), handler);
+    }
+
+    fn send_call(&self, to: &Peer, call: OutgoingCall) {
+        let Some((me, _)) = self.endpoint.pending().local.clone() else { return };
+        tokio::spawn(deliver_call(self.endpoint.network.clone(), me, to.clone(), call));
+    }
+
     // There are no connections to close when the members change.
     fn retain(&self, _members: &[ServerId]) {}
 
     fn shutdown(&self) {
-        self.endpoint.network.lock().servers.remove(&self.endpoint.address);
+        let mut network = self.endpoint.network.lock();
+        network.servers.remove(&self.endpoint.address);
+        network.call_handlers.remove(&self.endpoint.address);
+        drop(network);
         let mut pending = self.endpoint.pending();
         pending.local = None;
         pending.requests.clear();

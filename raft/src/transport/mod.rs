@@ -3,6 +3,7 @@
 //! The driver passes a request to [`Transport::send`] and receives the outcome through an [`Inbox`]. Requests from
 //! peers arrive through the same inbox, each with a [`Responder`].
 
+pub(crate) mod calls;
 mod convert;
 mod layer;
 mod memory;
@@ -21,6 +22,7 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta}
 
 #[doc(hidden)]
 pub use crate::compat::deprecated::transport::*;
+pub use calls::{CallHandler, CallResponse, OutgoingCall};
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};
@@ -58,6 +60,24 @@ pub trait Transport: Send + Sync + 'static {
         state: SnapshotState,
         checksum: Option<u64>,
     );
+
+    /// Passes the calls of other servers to `handler` until the shutdown. This comes before [`Transport::start`].
+    ///
+    /// A transport that implements neither this nor [`Transport::send_call`] supports everything but
+    /// [`Raft::propose_to_leader`](crate::Raft::propose_to_leader) and the other calls to the leader.
+    fn serve_calls(&self, handler: CallHandler) {
+        drop(handler);
+    }
+
+    /// Sends a call to the [`CallHandler`] of another server, without blocking. The id in `to` is empty if the caller knows
+    /// only the address.
+    ///
+    /// Calls may be large and slow, so no other request may queue behind them. A server that takes no calls must not
+    /// receive a message that it cannot read.
+    fn send_call(&self, to: &Peer, call: OutgoingCall) {
+        let _ = to;
+        call.fail_with(calls::CallFailure::NoTransport);
+    }
 
     /// Drops connections to servers that are no longer members.
     fn retain(&self, members: &[ServerId]);
@@ -249,4 +269,18 @@ pub enum SendError {
     /// The peer returned an error or an invalid response.
     #[error("error from peer: {0}")]
     Refused(String),
+}
+
+impl SendError {
+    /// Whether a process runs at the address, but is not the server or does not accept this one.
+    pub(crate) fn is_rejection(&self) -> bool {
+        match self {
+            Self::Refused(_) | Self::OtherCluster { .. } => true,
+            // This is how TLS reports a wrong certificate.
+            Self::Unreachable { source, .. } | Self::Broken(source) => {
+                source.kind() == io::ErrorKind::InvalidData
+            }
+            Self::QueueFull { .. } | Self::TimedOut => false,
+        }
+    }
 }

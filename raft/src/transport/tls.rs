@@ -190,8 +190,8 @@ impl TlsLayer {
         self
     }
 
-    /// Derives the expected name from the peer, for example from its ID. An error fails the dial. The
-    /// function must not block or panic.
+    /// Derives the expected name from the peer, for example from its ID. That is empty if this server knows only the
+    /// address, as when it joins. An error fails the dial. The function must not block or panic.
     #[must_use]
     pub fn with_names(
         mut self,
@@ -234,7 +234,8 @@ impl TlsLayer {
         let plain = self.inner.dial(to).await?;
         let connector = TlsConnector::from((self.current)().client);
         let stream = connector.connect(name, plain).await.map_err(|error| handshake_error(&error))?;
-        if self.requires_ids {
+        // A server that joins knows only addresses, and any server that the CA has certified will do.
+        if self.requires_ids && !to.id.as_str().is_empty() {
             check_id(&server_ids(stream.get_ref().1.peer_certificates())?, &to.id)?;
         }
         Ok(self.wrap_stream(stream.into()))

@@ -23,15 +23,16 @@ use super::super::wire::{Call, FrameBuffer};
 use super::outage::OutageLog;
 use super::repoll::repoll_on_wake;
 use super::server::is_disconnect;
-use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
+use super::{
+    BUFFER_RETAINED_MAX, Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame,
+    write_and_flush,
+};
 use crate::core::{ExpectedPeer, Features, Peer, Request, Response, Sequence};
 use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
 use crate::transport::{Incoming, SendError};
 
 /// Requests are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 256 << 10;
-/// A write buffer that grew beyond this for one large request is freed.
-const BUFFER_RETAINED_MAX: usize = 1 << 20;
 /// The maximum backoff between dial attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 

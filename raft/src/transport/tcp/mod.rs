@@ -3,12 +3,15 @@
 //! Each peer gets up to three connections: a pipelined one for entries; one for heartbeats, votes and
 //! TimeoutNow, so that they never queue behind entries; and one per snapshot. Responses carry no sequence
 //! number and are matched to requests by order. Each of the first two is a lane, with its own queue and task.
+//! A server that calls another, as a follower does to forward a proposal, opens one more.
 //!
 //! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
-//! `snapshot` sends snapshots, `identify` calls non-members, and `server` handles inbound connections.
+//! `snapshot` sends snapshots, `calls` sends calls, `identify` probes non-members, and `server` handles inbound
+//! connections.
 
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
+mod calls;
 mod identify;
 mod lane;
 mod outage;
@@ -37,7 +40,7 @@ use self::lane::{Job, Lane, LaneKind, Target};
 use super::convert::Local;
 use super::layer::{Dialer, ServerAddressProvider, StreamLayer, TcpLayer};
 use super::wire::{Call, FrameBuffer, Limits, ResponseFrame, TimeFormat, WireError};
-use super::{Inbox, Incoming, SendError, SnapshotState, Transport};
+use super::{CallHandler, Inbox, Incoming, OutgoingCall, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 
 /// Options for a [`TcpTransport`]. The defaults suit a local network and Go peers. A value below its minimum
@@ -129,6 +132,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 const CHUNK: usize = 64 << 10;
 /// Chunks that may wait between disk and socket.
 const CHUNKS_WAITING: usize = 4;
+/// A write buffer that grew beyond this for one large message is freed.
+const BUFFER_RETAINED_MAX: usize = 1 << 20;
+/// How many calls to one server may be queued, and how many may be in flight on a connection.
+const CALLS_MAX: usize = 4096;
 
 /// A transport over TCP or another [`StreamLayer`], such as TLS. It listens as soon as it is bound, and
 /// serves connections once it is started.
@@ -155,12 +162,15 @@ impl std::fmt::Debug for SenderFilter {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     started: bool,
     /// Set between start and shutdown.
     context: Option<Arc<Context>>,
     peers: BTreeMap<ServerId, PeerConnections>,
+    call_handler: Option<CallHandler>,
+    /// The queue of each open connection for calls. There are few: the leader's, and those used to find it.
+    call_queues: Vec<(Peer, mpsc::Sender<OutgoingCall>)>,
 }
 
 /// State shared by all tasks.
@@ -171,6 +181,7 @@ struct Context {
     senders: SenderFilter,
     local: Local,
     inbox: Inbox,
+    call_handler: Option<CallHandler>,
     stop: CancellationToken,
     tasks: TaskTracker,
     runtime: Handle,
@@ -271,7 +282,7 @@ impl TcpTransport {
             tasks: TaskTracker::new(),
             dialer: Dialer { layer: Arc::new(layer), provider: None },
             senders: SenderFilter(Arc::new(|_| true)),
-            state: Mutex::new(State { started: false, context: None, peers: BTreeMap::new() }),
+            state: Mutex::default(),
         })
     }
 
@@ -331,6 +342,7 @@ impl Transport for TcpTransport {
             senders: self.senders.clone(),
             local: Local::new(&local),
             inbox,
+            call_handler: state.call_handler.take(),
             stop: self.stop.clone(),
             tasks: self.tasks.clone(),
             runtime: self.runtime.clone(),
@@ -405,6 +417,25 @@ impl Transport for TcpTransport {
         context.tasks.spawn_on(transfer.run(Arc::clone(&context)), &context.runtime);
     }
 
+    fn serve_calls(&self, handler: CallHandler) {
+        self.state().call_handler = Some(handler);
+    }
+
+    fn send_call(&self, to: &Peer, call: OutgoingCall) {
+        let mut state = self.state();
+        let State { context: Some(context), call_queues, .. } = &mut *state else { return };
+        call_queues.retain(|(_, queue)| !queue.is_closed());
+        let position = call_queues.iter().position(|(peer, _)| peer == to).unwrap_or_else(|| {
+            let (queue, receiver) = mpsc::channel(CALLS_MAX);
+            context.tasks.spawn_on(calls::run(Arc::clone(context), to.clone(), receiver), &context.runtime);
+            call_queues.push((to.clone(), queue));
+            call_queues.len() - 1
+        });
+        if let Err(mpsc::error::TrySendError::Full(call)) = call_queues[position].1.try_send(call) {
+            call.fail(&SendError::QueueFull { to: to.id.clone() });
+        }
+    }
+
     fn retain(&self, members: &[ServerId]) {
         self.state().peers.retain(|id, connections| {
             let keep = members.contains(id);
@@ -422,6 +453,7 @@ impl Transport for TcpTransport {
         let mut state = self.state();
         state.context = None;
         state.peers.clear();
+        state.call_queues.clear();
     }
 }
 

@@ -4,6 +4,8 @@
 //! Responses are sent in request order. Memory use is bounded: message size, pending requests, connections
 //! and concurrent large messages are all limited, and stalled connections are closed.
 
+mod calls;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -45,8 +47,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the shutdown.
 pub(super) async fn accept(context: Arc<Context>) {
-    let connections =
-        Arc::new(Connections { open: Mutex::default(), large: Semaphore::new(LARGE_CONCURRENT_MAX) });
+    let connections = Arc::new(Connections {
+        open: Mutex::default(),
+        large: Semaphore::new(LARGE_CONCURRENT_MAX),
+        large_calls: Semaphore::new(LARGE_CONCURRENT_MAX),
+    });
     loop {
         let accepted = tokio::select! {
             () = context.stop.cancelled() => return,
@@ -75,6 +80,8 @@ struct Connections {
     open: Mutex<OpenConnections>,
     /// One permit for each large message that may be received concurrently.
     large: Semaphore,
+    /// The same for calls, which must not hold up entries.
+    large_calls: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -190,7 +197,23 @@ impl Connection {
         let (read, write) = stream.into_split();
         let (pending, responses) =
             mpsc::channel(TcpOptions::clamp_capacity(self.context.options.pipeline_max));
-        let reading = RequestReader::new(self, read, authenticated, pending).read();
+        let mut reader = RequestReader::new(self, read, authenticated, pending);
+        let first = match self.slot.stop.run_until_cancelled(reader.next_request()).await? {
+            Ok(first) => first?,
+            Err(reason) => return Some(reason),
+        };
+        if let Some(handler) = &self.context.call_handler
+            && let Some(opening) = convert::read_call_opening(&first.0, &self.context.options.limits)
+            && let Ok(InboundRequest { from, .. }) = reader.check_peers(opening)
+        {
+            return self
+                .slot
+                .stop
+                .run_until_cancelled(reader.serve_calls(&from, handler, write))
+                .await?
+                .err();
+        }
+        let reading = reader.read(first);
         let writing = write_responses(self, write, responses);
         tokio::pin!(reading, writing);
         tokio::select! {
@@ -235,7 +258,8 @@ struct RequestReader<'a> {
     pending_bytes_max: usize,
     /// When the wait for the rest of the current message began.
     message_started_at: Option<Instant>,
-    /// Held while a large message arrives.
+    large_messages: &'a Semaphore,
+    /// A permit of `large_messages`, held while one arrives.
     large: Option<SemaphorePermit<'a>>,
     /// Bytes that the sender skips when resuming a snapshot.
     skipped: u64,
@@ -263,33 +287,55 @@ impl<'a> RequestReader<'a> {
             pending_bytes: Arc::new(Semaphore::new(pending_bytes_max)),
             pending_bytes_max,
             message_started_at: None,
+            large_messages: &connection.slot.connections.large,
             large: None,
             skipped: 0,
         }
     }
 
     /// Reads until the other side closes.
-    async fn read(mut self) -> Result<(), CloseReason> {
+    async fn read(mut self, first: (RequestFrame, usize)) -> Result<(), CloseReason> {
+        let mut next = Some(first);
+        while let Some((frame, size)) = next
+            && self.handle(frame, size).await?
+        {
+            next = self.next_request().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next request and its size, or `None` at the end of the stream.
+    async fn next_request(&mut self) -> Result<Option<(RequestFrame, usize)>, CloseReason> {
         loop {
             let before = self.frames.len();
-            match self.frames.take_request()? {
-                Some(frame) => {
-                    self.message_started_at = None;
-                    self.large = None;
-                    self.connection.slot.has_request.store(true, Ordering::Relaxed);
-                    let size = before - self.frames.len();
-                    self.connection.has_repeated.fetch_or(size == 1, Ordering::Relaxed);
-                    if !self.handle(frame, size).await? {
-                        return Ok(());
-                    }
-                }
-                None => {
-                    if !self.fill().await? {
-                        return Ok(());
-                    }
-                }
+            if let Some(frame) = self.frames.take_request()? {
+                self.finish_message();
+                self.connection.slot.has_request.store(true, Ordering::Relaxed);
+                let size = before - self.frames.len();
+                self.connection.has_repeated.fetch_or(size == 1, Ordering::Relaxed);
+                return Ok(Some((frame, size)));
+            }
+            if !self.fill().await? {
+                return Ok(None);
             }
         }
+    }
+
+    fn finish_message(&mut self) {
+        self.message_started_at = None;
+        self.large = None;
+    }
+
+    /// Checks that the sender is who it claims to be and is accepted, and that this server is the intended receiver.
+    fn check_peers(&self, inbound: InboundRequest) -> Result<InboundRequest, InvalidMessage> {
+        let inbound = inbound.check_sender(self.authenticated.as_deref())?;
+        self.context.local.check_target(inbound.check_accepted(&*self.context.senders.0)?)
+    }
+
+    /// Waits until the pending requests leave room for one of this size.
+    async fn reserve_bytes(&self, size: usize) -> Option<OwnedSemaphorePermit> {
+        let permits = u32::try_from(size.min(self.pending_bytes_max)).unwrap_or(u32::MAX);
+        Arc::clone(&self.pending_bytes).acquire_many_owned(permits).await.ok()
     }
 
     /// Reads some bytes. False at the end of the stream.
@@ -306,7 +352,7 @@ impl<'a> RequestReader<'a> {
             deadline(options.io_timeout)
         };
         if self.frames.len() > LARGE_MESSAGE_BYTES && self.large.is_none() {
-            let permit = timeout_at(deadline, self.connection.slot.connections.large.acquire()).await;
+            let permit = timeout_at(deadline, self.large_messages.acquire()).await;
             self.large = permit.map_err(|_| CloseReason::TimedOut("other large requests"))?.ok();
         }
         match timeout_at(deadline, self.read.read_buf(self.frames.space())).await {
@@ -331,9 +377,7 @@ impl<'a> RequestReader<'a> {
         };
         let inbound = convert::read_request(frame, &self.context.options.limits);
         let is_identify = inbound.as_ref().is_ok_and(|inbound| inbound.request == Request::IDENTIFY);
-        let inbound = inbound.and_then(|inbound| inbound.check_sender(self.authenticated.as_deref()));
-        let inbound = inbound.and_then(|inbound| inbound.check_accepted(&*self.context.senders.0));
-        match inbound.and_then(|inbound| self.context.local.check_target(inbound)) {
+        match inbound.and_then(|inbound| self.check_peers(inbound)) {
             Ok(InboundRequest { from, request, expected_peer, .. }) => match request {
                 Request::InstallSnapshot { ref meta, .. } => {
                     let meta = meta.clone();
@@ -365,8 +409,7 @@ impl<'a> RequestReader<'a> {
         expected_peer: Option<ExpectedPeer>,
         size: usize,
     ) -> Result<bool, CloseReason> {
-        let permits = u32::try_from(size.min(self.pending_bytes_max)).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.pending_bytes).acquire_many_owned(permits).await.ok();
+        let permit = self.reserve_bytes(size).await;
         let (responder, result) = Responder::with_refusals();
         self.enqueue(Pending::Response(result, permit)).await?;
         self.deliver(Incoming::Request { from, request, regard: expected_peer, responder }).await

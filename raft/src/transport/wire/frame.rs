@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::calls::CallFrame;
 use super::msgpack::{MsgpackError, Reader, Scanner, put_map, put_raw};
 use super::repeat::PreviousMessage;
 use super::{
@@ -365,6 +366,12 @@ impl FrameBuffer {
         ResponseFrame::decode(call, frame, &self.limits).map(Some)
     }
 
+    /// Takes a message of a connection for calls, if all of it has arrived.
+    pub(crate) fn take_call(&mut self) -> Result<Option<CallFrame>, WireError> {
+        let Some(frame) = self.take_unrepeated(0, 2)? else { return Ok(None) };
+        CallFrame::decode(frame).map(Some)
+    }
+
     /// Takes up to `limit` raw bytes from the buffer.
     pub fn take_bytes(&mut self, limit: usize) -> Bytes {
         let count = self.bytes.len().min(limit);
@@ -377,10 +384,17 @@ impl FrameBuffer {
             self.scanner = None;
             return Ok(Some(frame));
         }
+        let frame = self.take_unrepeated(from, values)?;
+        if let Some(frame) = &frame {
+            self.previous.set(frame);
+        }
+        Ok(frame)
+    }
+
+    fn take_unrepeated(&mut self, from: usize, values: u64) -> Result<Option<Bytes>, WireError> {
         let scanner = self.scanner.get_or_insert_with(|| Scanner::new(from, values));
         let Some(end) = scanner.scan(&self.bytes, self.limits.frame_bytes_max)? else { return Ok(None) };
         self.scanner = None;
-        self.previous.set(&self.bytes[..end]);
         Ok(Some(self.bytes.split_to(end).freeze()))
     }
 }

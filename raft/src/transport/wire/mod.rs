@@ -13,6 +13,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+pub(super) mod calls;
 mod frame;
 mod header;
 mod members;

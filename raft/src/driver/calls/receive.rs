@@ -1,0 +1,116 @@
+//! The receiving side of a call.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::message::{Origin, Outcome, Request, Response, encode_response};
+use super::service::{NOT_JOINED, Service};
+use crate::core::{Peer, Role};
+use crate::driver::observe::watchers::MetricsSubscribers;
+use crate::driver::proposals::{check_size, queue_now};
+use crate::driver::queues::Command;
+use crate::driver::requests::replies::{ApplyReply, ProposalResult};
+use crate::driver::requests::waiters::Client;
+use crate::error::ProposeError;
+use crate::transport::CallResponse;
+
+/// It holds no `Raft` handle, so that calls neither keep the server running nor count as handles.
+pub(in crate::driver) struct Receiver {
+    pub(in crate::driver) me: Peer,
+    pub(in crate::driver) metrics: MetricsSubscribers,
+    pub(in crate::driver) commands: mpsc::Sender<Command>,
+    pub(in crate::driver) command_bytes_max: usize,
+    pub(in crate::driver) services: Vec<Service>,
+    pub(in crate::driver) timeout: Duration,
+}
+
+enum Started {
+    Proposal(oneshot::Receiver<ProposalResult>),
+    Service(oneshot::Receiver<Response>),
+}
+
+impl Receiver {
+    pub(in crate::driver) fn handle(&self, from: &Peer, request: &[u8]) -> CallResponse {
+        let (started, limit) = (self.start(from, request), self.timeout);
+        Box::pin(async move {
+            let response = match started {
+                Ok(started) => timeout(limit, started.finish()).await,
+                Err(outcome) => Ok(Err(outcome)),
+            };
+            encode_response(&response.unwrap_or_else(|_| Err(Outcome::unknown("it did not finish in time"))))
+        })
+    }
+
+    fn start(&self, from: &Peer, request: &[u8]) -> Result<Started, Outcome> {
+        let Some((request, origin)) = Request::decode(request) else {
+            return Err(Outcome::Unsupported { what: "this kind of request".to_owned() });
+        };
+        let metrics = self.metrics.newest();
+        if metrics.configuration.is_empty() {
+            return Err(Outcome::declined("it has not joined a cluster"));
+        }
+        let is_new = origin == Origin::NewServer;
+        if !is_new && origin != Origin::of(&metrics.configuration) {
+            return Err(Outcome::OtherCluster);
+        }
+        if metrics.role != Role::Leader {
+            return Err(redirect(metrics.leader.clone()));
+        }
+        match request {
+            Request::FindLeader => Err(redirect(Some(self.me.clone()))),
+            Request::Propose { .. } if is_new => Err(Outcome::declined(NOT_JOINED)),
+            Request::Propose { data, extensions } => self.propose(data, extensions).map_err(outcome_of),
+            Request::Service { name, data } => {
+                let Some(service) = self.services.iter().find(|it| it.name() == name) else {
+                    let what =
+                        format!("the service {:?}", String::from_utf8_lossy(&name[..name.len().min(256)]));
+                    return Err(Outcome::Unsupported { what });
+                };
+                check_size(data.len(), self.command_bytes_max).map_err(outcome_of)?;
+                service.submit(from.clone(), is_new, data).map(Started::Service)
+            }
+        }
+    }
+
+    fn propose(&self, data: Bytes, extensions: Bytes) -> Result<Started, ProposeError> {
+        check_size(data.len() + extensions.len(), self.command_bytes_max)?;
+        let (done, result) = oneshot::channel();
+        let client = Client { appended: None, done: ApplyReply::One(done), fence: None };
+        queue_now(&self.commands, Command::Propose { data, extensions, client })?;
+        Ok(Started::Proposal(result))
+    }
+}
+
+impl Started {
+    async fn finish(self) -> Response {
+        match self {
+            Self::Proposal(result) => {
+                result.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(outcome_of)
+            }
+            Self::Service(response) => {
+                response.await.unwrap_or_else(|_| Err(Outcome::unknown("its service dropped the call")))
+            }
+        }
+    }
+}
+
+fn redirect(leader: Option<Peer>) -> Outcome {
+    match leader {
+        Some(Peer { id, address }) => Outcome::Leader { id, address },
+        None => Outcome::declined("it knows no leader"),
+    }
+}
+
+pub(super) fn outcome_of(error: ProposeError) -> Outcome {
+    match error {
+        ProposeError::NotLeader { leader } => redirect(leader),
+        ProposeError::Overloaded => Outcome::Overloaded,
+        ProposeError::TooLarge { size, limit } => Outcome::TooLarge { size, limit },
+        ProposeError::AbortedByRestore => Outcome::AbortedByRestore,
+        error if error.may_be_applied() => Outcome::unknown(error.to_string()),
+        error => Outcome::declined(error.to_string()),
+    }
+}

@@ -1,0 +1,42 @@
+//! The connection for calls, an extension to hashicorp/raft.
+//!
+//! It opens with an identification, which every implementation can read. A mark in its header asks for calls, and a
+//! receiver that takes them repeats the mark in its response. Any other receiver is sent nothing more.
+//!
+//! After that, each message in either direction is two `MessagePack` values: the call's number, and its request or
+//! response. Responses may arrive in any order.
+
+use bytes::{Bytes, BytesMut};
+
+use super::msgpack::{Reader, put_raw, put_unsigned};
+use super::{Header, WireError};
+
+/// The mark is in [`Header::held`], which has no other meaning in an identification.
+const MARK: u64 = 1;
+
+pub(crate) const fn mark(header: &mut Header) {
+    header.held = MARK;
+}
+
+pub(crate) const fn is_marked(header: &Header) -> bool {
+    header.held == MARK
+}
+
+/// A request or a response.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CallFrame {
+    pub(crate) number: u64,
+    pub(crate) body: Bytes,
+}
+
+impl CallFrame {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        put_unsigned(out, self.number);
+        put_raw(out, &self.body);
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Result<Self, WireError> {
+        let mut from = Reader::new(bytes);
+        Ok(Self { number: from.unsigned()?, body: from.raw()?.unwrap_or_default() })
+    }
+}
