@@ -179,6 +179,8 @@ mod adapters;
 #[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "raft")]
+mod managed;
+#[cfg(feature = "raft")]
 mod raft_application;
 pub mod testing;
 
@@ -188,6 +190,8 @@ pub use driver::{
     Autopilot, Builder, Leadership, LeadershipSource, Status, Supervisor, WatchedLeadership, supervise,
 };
 // Shared with `promoter-plugins`; not part of the API.
+#[cfg(feature = "raft")]
+pub use managed::{ClusterHealth, ManagedRaft};
 #[doc(hidden)]
 pub use model::duration_text;
 pub use model::{
@@ -224,8 +228,10 @@ pub mod config {
     pub use raft_types::Clock;
 }
 
-/// The errors of [`Autopilot`]'s requests.
+/// The errors of the requests of [`Autopilot`] and [`ManagedRaft`].
 pub mod error {
+    #[cfg(feature = "raft")]
+    pub use crate::managed::ManagedError;
     pub use crate::model::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError};
 }
 

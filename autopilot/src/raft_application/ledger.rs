@@ -67,6 +67,8 @@ struct Replica {
     is_installed: AtomicBool,
     /// Whether the server can load the ledger without a restore. An outer wrapper may hide the header from it.
     is_header_known: AtomicBool,
+    /// Whether the first record also waits for members that cannot report a missing state machine.
+    requires_proof: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -153,7 +155,20 @@ impl ReplicatedLedger {
         Ok(())
     }
 
-    pub(super) fn tags(&self, server: &ServerId) -> Option<Metadata> {
+    pub(crate) fn empty() -> Self {
+        Self { replica: Arc::default() }
+    }
+
+    pub(crate) fn wrap<S>(&self, inner: S) -> LedgerStateMachine<S> {
+        LedgerStateMachine { inner, replica: Arc::clone(&self.replica), changed_since_checkpoint: false }
+    }
+
+    /// For a program that has not chosen the ledger itself, and so has not rolled out its state machine first.
+    pub(crate) fn require_proof_of_support(&self) {
+        self.replica.requires_proof.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn tags(&self, server: &ServerId) -> Option<Metadata> {
         self.replica.contents.lock().record.tags.iter().find(|(id, _)| id == server)?.1.clone()
     }
 
@@ -179,12 +194,16 @@ impl ReplicatedLedger {
             report(HEADER_HIDDEN.to_owned());
         } else if let Some(server) = self.first_record_blocker(raft).await {
             report(format!(
-                "server {server} has no `LedgerStateMachine`; until it has, overrides and removed servers are \
-                 forgotten when the leader changes"
+                "server {server} {}; until it has, overrides and removed servers are forgotten when the leader changes",
+                if self.member_without_header(raft).as_ref() == Some(&server) {
+                    "has no `LedgerStateMachine`"
+                } else {
+                    "has not responded to show that it has a `LedgerStateMachine`"
+                }
             ));
             ledger.local.discarded.store(true, Ordering::Relaxed);
             return Ok(());
-        } else if let Some(server) = member_without_header(raft) {
+        } else if let Some(server) = self.member_without_header(raft) {
             report(format!(
                 "server {server} has no `LedgerStateMachine`, and takes the ledger for commands; remove it, and add it \
                  again with one and without its data"
@@ -208,12 +227,22 @@ impl ReplicatedLedger {
         let is_known = |peer: &PeerMetrics| peer.last_contact.is_some() || peer.last_failure.is_some();
         let all_known = metrics.wait_for(|metrics| metrics.peers.values().all(is_known));
         drop(tokio::time::timeout(RESPONSE_WAIT, all_known).await);
-        member_without_header(raft)
+        self.member_without_header(raft).or_else(|| {
+            let requires_proof = self.replica.requires_proof.load(Ordering::Relaxed);
+            find_member(raft, |peer| requires_proof && peer.last_contact.is_none())
+        })
+    }
+
+    fn member_without_header(&self, raft: &Raft) -> Option<ServerId> {
+        let requires_proof = self.replica.requires_proof.load(Ordering::Relaxed);
+        // Other implementations report no start index.
+        let is_foreign = |peer: &PeerMetrics| peer.last_contact.is_some() && peer.start_index.is_none();
+        find_member(raft, |peer| peer.lacks_snapshot_header || (requires_proof && is_foreign(peer)))
     }
 }
 
-fn member_without_header(raft: &Raft) -> Option<ServerId> {
-    raft.current_metrics().peers.iter().find(|(_, peer)| peer.lacks_snapshot_header).map(|(id, _)| id.clone())
+fn find_member(raft: &Raft, condition: impl Fn(&PeerMetrics) -> bool) -> Option<ServerId> {
+    raft.current_metrics().peers.iter().find(|(_, peer)| condition(peer)).map(|(id, _)| id.clone())
 }
 
 /// Wraps a state machine, in memory or durable, so that it also holds autopilot's [`Ledger`].
@@ -234,9 +263,8 @@ pub struct LedgerStateMachine<S> {
 impl<S: StateMachine> LedgerStateMachine<S> {
     /// Returns the state machine for `Raft::builder`, and a handle to its ledger.
     pub fn new(inner: S) -> (Self, ReplicatedLedger) {
-        let replica = Arc::<Replica>::default();
-        let ledger = ReplicatedLedger { replica: Arc::clone(&replica) };
-        (Self { inner, replica, changed_since_checkpoint: false }, ledger)
+        let ledger = ReplicatedLedger::empty();
+        (ledger.wrap(inner), ledger)
     }
 }
 
