@@ -18,6 +18,7 @@ mod impaired;
 mod isolation;
 mod ledger;
 mod life_cycle;
+mod managed;
 mod model;
 mod modes;
 mod overrides;

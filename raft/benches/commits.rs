@@ -1,7 +1,7 @@
 //! Commits per second of a durable cluster of three processes on loopback: `cargo bench -p raft --bench commits`.
 //!
-//! The leader and the clients run in this process, and each client proposes one command at a time. The followers
-//! are child processes. Every server has a log on disk with one `fdatasync` per batch, and uses the TCP transport.
+//! One server and the clients run in this process, and each client proposes one command at a time. The other servers
+//! are child processes. Each round measures with this server as the leader, and then as a follower that forwards. Every server has a log on disk with one `fdatasync` per batch, and uses the TCP transport.
 //! The state machine does nothing.
 //!
 //! Options, after `--`: `--clients 1,64,256`, `--bytes 256`, `--seconds 3`, `--rounds 3`, `--directory DIR`.
@@ -76,12 +76,14 @@ async fn start(id: &str, directory: &Path) -> Result<Raft, AnyError> {
     Ok(builder.log_store(log).snapshots(snapshots).transport(transport).start().await?)
 }
 
-/// Runs a follower: prints its address and serves until stdin is closed.
+/// Runs another server: prints its address, and transfers leadership to each id on stdin until that is closed.
 fn follower(id: &str, directory: &Path) -> Result<(), AnyError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let raft = runtime.block_on(start(id, directory))?;
     println!("{}", raft.address());
-    io::stdin().read_to_end(&mut Vec::new())?;
+    for successor in io::stdin().lines() {
+        runtime.block_on(raft.transfer_leadership(Some(successor?.into())))?;
+    }
     runtime.block_on(raft.shutdown());
     Ok(())
 }
@@ -120,7 +122,7 @@ async fn run_clients(
     bytes: usize,
     length: Duration,
 ) -> Result<Measurement, AnyError> {
-    let started = Instant::now();
+    let (started, is_leader) = (Instant::now(), raft.current_metrics().role == Role::Leader);
     let tasks: Vec<_> = (0..clients)
         .map(|_| {
             let raft = raft.clone();
@@ -129,7 +131,10 @@ async fn run_clients(
                 let mut latencies = Vec::new();
                 while started.elapsed() < length {
                     let sent_at = Instant::now();
-                    raft.propose(payload.clone()).await?;
+                    match is_leader {
+                        true => raft.propose(payload.clone()).await?,
+                        false => raft.propose_to_leader(payload.clone()).await?,
+                    };
                     latencies.push(sent_at.elapsed());
                 }
                 Ok::<_, raft::ProposeError>(latencies)
@@ -150,7 +155,7 @@ fn load_average() -> String {
 }
 
 async fn measure(options: &Options, directory: &Path) -> Result<(), AnyError> {
-    let (_b, b) = spawn("b", &directory.join("b"))?;
+    let (mut process_b, b) = spawn("b", &directory.join("b"))?;
     let (_c, c) = spawn("c", &directory.join("c"))?;
     let raft = start("a", &directory.join("a")).await?;
     let a = raft.address().clone();
@@ -163,24 +168,36 @@ async fn measure(options: &Options, directory: &Path) -> Result<(), AnyError> {
     raft.metrics().wait_for(|m| m.role == Role::Leader && m.ready).await?;
     println!("three processes, {} bytes a command, data in {}", options.bytes, directory.display());
     println!(
-        "{:>7}  {:>5}  {:>10}  {:>9}  {:>9}  load average",
-        "clients", "round", "commits/s", "p50 ms", "p99 ms"
+        "{:>8}  {:>7}  {:>5}  {:>10}  {:>9}  {:>9}  load average",
+        "on", "clients", "round", "commits/s", "p50 ms", "p99 ms"
     );
     for number in 1..=options.rounds {
-        for clients in &options.clients {
-            let result =
-                run_clients(&raft, *clients, options.bytes, Duration::from_secs_f64(options.seconds)).await?;
-            let percentile = |fraction: f64| {
-                let position = (result.latencies.len() as f64 * fraction) as usize;
-                result.latencies.get(position).map_or(0.0, |l| l.as_secs_f64() * 1e3)
-            };
-            let rate = result.commits as f64 / result.elapsed.as_secs_f64();
-            let (p50, p99) = (percentile(0.5), percentile(0.99));
-            println!("{clients:>7}  {number:>5}  {rate:>10.0}  {p50:>9.2}  {p99:>9.2}  {}", load_average());
-            io::stdout().flush()?;
-        }
+        measure_round(&raft, options, "leader", number).await?;
+        raft.transfer_leadership(Some("b".into())).await?;
+        measure_round(&raft, options, "follower", number).await?;
+        writeln!(process_b.0.stdin.as_mut().ok_or("no input")?, "a")?;
+        raft.metrics().wait_for(|m| m.role == Role::Leader && m.ready).await?;
     }
     raft.shutdown().await;
+    Ok(())
+}
+
+async fn measure_round(raft: &Raft, options: &Options, role: &str, number: usize) -> Result<(), AnyError> {
+    for clients in &options.clients {
+        let result =
+            run_clients(raft, *clients, options.bytes, Duration::from_secs_f64(options.seconds)).await?;
+        let percentile = |fraction: f64| {
+            let position = (result.latencies.len() as f64 * fraction) as usize;
+            result.latencies.get(position).map_or(0.0, |l| l.as_secs_f64() * 1e3)
+        };
+        let rate = result.commits as f64 / result.elapsed.as_secs_f64();
+        let (p50, p99) = (percentile(0.5), percentile(0.99));
+        println!(
+            "{role:>8}  {clients:>7}  {number:>5}  {rate:>10.0}  {p50:>9.2}  {p99:>9.2}  {}",
+            load_average()
+        );
+        io::stdout().flush()?;
+    }
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 mod support;
 
 mod batches;
+mod calls;
 mod clock_jumps;
 mod cluster;
 mod cluster_id;

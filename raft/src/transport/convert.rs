@@ -5,6 +5,7 @@
 
 mod calls;
 mod history;
+mod retell;
 
 use std::str;
 
@@ -15,6 +16,7 @@ use raft_types::{
 };
 
 pub(crate) use self::calls::{accepts_calls, read_call_opening};
+pub use self::retell::{retell_request, retell_response};
 use super::SendError;
 use super::wire::{
     self, AppendEntriesRequest, AppendEntriesResponse, Header, InstallSnapshotRequest,
@@ -668,36 +670,6 @@ pub(crate) fn read_response(
         }),
         _ => Ok(response),
     }
-}
-
-/// Round-trips ("retells") a request: converts it for the core and encodes it again; `None` if it is rejected. The fuzz
-/// targets check that a second round trip gives the same result.
-pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
-    let InboundRequest { from, request, to, expected_peer } = read_request(frame, limits).ok()?;
-    let (local, mut out) = (Local::new(&from), BytesMut::new());
-    match to.zip(expected_peer) {
-        Some((to, expected_peer)) => {
-            let to = ServerId::from(printable(&to));
-            local.encode_request_to(&to, &request, expected_peer, TimeFormat::Legacy, &mut out);
-        }
-        None => local.encode_request(&request, TimeFormat::Legacy, &mut out),
-    }
-    Some(out.freeze())
-}
-
-/// Like [`retell_request`], for a response from the server `from`. `pre_vote` is set if it responds to a
-/// pre-vote, and `size` is the size of any snapshot being sent.
-pub fn retell_response(
-    frame: ResponseFrame,
-    from: &ServerId,
-    pre_vote: Option<Term>,
-    size: u64,
-) -> Option<ResponseFrame> {
-    if let Some(offset) = read_resume_offset(&frame, size).ok()? {
-        return Some(resume_response(offset));
-    }
-    let response = read_response(frame, from, pre_vote).ok()?;
-    Some(Local::new(&Peer { id: from.clone(), address: "".into() }).response(&response))
 }
 
 #[cfg(test)]

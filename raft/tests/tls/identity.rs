@@ -5,11 +5,13 @@ use std::io;
 use raft::core::{Entry, EntryKind, ExpectedPeer, Features, Request, Sequence, SnapshotMeta};
 use raft::transport::tls::TlsLayer;
 use raft::transport::tls::rustls::pki_types::ServerName;
-use raft::transport::{SendError, Transport as _};
-use raft::{Configuration, EntryId, LogIndex, Server, Term};
+use raft::transport::{SendError, TcpTransport, Transport as _};
+use raft::{CallError, CallOptions, Configuration, EntryId, LogIndex, Server, Service, Term};
 
 use super::ca::{CertFiles, TestCa};
-use crate::support::{Endpoint, round_trip};
+use crate::support::{
+    CommandRecorder, Endpoint, memory_builder, no_elections, round_trip, start_single, tcp_options,
+};
 
 /// The DNS name that every certificate carries.
 const NAME: &str = "raft.example";
@@ -123,4 +125,32 @@ async fn id_check_applies_to_peers_without_it() {
     let mut without_id = Endpoint::over("c", without_id_check(ca.issue(&[NAME])).await);
     assert!(matches!(without_id.send_expecting_failure(&a.peer).await, SendError::Refused(_)));
     assert!(matches!(a.send_expecting_failure(&without_id.peer).await, SendError::Unreachable { .. }));
+}
+
+#[tokio::test]
+async fn calls_need_a_certificate_with_the_callers_id() {
+    let ca = TestCa::new();
+    let builder = async |id: &str, files: CertFiles| {
+        let transport = TcpTransport::over(layer(&files).await, tcp_options()).unwrap();
+        memory_builder(id, CommandRecorder::default()).config(no_elections()).transport(transport)
+    };
+    let (service, mut calls) = Service::new("test");
+    let leader = builder("a", ca.issue(&[NAME, "a"])).await.service(service.open_to_new_servers());
+    let leader = start_single(leader).await;
+    let mut options = CallOptions::default();
+    options.addresses = vec![leader.address().clone()];
+
+    for files in [ca.issue(&[NAME, "c"]), TestCa::new().issue(&[NAME, "b"])] {
+        let caller = builder("b", files).await.start().await.unwrap();
+        let result = caller.call_leader_with("test", "refused", &options).await;
+        assert!(matches!(result, Err(CallError::Rejected { .. })), "{result:?}");
+    }
+    let caller = builder("b", ca.issue(&[NAME, "b"])).await.start().await.unwrap();
+    let echo = async {
+        let call = calls.next().await.unwrap();
+        let request = call.request().clone();
+        call.respond(request);
+    };
+    let (response, ()) = tokio::join!(caller.call_leader_with("test", "accepted", &options), echo);
+    assert_eq!(response.unwrap(), "accepted");
 }

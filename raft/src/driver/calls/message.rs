@@ -172,6 +172,19 @@ mod tests {
         }
     }
 
+    proptest::proptest! {
+        #[test]
+        fn any_bytes_are_read_without_a_panic(kind in 0..4_u8, length in 0..40_u32, rest: Vec<u8>) {
+            let bytes = [&[kind, 0][..], &[1; 8], &length.to_le_bytes(), &rest].concat();
+            for end in 0..=bytes.len() {
+                if let Some((request, origin)) = Request::decode(&bytes[..end]) {
+                    assert_eq!(Request::decode(&request.encode(origin)), Some((request, origin)));
+                }
+                drop(decode_response(&bytes[..end]));
+            }
+        }
+    }
+
     #[test]
     fn unreadable_response_is_an_unknown_outcome() {
         for bytes in [&b""[..], b"\0\x02", b"\x01{\"outcome\":\"of-a-later-release\"}"] {
