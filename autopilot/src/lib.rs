@@ -3,13 +3,15 @@
 //!
 //! | to | use |
 //! |---|---|
+//! | run a whole server, with requests that work on any server | [`ManagedRaft`] |
 //! | start on leadership gain | [`supervise`], [`Supervisor`], [`Autopilot`], [`RaftApplication`], [`ledger::LedgerStateMachine`] |
 //! | plug in a promoter | [`Promoter`], [`PromoterInput`], [`Changes`] |
 //! | query health | [`State`], [`ServerState`] |
 //! | remove dead servers | [`Autopilot::remove_dead_servers`], [`PruneReport`] |
 //!
-//! The examples below take a running `raft::Raft`. `examples/follow_leadership.rs` is a complete server with a disk and
-//! TCP, and `docs/guides/library.md` in the repository is the guide.
+//! Start with [`ManagedRaft`]. `examples/follow_leadership.rs` is a complete server on it, with a disk, TCP and TLS, and
+//! `docs/guides/library.md` in the repository is the guide. The examples below show the full API beneath it, and take a
+//! running `raft::Raft`.
 //!
 //! [`RaftApplication`] needs no gossip or registry. If you have one, implement [`ApplicationIntegration`] in its place,
 //! and report each server as a [`KnownServer`].
@@ -140,7 +142,7 @@
 //! | feature | adds |
 //! |---|---|
 //! | `tokio` | the driver: [`Autopilot`], [`supervise`], and the conformance suites for engines |
-//! | `raft` | [`RaftApplication`], its replicated ledger, and [`Cluster`] for `raft::Raft`; implies `tokio` |
+//! | `raft` | [`ManagedRaft`], [`RaftApplication`], its replicated ledger, and [`Cluster`] for `raft::Raft`; implies `tokio` |
 //!
 //! # For authors of engines and drivers
 //!
