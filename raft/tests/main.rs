@@ -35,7 +35,6 @@ mod shared_lease;
 mod snapshot_races;
 mod snapshot_streams;
 mod stalled_state_machine;
-mod storage_conformance;
 mod storage_repair;
 mod stores;
 mod stream_layer;

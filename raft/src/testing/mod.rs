@@ -2,7 +2,10 @@
 //! simulated disk that loses unsynced data in a crash. For in-memory stores without faults see
 //! [`MemoryLog`](crate::storage::MemoryLog) and [`MemorySnapshots`](crate::storage::MemorySnapshots). For
 //! network partitions see `MemoryNetwork` in `transport`.
+//!
+//! If you write a store, test it with [`log_store_conformance`] or [`snapshot_store_conformance`].
 
+mod conformance;
 mod crash_disk;
 
 use std::io::{self, Read};
@@ -14,6 +17,7 @@ use raft_types::EntryId;
 use crate::core::{SnapshotMeta, Write};
 use crate::storage::{LazyLog, LogStore, Recovered, SnapshotSink, SnapshotStore, StorageError};
 
+pub use conformance::{log_store_conformance, snapshot_store_conformance};
 pub use crash_disk::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn};
 
 /// A store operation that can be made to fail.

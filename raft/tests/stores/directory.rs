@@ -1,10 +1,12 @@
 //! Foreign files in a data directory, the classes of errors, and the real file system.
 
-use std::io;
-use std::sync::mpsc;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::{Arc, mpsc};
 
 use raft::core::FetchError;
-use raft::storage::{DataDirectory, FileSystem, LogStore, StdFileSystem, StorageError};
+use raft::storage::{DataDirectory, File, FileSystem, LockGuard, LogStore, StdFileSystem, StorageError};
+use raft::testing::MemoryFileSystem;
 
 use super::{Disk, Stores, assert_fails};
 
@@ -67,4 +69,72 @@ fn real_file_system_runs_background_work() {
     let (sender, done) = mpsc::channel();
     StdFileSystem.run_beside(Box::new(move || sender.send(()).unwrap()));
     done.recv().unwrap();
+}
+
+/// A file system whose root is read-only and cannot be synced.
+#[derive(Debug)]
+struct UnsyncableRoot(MemoryFileSystem, io::ErrorKind);
+
+impl FileSystem for UnsyncableRoot {
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.0.create_dir_all(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.0.create_dir(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        self.0.list(path)
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        self.0.create(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        self.0.open(path)
+    }
+
+    fn reader(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
+        self.0.reader(path)
+    }
+
+    fn file_len(&self, path: &Path) -> io::Result<u64> {
+        self.0.file_len(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.0.remove_file(path)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.0.remove_dir_all(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        if path == Path::new("/") { Err(self.1.into()) } else { self.0.sync_dir(path) }
+    }
+
+    fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn LockGuard>>> {
+        self.0.try_lock(path)
+    }
+}
+
+#[test]
+fn first_start_tolerates_unsyncable_root() {
+    for (kind, starts) in [
+        (io::ErrorKind::InvalidInput, true),
+        (io::ErrorKind::Unsupported, true),
+        (io::ErrorKind::ReadOnlyFilesystem, true),
+        (io::ErrorKind::Other, false),
+    ] {
+        let fs = Arc::new(UnsyncableRoot(MemoryFileSystem::new(), kind));
+        let opened = DataDirectory::open_on(fs, "/disk/data").and_then(|data| data.snapshots(2));
+        assert_eq!(opened.is_ok(), starts, "{kind}: {opened:?}");
+    }
 }

@@ -1,11 +1,14 @@
-//! The stores on disks that fail, and with files that are damaged or left over.
+//! The stores: their contract, on disks that fail, and with files that are damaged or left over.
 
+mod conformance;
 mod directory;
 mod disk;
 mod io_errors;
 mod log;
 mod log_format;
+mod log_writes;
 mod recovery;
+mod snapshot_format;
 mod snapshots;
 
 use std::error::Error;

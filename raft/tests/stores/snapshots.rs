@@ -46,6 +46,20 @@ fn marks_and_records_are_stored() {
 }
 
 #[test]
+fn older_snapshots_are_removed_once_two_newer_ones_are_stored() {
+    let it = Stores::new();
+    let stores: [&dyn SnapshotStore; 2] = [&MemorySnapshots::default(), &it.snapshots];
+    for store in stores {
+        for index in [1000, 90, 2002, 2003] {
+            save(store, &meta(index)).unwrap();
+        }
+        for removed in [1000, 90] {
+            assert!(matches!(store.open(meta(removed).last), Err(StorageError::NoSnapshot { .. })));
+        }
+    }
+}
+
+#[test]
 fn store_supports_nothing_optional_by_default() {
     let (store, last) = (DiscardSnapshots, meta(1).last);
     store.mark_applied(last).unwrap();
