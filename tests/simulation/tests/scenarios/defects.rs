@@ -84,7 +84,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("joint::m15_shrinking_to_lagging_voter_loses_nothing", &["joint-commits-by-old-only"]),
     ("leases::l01_nothing_is_appended_during_transfer", &["transfers-too-early"]),
     ("leases::l03_l04_lease_ends_when_transfer_begins", &["lease-outlives-transfer"]),
-    ("leases::l05_late_response_does_not_extend_lease", &["contact-counted-from-response"]),
+    ("leases::l05_late_response_does_not_extend_lease", &["promise-counted-from-response"]),
     ("leases::l06_lease_tolerates_configured_clock_drift", &["lease-too-long"]),
     ("leases::l07_lease_expires_during_pause", &["lease-end-ignored"]),
     ("leases::l08_new_leader_has_no_lease_before_first_commit", &["lease-before-first-commit"]),
@@ -92,7 +92,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("leases::l09_responses_to_earlier_round_confirm_no_later_read", &["read-joins-old-round"]),
     (
         "leases::l11_lease_from_earlier_term_is_void",
-        &["contact-counted-from-response", "live-leader-deposed"],
+        &["live-leader-deposed", "promise-counted-from-response"],
     ),
     ("leases::m14_pending_read_uses_shrunk_quorum", &["read-quorum-off-by-one"]),
     ("membership::d10_restart_uses_latest_configuration_even_if_uncommitted", &["configuration-forgotten"]),
@@ -108,6 +108,11 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
         "overrides::demoted_server_is_promoted_again_unless_cordoned",
         &["cordon-ignored", "overrides-lost-on-failover"],
     ),
+    ("overrides::change_rate_limit_survives_failover", &["limits-reset-on-failover"]),
+    ("overrides::flapping_server_needs_longer_stabilization_time", &["flaps-ignored"]),
+    ("overrides::incomplete_application_view_causes_no_removal", &["incomplete-server-list-trusted"]),
+    ("overrides::one_lying_or_partitioned_witness_causes_no_removal", &["alive-reports-ignored"]),
+    ("overrides::removed_server_stays_out_until_restarted_or_readmitted", &["tombstones-lost"]),
     ("partial::e14_stale_hub_is_never_elected", &["vote-ignores-log"]),
     ("policies::in_place_upgrade_demotes_no_voter", &["in-place-upgrade-demotes-voters"]),
     ("policies::lost_zone_is_compensated_until_it_returns", &["lost-zone-forgotten"]),
@@ -189,10 +194,9 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
 ];
 
 /// Defects that the policies' own scenarios detect, in `promoter-plugins/tests/scenarios`.
-const POLICY_DEFECTS: [&str; 11] = [
+const POLICY_DEFECTS: [&str; 10] = [
     "avoided-leaders-ignored",
     "failed-voter-not-replaced",
-    "healthy-voters-demoted-first",
     "leader-never-upgraded",
     "majority-in-one-domain",
     "old-version-keeps-leadership",

@@ -63,14 +63,18 @@ fn l03_l04_lease_ends_when_transfer_begins() {
 fn l05_late_response_does_not_extend_lease() {
     let (mut world, leader) = cluster_with_lease(3);
     let (successor, voter) = ((leader + 1) % 3, (leader + 2) % 3);
-    // The leader's requests arrive immediately, but the responses are slow.
-    let late = timeout() - Duration::from_millis(20);
+    // The leader's requests arrive immediately, but the responses almost time out.
+    let late = world.options.request_timeout - Duration::from_millis(20);
     for node in [successor, voter] {
         world.network.link_delays.insert((node, leader), late);
     }
     world.run_for(timeout() / 2);
     world.network.cuts.extend([(leader, successor), (leader, voter)]);
+    let promises_end = world.servers[leader].clock.local(world.now) + timeout();
     allow_only_candidate(&mut world, successor);
+    world.run_for(late);
+    let lease = world.core(leader).lease().expect("a quorum has responded");
+    assert!(lease <= promises_end, "the lease must not outlast the promises");
     // After every event, a checker verifies that no server leads while another holds a lease.
     world.wait_for("a new leader is elected", |world| world.leads(successor));
     assert!(!holds_lease(&world, leader));

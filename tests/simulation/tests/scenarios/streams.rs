@@ -140,6 +140,9 @@ fn r11_lost_window_is_resent_without_new_command() {
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 40);
     let last = world.core(leader).last();
+    // The leader pauses replication when the lost requests time out.
+    world.run_for(world.options.request_timeout);
+    mark_end_of_setup();
     world.request_filter = None;
     world.wait_for("heartbeats trigger the catch-up", |world| {
         world.servers[follower].state_machine.last_applied == last

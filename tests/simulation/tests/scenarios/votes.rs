@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use raft::core::{Input, Request, Response, Role, Sequence};
 use raft::{Config, ConfigurationChange, EntryId, Incarnation, LogIndex, ServerId, Term};
+use simulation::options::Options;
 use simulation::world::World;
 
 use crate::{
@@ -213,9 +214,16 @@ fn e06_pre_vote_does_not_count_in_next_round() {
 /// The late pre-vote grant arrives during a real election.
 #[test]
 fn e06_pre_vote_does_not_count_as_vote() {
-    let mut world = World::fault_free(3, 0);
+    // The first election has no pre-votes, so that it does not depend on the rule under test.
+    let mut options = Options::fault_free(3, 0);
+    options.config.pre_vote = false;
+    let config = options.config.clone();
+    let mut world = World::new(options);
     let leader = world.leader();
     let (candidate, voter) = ((leader + 1) % 3, (leader + 2) % 3);
+    for node in [candidate, voter] {
+        world.reload_config(node, &Config { pre_vote: true, ..config.clone() });
+    }
     mark_end_of_setup();
     world.hold_responses = Some((voter, candidate));
     world.request_filter =
@@ -226,8 +234,7 @@ fn e06_pre_vote_does_not_count_as_vote() {
     });
     world.run_for(seconds(1) / 100);
     let term = world.core(candidate).term();
-    let config = world.options.config.clone();
-    world.reload_config(candidate, &Config { pre_vote: false, ..config });
+    world.reload_config(candidate, &config);
     world.wait_for("the server campaigns", |world| {
         world.core(candidate).term() > term && world.servers[candidate].disk.hard_state.term > term
     });
