@@ -385,8 +385,6 @@ pub struct Fleet {
     pub operators: Operators,
     /// The servers that currently lie when they are asked to confirm another's failure.
     pub lying_witnesses: BTreeMap<usize, WitnessLie>,
-    /// The share of members that still get stats during a stats fault, per mille.
-    pub partial_stats_per_mille: u32,
     /// The server for which Raft rejects every change, and until when.
     pub rejected_server: Option<(ServerId, Time)>,
     /// Reconciliation is disabled until this time.
@@ -418,7 +416,6 @@ impl Fleet {
             upgrade_random: stream(seed, "releases"),
             operators: Operators::new(seed),
             lying_witnesses: BTreeMap::new(),
-            partial_stats_per_mille: 300,
             rejected_server: None,
             reconciliation_disabled_until: Time::ZERO,
             race_with_next_step: false,

@@ -639,8 +639,7 @@ impl World {
         let mut stats = self.view(node).map(|view| view.stats).unwrap_or_default();
         let faults = self.fleet.application_faults.get(&node).copied().unwrap_or_default();
         if faults.partial_stats_until > self.now {
-            let (random, per_mille) = (&mut self.fleet.random, self.fleet.partial_stats_per_mille);
-            stats.retain(|_, _| chance_per_mille(random, per_mille));
+            stats.retain(|_, _| chance_per_mille(&mut self.fleet.random, 300));
         }
         Some(stats)
     }

@@ -25,11 +25,6 @@ impl World {
             && matches!(self.fleet.operators.response, Some(Response::Leave(LeaveResponse::Left)))
     }
 
-    /// Asks for the steps that a server's stop needs.
-    pub fn prepare_stop(&mut self, node: usize) {
-        self.request(Request::PrepareStop, node);
-    }
-
     /// Asks the leader to remove a member, whether or not that is safe. Returns false if no leader accepts the request.
     pub fn request_removal(&mut self, node: usize) -> bool {
         self.request(Request::RemoveServer, node).is_some()

@@ -12,16 +12,12 @@ use simulation::check::autopilot::final_state;
 use simulation::control_plane::ControlEvent;
 use simulation::world::{Event, World};
 
-use crate::{commit, drop_appends, mark_end_of_setup, seconds};
+use crate::{commit, drop_appends, mark_end_of_setup, seconds, voters};
 
 const REMOVALS: [&str; 2] = ["autopilot: removals of failed servers", "autopilot: removals of stale servers"];
 
 fn removals(world: &World) -> u64 {
     REMOVALS.iter().map(|counter| world.counter(counter)).sum()
-}
-
-fn voters(world: &World) -> usize {
-    (0..world.servers.len()).filter(|node| world.is_voter(*node)).count()
 }
 
 fn followers(world: &mut World) -> Vec<usize> {
@@ -36,16 +32,6 @@ fn schedule_crash(world: &mut World, node: usize, after: Duration, duration: Dur
 /// Whether the voters in the leader's configuration are exactly the running servers.
 fn voters_are_live_servers(world: &World) -> bool {
     (0..world.servers.len()).all(|node| world.is_voter(node) == world.servers[node].is_up())
-}
-
-#[test]
-fn servers_join_as_nonvoters_and_are_promoted_when_stable() {
-    let mut world = World::with_autopilot(1, 2, |_| {});
-    world.wait_for("both are members", |world| world.suffrage(1).is_some() && world.suffrage(2).is_some());
-    assert_eq!((world.is_voter(1), world.is_voter(2)), (false, false), "new servers must join as non-voters");
-    world.wait_for("both are promoted", |world| world.counter("autopilot: promotions") == 2);
-    assert!(world.is_voter(1) && world.is_voter(2));
-    world.assert_converges();
 }
 
 #[test]

@@ -4,7 +4,7 @@ use simulation::check::availability::{DETECTION_TIME, RECOVERY_TIME};
 use simulation::world::World;
 
 use crate::outliers::idle_cluster;
-use crate::{commit, mark_end_of_setup, other_than, seconds};
+use crate::{commit, failure_tolerance, mark_end_of_setup, other_than, seconds};
 
 /// Three voters, some standbys, and the leader.
 fn steady(standbys: usize) -> (World, usize) {
@@ -12,10 +12,6 @@ fn steady(standbys: usize) -> (World, usize) {
     let leader = world.leader();
     mark_end_of_setup();
     (world, leader)
-}
-
-fn failure_tolerance(world: &World, leader: usize) -> Option<usize> {
-    world.autopilot_task(leader).map(|task| task.state.failure_tolerance)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use simulation::check::availability::{DETECTION_TIME, RECOVERY_TIME};
 use simulation::control_plane::{AutopilotSettings, Policy};
 use simulation::world::World;
 
-use crate::{commit, mark_end_of_setup, other_than, seconds};
+use crate::{commit, failure_tolerance, mark_end_of_setup, other_than, seconds};
 
 /// Returns a cluster of three healthy voters without clients, and its leader.
 fn idle_cluster() -> (World, usize) {
@@ -23,10 +23,6 @@ fn idle_cluster() -> (World, usize) {
     assert_eq!(failure_tolerance(&world, leader), Some(1));
     mark_end_of_setup();
     (world, leader)
-}
-
-fn failure_tolerance(world: &World, leader: usize) -> Option<usize> {
-    world.autopilot_task(leader).map(|task| task.state.failure_tolerance)
 }
 
 #[test]

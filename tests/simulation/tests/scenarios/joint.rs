@@ -4,11 +4,7 @@ use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};
 use simulation::world::World;
 
-use crate::{change_completed, mark_end_of_setup, other_than, seconds};
-
-fn id(world: &World, node: usize) -> raft::ServerId {
-    world.servers[node].peer.id.clone()
-}
+use crate::{change_completed, id, mark_end_of_setup, other_than, seconds};
 
 fn add(world: &World, node: usize) -> ConfigurationChange {
     let peer = world.servers[node].peer.clone();

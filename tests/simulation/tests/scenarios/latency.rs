@@ -7,11 +7,7 @@ use simulation::latency_profile::LatencyProfile;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{change_completed, commit, other_than, seconds};
-
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
+use crate::{change_completed, commit, ms, other_than, seconds};
 
 /// Pairs of a disk sync time and a network round trip, in milliseconds. Each pair applies to all servers alike.
 const UNIFORM_LATENCIES: [(u64, u64); 6] = [(150, 0), (600, 0), (1500, 0), (0, 300), (150, 80), (600, 250)];

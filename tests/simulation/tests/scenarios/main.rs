@@ -44,6 +44,22 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+fn id(world: &World, node: usize) -> raft::ServerId {
+    world.servers[node].id().clone()
+}
+
+fn voters(world: &World) -> usize {
+    (0..world.servers.len()).filter(|node| world.is_voter(*node)).count()
+}
+
+fn failure_tolerance(world: &World, leader: usize) -> Option<usize> {
+    world.autopilot_task(leader).map(|task| task.state.failure_tolerance)
+}
+
 fn other_than(world: &World, nodes: &[usize]) -> usize {
     (0..world.servers.len()).find(|node| !nodes.contains(node)).expect("another server")
 }

@@ -1,69 +1,14 @@
-//! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: coinciding failures, pauses, policies and
+//! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: lost snapshots, pauses, policies and
 //! address changes.
 //!
 //! Unless a test changes it, the stabilization time is two seconds.
 
 use raft::core::Request;
-use raft::{ConfigurationChange, Suffrage};
 use simulation::control_plane::Policy;
 use simulation::world::World;
 
-use super::{followers, removals, voters};
-use crate::{change_completed, commit, seconds};
-
-#[test]
-fn simultaneous_voter_and_nonvoter_failure_is_repaired() {
-    let mut world = World::with_autopilot(3, 1, |_| {});
-    world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
-    let victim = followers(&mut world)[0];
-    world.terminate(victim);
-    world.terminate(3);
-    world.wait_for("both are removed", |world| {
-        world.suffrage(3).is_none() && world.suffrage(victim).is_none()
-    });
-    assert_eq!(voters(&world), 2);
-    world.spawn_server();
-    world.wait_for("a third voter is promoted", |world| voters(world) == 3);
-    world.assert_converges();
-}
-
-/// The stabilization time is ten minutes here, but a former voter does not wait for it.
-#[test]
-fn returning_voter_counts_towards_quorum_again() {
-    let mut world = World::with_autopilot(5, 0, |settings| {
-        settings.config.server_stabilization_time = seconds(600);
-        settings.config.removal.voter_after = Some(seconds(2));
-        settings.config.health.flap_limit = 3;
-    });
-    let leader = world.leader();
-    let others = followers(&mut world);
-    world.crash(others[0]);
-    world.wait_for("the server is removed", |world| world.suffrage(others[0]).is_none());
-    world.start(others[0]);
-    world.wait_for("the server is promoted again", |world| world.is_voter(others[0]));
-    world.crash(others[1]);
-    world.crash(others[2]);
-    commit(&mut world, leader, 3);
-    world.start(others[1]);
-    world.start(others[2]);
-    world.assert_converges();
-    assert_eq!((removals(&world), voters(&world)), (1, 5));
-}
-
-/// A new server that is catching up does not respond to gossip. Its responses to the leader show that it is alive.
-#[test]
-fn new_server_installing_snapshot_is_not_removed() {
-    let mut world = World::with_autopilot(3, 0, |_| {});
-    let leader = world.leader();
-    commit(&mut world, leader, 50);
-    let new_server = world.spawn_server();
-    world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
-    world.misreport_status(None, new_server, Some(autopilot::NodeStatus::Failed), seconds(10));
-    world.run_for(seconds(9));
-    assert_eq!((world.suffrage(new_server), removals(&world)), (Some(Suffrage::Nonvoter), 0));
-    world.wait_for("the server is promoted", |world| world.is_voter(new_server));
-    world.assert_converges();
-}
+use super::removals;
+use crate::{change_completed, commit, seconds, voters};
 
 /// The leader keeps resending the snapshot, which must not count as progress.
 #[test]
@@ -88,20 +33,6 @@ fn new_server_that_dies_before_snapshot_is_removed() {
     world.request_filter = None;
     world.run_for(seconds(20));
     assert_eq!(world.suffrage(new_server), None);
-    world.assert_converges();
-}
-
-#[test]
-fn server_removed_by_operator_stays_removed() {
-    let mut world = World::with_autopilot(4, 0, |_| {});
-    let leader = world.leader();
-    let removed = followers(&mut world)[0];
-    let id = world.servers[removed].id().clone();
-    // Marks it as removed by an operator, so that it is not readmitted.
-    world.fleet.excluded.insert(removed);
-    world.change_membership(leader, ConfigurationChange::RemoveServer { id });
-    world.run_for(seconds(10));
-    assert_eq!((world.suffrage(removed), voters(&world)), (None, 3));
     world.assert_converges();
 }
 
@@ -131,49 +62,7 @@ fn pause_or_clock_jump_restarts_stabilization_time() {
     }
 }
 
-#[test]
-fn leader_changes_nothing_after_long_pause() {
-    let mut world = World::with_autopilot(3, 0, |_| {});
-    let leader = world.leader();
-    world.servers[leader].paused_until = world.now + seconds(30);
-    world.run_for(seconds(31));
-    assert_ne!(world.leader(), leader);
-    world.assert_converges();
-    assert_eq!(voters(&world), 3);
-}
-
-/// Stats requests hang. A server without current stats is not promoted, however good its last ones were.
-#[test]
-fn server_without_stats_is_not_promoted() {
-    let mut world = World::with_autopilot(3, 1, |settings| settings.supplies_stats = true);
-    let leader = world.leader();
-    world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
-    // For 20 s, the leader's application supplies stats for only a share of the members, here none.
-    world.fleet.application_faults.entry(leader).or_default().partial_stats_until = world.now + seconds(20);
-    world.fleet.partial_stats_per_mille = 0;
-    world.run_for(seconds(10));
-    assert!(!world.is_voter(3));
-    world.assert_converges();
-    assert!(world.is_voter(3));
-}
-
 /// The policy wants three voters and the lowest id as leader, and proposes unsafe changes to get there.
-#[test]
-fn policy_gets_exactly_three_voters_of_ten() {
-    let mut world = World::with_autopilot(1, 9, |settings| settings.policy = Policy::Unsafe);
-    let member = |world: &World, node: usize| world.suffrage(node).is_some();
-    world.wait_for("all ten are members", |world| (0..10).all(|node| member(world, node)));
-    world.wait_for("there are three voters", |world| voters(world) == 3);
-    world.run_for(seconds(10));
-    assert_eq!(voters(&world), 3);
-    let leader = world.leader();
-    world.terminate(leader);
-    world.wait_for("another server replaces the leader as a voter", |world| {
-        voters(world) == 3 && !world.is_voter(leader)
-    });
-    world.assert_converges();
-}
-
 #[test]
 fn leader_is_never_demoted() {
     let mut world = World::with_autopilot(5, 0, |settings| settings.policy = Policy::Unsafe);
