@@ -85,12 +85,3 @@ impl Drop for StopOnDrop<'_> {
         self.0.store(true, Ordering::Relaxed);
     }
 }
-
-/// Returns and prints `LIVE_SEED`, or a random seed. It determines a run's choices, but not its timing.
-#[must_use]
-pub fn seed() -> u64 {
-    let configured = std::env::var("LIVE_SEED").ok().and_then(|text| text.parse().ok());
-    let seed = configured.unwrap_or_else(|| u64::from(rand::random::<u32>()));
-    println!("LIVE_SEED={seed}");
-    seed
-}

@@ -131,6 +131,7 @@ async fn bad_requests_return_status_and_reason() {
         let response = call(agent, method, path, body).await;
         assert_eq!(response.status.as_u16(), status, "{method} {path}: {}", response.text());
         assert!(response.text().contains(expected), "{method} {path}: {}", response.text());
+        assert_eq!(response.text().trim().lines().count(), 1, "{method} {path}: {}", response.text());
     };
     let none = Bytes::new;
     let large = |size: usize| Bytes::from(vec![b'x'; size]);
@@ -178,6 +179,8 @@ async fn bad_requests_return_status_and_reason() {
     check("PUT", "/v1/agent/join/127.0.0.1:port", none(), 400, "10.0.0.1:8301").await;
     check("PUT", "/v1/agent/join/a,b", none(), 400, "one server").await;
     check("GET", "/v1/nothing", none(), 404, "/v1/nothing").await;
+    check("PATCH", "/v1/kv/a", "x".into(), 405, "PATCH").await;
+    check("PUT", CONFIGURATION, r#"{"MinQuorum":"many"}"#.into(), 400, "many").await;
     for path in ["/v1/status/leader", "/v1/kv/a", "/"] {
         let response = call(agent, "OPTIONS", path, "").await;
         assert_eq!(response.status, StatusCode::OK, "{path}");

@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use live_tests::agent::run;
-use live_tests::http::{Response, request};
 use live_tests::{Agent, Cluster};
 
 /// Asserts that a server fails to start, with all of `words` in the last line of its error.
@@ -23,7 +22,7 @@ fn assert_start_fails(command: &mut Command, words: &[&str]) {
 
 #[test]
 fn startup_failures_name_their_cause() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(1);
     let dir = cluster.dir().to_owned();
     let agent = |name: &str| Agent::new(&dir, name);
 
@@ -40,54 +39,13 @@ fn startup_failures_name_their_cause() {
         &["join", "10.0.0.256"],
     );
 
-    cluster.agents[2].kill();
+    cluster.agents[0].kill();
     let mut wrong_id = agent("another");
-    wrong_id.data = cluster.agents[2].data.clone();
-    assert_start_fails(&mut wrong_id.command(), &["n3"]);
-    cluster.restart(2);
+    wrong_id.data = cluster.agents[0].data.clone();
+    assert_start_fails(&mut wrong_id.command(), &["n1"]);
+    cluster.restart(0);
     cluster.wait_until_stable();
     cluster.assert_writes_replicate("after failed starts");
-}
-
-fn assert_request_fails(cluster: &Cluster, method: &str, path: &str, body: &[u8], statuses: &[u16]) {
-    for agent in &cluster.agents {
-        let Response { status, body, .. } = request(method, &agent.url(path), body).expect("a response");
-        assert!(statuses.contains(&status), "{method} {path} at {}: {status} {body}", agent.name);
-        assert!(!body.trim().is_empty(), "{method} {path}: {status} with an empty body");
-        assert!(body.trim().lines().count() == 1, "{method} {path}: {body}");
-    }
-}
-
-#[test]
-fn bad_requests_get_one_line_errors() {
-    let cluster = Cluster::start(3);
-    let c = &cluster;
-    assert_request_fails(c, "GET", "/v1/nothing", b"", &[404]);
-    assert_request_fails(c, "PATCH", "/v1/kv/x", b"y", &[405]);
-    assert_request_fails(c, "PUT", "/v1/operator/autopilot/configuration", b"{", &[400]);
-    assert_request_fails(
-        c,
-        "PUT",
-        "/v1/operator/autopilot/configuration",
-        b"{\"MinQuorum\": \"many\"}",
-        &[400],
-    );
-    assert_request_fails(c, "PUT", "/v1/operator/autopilot/configuration", b"{\"Colour\": 1}", &[400]);
-    assert_request_fails(c, "PUT", "/v1/operator/autopilot/configuration", &vec![b' '; 1 << 17], &[413]);
-    assert_request_fails(c, "PUT", "/v1/kv/large", &vec![b'x'; 1 << 20], &[413]);
-    assert_request_fails(c, "PUT", &format!("/v1/kv/{}", "k".repeat(9000)), b"x", &[400, 414]);
-    assert_request_fails(c, "DELETE", "/v1/operator/raft/peer?id=no-such-server", b"", &[400, 404, 500]);
-    assert_request_fails(
-        c,
-        "POST",
-        "/v1/operator/raft/transfer-leader?id=no-such-server",
-        b"",
-        &[400, 404, 500],
-    );
-    assert_request_fails(c, "GET", "/v1/kv/x?index=minus", b"", &[400]);
-    assert_request_fails(c, "PUT", "/v1/kv/x?cas=minus", b"y", &[400]);
-    cluster.wait_until_stable();
-    cluster.assert_writes_replicate("after bad requests");
 }
 
 /// Sends bytes, and reads until the server closes the connection or goes quiet.

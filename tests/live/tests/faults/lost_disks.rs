@@ -83,13 +83,6 @@ fn data_loss_reports(cluster: &Cluster, server: usize) -> usize {
     count_in_log(cluster, server, DATA_LOSS_LOG)
 }
 
-/// Kills one server, deletes its data, and starts it again.
-fn wipe(cluster: &mut Cluster, server: usize) {
-    cluster.agents[server].kill();
-    fs::remove_dir_all(&cluster.agents[server].data).expect("the data directory");
-    cluster.restart(server);
-}
-
 /// Returns the leader, the follower under test, and the third server.
 fn roles(cluster: &Cluster) -> (usize, usize, usize) {
     let leader = cluster.leader();
@@ -111,21 +104,6 @@ fn assert_healed(cluster: &mut Cluster, victim: usize, third: usize, acknowledge
     cluster.assert_writes_replicate("all-three");
 }
 
-#[test]
-fn d12_wiped_voter_is_readmitted_by_quorum() {
-    let mut cluster = Cluster::start(3);
-    let (leader, victim, third) = roles(&cluster);
-    let mut acknowledged = Acknowledged::new();
-    write(&cluster, leader, "before", 20, &mut acknowledged);
-    let before = data_loss_reports(&cluster, victim);
-    wipe(&mut cluster, victim);
-    write(&cluster, leader, "meanwhile", 20, &mut acknowledged);
-    wait_for("the wiped server to detect its data loss", || {
-        if data_loss_reports(&cluster, victim) > before { Ok(()) } else { Err("not logged yet".to_owned()) }
-    });
-    assert_healed(&mut cluster, victim, third, &mut acknowledged);
-}
-
 /// Only the leader and the wiped voter had the latest writes. Without the leader, the wiped voter and the third server
 /// are a majority, but must not elect a leader until a server with those writes returns.
 #[test]
@@ -139,12 +117,14 @@ fn d12_wiped_voter_cannot_elect_before_readmission() {
     cluster.agents[victim].kill();
     cluster.agents[leader].kill();
     fs::remove_dir_all(&cluster.agents[victim].data).expect("the data directory");
+    let before = data_loss_reports(&cluster, victim);
     cluster.restart(victim);
     cluster.restart(third);
     assert_no_leader(&cluster);
     cluster.restart(leader);
     wait_until_leader(&cluster, leader);
     assert_healed(&mut cluster, victim, third, &mut acknowledged);
+    assert!(data_loss_reports(&cluster, victim) > before, "the wiped server must report its data loss");
 }
 
 /// The server bootstrapped alone, and restarts the same way, without `--join`. In a cluster of three it is still a

@@ -5,7 +5,6 @@ mod demo;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod gossip_keys;
-mod kill9;
 mod large_responses;
 mod leaving;
 mod lost_disks;

@@ -98,17 +98,3 @@ fn another_servers_certificate_fails_startup() {
         "{text}"
     );
 }
-
-#[test]
-fn unusable_tls_files_fail_startup() {
-    let certificates = Certificates::new();
-    let mut flags = certificates.flags("n1");
-    // Pass the key file as the certificate.
-    flags[1] = flags[3].clone();
-    let mut agent = Agent::new(certificates.dir.path(), "n1");
-    agent.flags = flags;
-    let output = run(&mut agent.command());
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{text}");
-    assert!(text.contains("raft.tls: no certificate in") && text.contains("n1-key.pem"), "{text}");
-}

@@ -25,11 +25,17 @@ fn python(dir: &Path) -> Result<PathBuf, String> {
     Ok(python)
 }
 
+/// One test runs both scripts, because the installation costs more than they do.
 #[test]
 #[ignore = "needs Python and its package index"]
-fn python_client_works_only_with_its_token() {
+fn python_client_uses_tokens_and_locks() {
     let dir = TempDir::new().expect("a temporary directory");
     let python = python(dir.path()).unwrap_or_else(|error| panic!("cannot install {CLIENT}: {error}"));
+    check_client_works_only_with_its_token(&python);
+    check_client_acquires_releases_and_watches_lock(&python);
+}
+
+fn check_client_works_only_with_its_token(python: &Path) {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     credentials.append_config("[[token]]\nname = \"anonymous\"");
     let cluster = credentials.start_cluster(3);
@@ -42,11 +48,7 @@ fn python_client_works_only_with_its_token() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-#[test]
-#[ignore = "needs Python and its package index"]
-fn python_client_acquires_releases_and_watches_lock() {
-    let dir = TempDir::new().expect("a temporary directory");
-    let python = python(dir.path()).unwrap_or_else(|error| panic!("cannot install {CLIENT}: {error}"));
+fn check_client_acquires_releases_and_watches_lock(python: &Path) {
     let cluster = Cluster::start(3);
     let ports = [cluster.follower(), cluster.leader()]
         .map(|server| cluster.agents[server].http.rsplit_once(':').expect("an address").1);

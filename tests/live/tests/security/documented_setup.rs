@@ -2,21 +2,13 @@
 //! machine.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use live_tests::agent::{binary, run};
 use live_tests::doc_examples::document;
+use live_tests::process::Process;
 use live_tests::wait_for;
 use tempfile::TempDir;
-
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // It may have exited already, in which case the test has noticed.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 fn shell(dir: &Path, line: &str) -> Command {
     let path = format!(
@@ -52,8 +44,7 @@ fn documented_ten_lines_secure_a_cluster() {
             }
             let log = std::fs::File::create(machine_dir.join("log")).expect("a log file");
             let line = line.replace("; autopilot", "; exec autopilot");
-            let child = shell(&machine_dir, &line).stdout(Stdio::null()).stderr(log).spawn();
-            servers.push(KillOnDrop(child.expect("a shell")));
+            servers.push(Process::start(shell(&machine_dir, &line).stdout(Stdio::null()).stderr(log)));
         } else if line.starts_with("export ") {
             variables = format!("{line}\n");
         } else {
