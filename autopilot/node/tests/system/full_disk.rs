@@ -5,7 +5,7 @@ use std::process::Command;
 use autopilot_node::Node;
 use tempfile::TempDir;
 
-use crate::notes::v1::{self, Notes};
+use crate::notes::example::{self, Notes};
 use crate::{assert_error, start_alone, wait_until};
 
 struct Disk(TempDir);
@@ -30,7 +30,7 @@ async fn snapshot_fails_before_it_fills_the_disk() {
     let disk = Disk(tempfile::tempdir().unwrap());
     disk.mount("size=256m");
     let node = start_alone(Node::durable_builder("notes", Notes::open), disk.0.path()).await.unwrap();
-    let append = |key: u32| v1::Command::Append { key: key.to_string(), text: "x".repeat(200_000) };
+    let append = |key: u32| example::Command::Append { key: key.to_string(), text: "x".repeat(200_000) };
     for key in 0..40 {
         wait_until("a write", async || node.propose(&append(key)).await.is_ok()).await;
     }

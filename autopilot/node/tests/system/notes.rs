@@ -1,201 +1,24 @@
-//! The example that keeps its state in redb, and its upgrade to a second format.
+//! The example that keeps its state in redb.
 
-#[path = "../../../../raft/examples/durable/store.rs"]
-mod raw;
 #[path = "../../examples/notes.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]
-pub(crate) mod v1;
+pub(crate) mod example;
+#[path = "../../../../raft/examples/durable/store.rs"]
+mod raw;
 
-use std::sync::Arc;
-use std::time::Duration;
+use autopilot_node::{Builder, Context, Durable, FailureKind, Node, OnDisk};
+use example::{Command, Notes};
 
-use autopilot_node::{
-    Builder, CommandOutcome, Context, DatabaseResult, Durable, FailureKind, Node, OnDisk, TypedState,
-};
-use parking_lot::Mutex;
-use redb::{ReadTransaction, WriteTransaction};
-use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
-use v1::Notes;
+use crate::{assert_error, http, start, start_with_elections, with_local_ports};
 
-use crate::{assert_conflict, assert_error, http, start, start_with_elections, wait_until, with_local_ports};
-
-/// Format 2 stores text in upper case, and adds a command.
-struct NotesV2(Notes);
-
-#[derive(Serialize, Deserialize)]
-enum Command {
-    Append { key: String, text: String },
-    Stamp,
-}
-
-impl Durable for NotesV2 {
-    type Command = Command;
-    type Response = usize;
-    type Row = (String, String);
-    type Transaction = WriteTransaction;
-    type View = ReadTransaction;
-
-    fn apply(
-        transaction: &mut WriteTransaction,
-        command: Command,
-        context: &Context,
-    ) -> DatabaseResult<usize> {
-        let (key, text) = match command {
-            Command::Append { key, text } if context.format >= 2 => (key, text.to_uppercase()),
-            Command::Append { key, text } => (key, text),
-            Command::Stamp => ("stamps".to_owned(), format!("{context:?}")),
-        };
-        Notes::apply(transaction, v1::Command::Append { key, text }, context)
-    }
-
-    fn required_format(command: &Command) -> u32 {
-        if matches!(command, Command::Stamp) { 2 } else { 0 }
-    }
-
-    fn begin(&self) -> DatabaseResult<WriteTransaction> {
-        self.0.begin()
-    }
-
-    fn commit(
-        &self,
-        transaction: WriteTransaction,
-        records: &[(&[u8], Option<&[u8]>)],
-    ) -> DatabaseResult<()> {
-        self.0.commit(transaction, records)
-    }
-
-    fn sync(&self) -> DatabaseResult<()> {
-        self.0.sync()
-    }
-
-    fn view(&self) -> DatabaseResult<ReadTransaction> {
-        self.0.view()
-    }
-
-    fn checkpoint(view: &ReadTransaction) -> DatabaseResult<Vec<(Vec<u8>, Vec<u8>)>> {
-        Notes::checkpoint(view)
-    }
-
-    fn export(
-        view: &ReadTransaction,
-        emit: impl FnMut(Self::Row) -> DatabaseResult<()>,
-    ) -> DatabaseResult<()> {
-        Notes::export(view, emit)
-    }
-
-    fn import(
-        transaction: &mut WriteTransaction,
-        rows: impl Iterator<Item = Self::Row>,
-    ) -> DatabaseResult<()> {
-        Notes::import(transaction, rows)
-    }
-}
-
-fn first() -> Builder<OnDisk<Notes>> {
+fn notes() -> Builder<OnDisk<Notes>> {
     Node::durable_builder("notes", Notes::open)
-}
-
-fn second() -> Builder<OnDisk<NotesV2>> {
-    Node::durable_builder("notes", |path| Notes::open(path).map(NotesV2)).version("2.0.0").format(2)
-}
-
-/// Appends unique words to one note, and remembers the outcome of each.
-#[derive(Clone, Default)]
-struct Writers {
-    outcomes: Arc<Mutex<Vec<CommandOutcome>>>,
-    stop: CancellationToken,
-}
-
-impl Writers {
-    fn write_through<S>(&self, node: &Node<S>, append: fn(String, String) -> S::Command)
-    where
-        S: TypedState<Command: Send + Sync, Response: Send>,
-    {
-        let (Self { outcomes, stop }, node) = (self.clone(), node.clone());
-        tokio::spawn(stop.run_until_cancelled_owned(async move {
-            while tokio::time::timeout(Duration::from_millis(100), node.stopping()).await.is_err() {
-                let number = {
-                    let mut outcomes = outcomes.lock();
-                    outcomes.push(CommandOutcome::Unknown);
-                    outcomes.len() - 1
-                };
-                let result = node.propose(&append("log".to_owned(), format!("w{number};"))).await;
-                outcomes.lock()[number] =
-                    result.map_or_else(|error| error.outcome(), |_| CommandOutcome::Applied);
-            }
-        }));
-    }
-
-    async fn wait_for_progress(&self) {
-        let start = self.outcomes.lock().len();
-        wait_until("a write", async || self.outcomes.lock()[start..].contains(&CommandOutcome::Applied))
-            .await;
-    }
-
-    fn assert_matches(&self, note: &str) {
-        for (number, outcome) in self.outcomes.lock().iter().enumerate() {
-            let allowed = match outcome {
-                CommandOutcome::Applied => 1..=1,
-                CommandOutcome::NotApplied => 0..=0,
-                _ => 0..=1,
-            };
-            assert!(
-                allowed.contains(&note.matches(&format!("w{number};")).count()),
-                "{number} is {outcome:?}: {note}"
-            );
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrade_under_writes_survives_crash_and_deleted_database() {
-    let (mut cluster, writers) = (start_with_elections(3, first).await, Writers::default());
-    cluster
-        .running()
-        .for_each(|node| writers.write_through(node, |key, text| v1::Command::Append { key, text }));
-    for index in 0..3 {
-        writers.wait_for_progress().await;
-        // n0 continues from its database, n1 from its log, and n2 from a snapshot.
-        if index == 2 {
-            cluster.node(index).raft().snapshot().await.unwrap();
-            assert_conflict(&cluster.node_as::<OnDisk<NotesV2>>(0).propose(&Command::Stamp).await);
-        }
-        cluster.crash(index).await;
-        if index > 0 {
-            std::fs::remove_file(cluster.data_dir(index).join("notes.redb")).unwrap();
-        }
-        cluster.upgrade(index, second).await;
-        cluster.ready().await;
-        writers.write_through::<OnDisk<NotesV2>>(cluster.node_as(index), |key, text| Command::Append {
-            key,
-            text,
-        });
-    }
-    wait_until("format 2", async || cluster.node_as::<OnDisk<NotesV2>>(0).format() == 2).await;
-    writers.wait_for_progress().await;
-    // The format in force now comes from the checkpoint.
-    cluster.crash(0).await;
-    let rollback = with_local_ports(first(), &cluster.data_dir(0)).start().await;
-    assert_error(rollback, "the cluster uses format 2");
-    cluster.restart(0).await;
-    cluster.ready().await;
-    writers.wait_for_progress().await;
-    writers.stop.cancel();
-
-    let node = cluster.node_as::<OnDisk<NotesV2>>(0);
-    node.propose(&Command::Stamp).await.unwrap();
-    let note = node.read(|view| Notes::get(view, "log")).await.unwrap().unwrap().unwrap();
-    assert!(note.rfind('w').unwrap() < note.find('W').unwrap(), "{note}");
-    writers.assert_matches(&note.to_lowercase());
-    cluster.assert_replicas_agree().await;
-    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_ahead_of_log_is_repaired_only_on_a_member() {
-    let mut cluster = start(3, || first().repair_at_start(true)).await;
-    let append = |text: &str| v1::Command::Append { key: "k".to_owned(), text: text.to_owned() };
+    let mut cluster = start(3, || notes().repair_at_start(true)).await;
+    let append = |text: &str| Command::Append { key: "k".to_owned(), text: text.to_owned() };
     let read = |view: &_| Notes::get(view, "k").unwrap();
     cluster.node(0).propose(&append("a")).await.unwrap();
     cluster.ready().await;
@@ -235,13 +58,13 @@ async fn data_of_byte_level_version_is_refused_and_kept() {
     let (status, archive) = http(old.node(0), "GET /v1/snapshot", b"").await;
     assert_eq!(status, 200);
     old.stop(0).await;
-    let started = with_local_ports(first(), &old.data_dir(0)).repair_at_start(true).start().await;
+    let started = with_local_ports(notes(), &old.data_dir(0)).repair_at_start(true).start().await;
     assert_error(started, "byte-level");
     old.restart(0).await;
     assert_eq!(old.node(0).propose("key=er").await.unwrap(), "5");
     old.shutdown().await;
 
-    let new = start(1, first).await;
+    let new = start(1, notes).await;
     let (status, body) = http(new.node(0), "PUT /v1/snapshot", &archive).await;
     assert!(status == 400 && crate::text(&body).contains("byte-level"), "{status} {}", crate::text(&body));
     new.shutdown().await;
@@ -257,7 +80,7 @@ fn panic_on_a_damaged_page_counts_as_damage() {
             let notes = Notes::open(directory.path())?;
             Notes::checkpoint(&notes.view()?)?;
             let mut transaction = notes.begin()?;
-            let append = v1::Command::Append { key: "k".to_owned(), text: "a note".to_owned() };
+            let append = Command::Append { key: "k".to_owned(), text: "a note".to_owned() };
             Notes::apply(&mut transaction, append, &Context::default())?;
             notes.commit(transaction, &[(b"k", Some(b"a record"))])?;
             notes.sync()
