@@ -184,20 +184,26 @@ async fn requested_removal_of_a_demoted_voter_lowers_the_stable_size() {
     }
 }
 
+/// All changes happen in the first two minutes. The restarts then continue for two windows of the removal budget.
 #[tokio::test(start_paused = true)]
-async fn voter_that_restarts_every_twenty_seconds_for_an_hour_causes_few_changes() {
+async fn voter_that_restarts_every_twenty_seconds_causes_few_changes() {
     for (voters, is_one_gone, changes_max) in [(3, false, 0), (4, false, 5), (5, false, 0), (5, true, 6)] {
         let fleet = Fleet::start(voters, 0, StablePromoter).await;
         fleet.set_min_quorum(3);
         if is_one_gone {
             fleet.kill("n5", 60).await;
         }
-        for _ in 0..180 {
-            fleet.kill("n3", 6).await;
-            fleet.revive("n3", 14).await;
-        }
+        let restart_for = async |time: Duration| {
+            for _ in 0..time.as_secs() / 20 {
+                fleet.kill("n3", 6).await;
+                fleet.revive("n3", 14).await;
+            }
+        };
+        restart_for(Duration::from_secs(120)).await;
         let changes = fleet.cluster.performed();
         assert!(changes.len() <= changes_max, "{voters} voters: {changes:?}");
+        restart_for(Config::default().removal.window * 2).await;
+        assert_eq!(fleet.cluster.performed(), changes, "{voters} voters");
         assert!(fleet.has("n3"));
     }
 }
