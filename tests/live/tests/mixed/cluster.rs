@@ -51,19 +51,19 @@ struct Process {
 pub(crate) struct Member {
     pub(crate) id: String,
     pub(crate) implementation: Implementation,
-    address: String,
+    pub(crate) address: String,
     data: PathBuf,
     process: Option<Process>,
 }
 
 impl Member {
-    fn new(dir: &Path, id: String, implementation: Implementation) -> Self {
+    pub(crate) fn new(dir: &Path, id: String, implementation: Implementation) -> Self {
         let data = dir.join(&id);
         Self { id, implementation, address: format!("127.0.0.1:{}", free_port()), data, process: None }
     }
 
     /// Starts the server with its existing data. With `voters`, it also bootstraps a cluster.
-    fn start(&mut self, voters: Option<&str>) {
+    pub(crate) fn start(&mut self, voters: Option<&str>) {
         std::fs::create_dir_all(&self.data).expect("a directory");
         let log = File::options().create(true).append(true).open(self.log()).expect("a log file");
         let mut command = Command::new(self.implementation.program());
@@ -84,7 +84,7 @@ impl Member {
         assert_eq!(self.receive().as_deref(), Ok("ready"), "{} failed to start", self.id);
     }
 
-    fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.data.with_extension("log")
     }
 

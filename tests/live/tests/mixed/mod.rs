@@ -3,6 +3,7 @@
 //! Needs Go, and the module from a proxy or the cache.
 
 mod cluster;
+mod managed;
 
 use cluster::{Cluster, Implementation};
 
