@@ -135,6 +135,14 @@ pub struct Reply {
     pub(crate) result: Result<Response, RequestError>,
     /// Whether autopilot changed something by itself meanwhile.
     pub(crate) was_concurrent: bool,
+    /// Whether the call has also shut down the server that asked to stop or to leave.
+    pub(crate) has_shut_down: bool,
+}
+
+impl Reply {
+    pub(crate) fn new(result: Result<Response, RequestError>) -> Self {
+        Self { result, was_concurrent: false, has_shut_down: false }
+    }
 }
 
 /// Servers that run autopilot on their leader, in simulated time.

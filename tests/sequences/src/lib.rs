@@ -20,4 +20,4 @@ pub use promoter::{Defect, TestPromoter};
 pub use scaler::{Boot, Size};
 pub use search::{Search, Summary, play};
 #[cfg(feature = "servers")]
-pub use servers::Servers;
+pub use servers::{Servers, ThroughFollower};

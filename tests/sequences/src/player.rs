@@ -268,7 +268,11 @@ impl<C: Cluster> Player<C> {
                     if self.script.judge.leader == *id { Request::CancelLeave } else { Request::Leave };
                 return self.request(&next(id.clone()));
             }
+            (Request::Leave(id), _) if reply.has_shut_down => self.stop(NAMES[number(id)], None),
             (_, Ok(Response::Stop(response))) if response.safe => {
+                if reply.has_shut_down {
+                    self.stop(NAMES[number(&response.server)], Some(APPROVED_REBOOT));
+                }
                 self.script.approved_stops.insert(response.server, self.now() + APPROVED_REBOOT);
                 self.stay_busy(APPROVED_REBOOT);
             }

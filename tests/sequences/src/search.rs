@@ -54,6 +54,8 @@ pub struct Search {
     pub length: usize,
     /// Of the longest sequences, only about one in this many is played. The sample is always the same.
     pub one_in: u64,
+    /// With 0 or 1, only every other first event is played, so that two searches can share a sample.
+    pub half: Option<usize>,
     /// Unless it is empty, only the events whose names contain one of these texts are played.
     pub only: Vec<String>,
     /// Whether each sequence is played under each kind of scaler.
@@ -75,7 +77,7 @@ impl Search {
     /// Selects every sequence of up to this length, without a scaler or a defect.
     #[must_use]
     pub const fn all(length: usize) -> Self {
-        Self { length, one_in: 1, only: Vec::new(), has_scaler: false, defect: None }
+        Self { length, one_in: 1, half: None, only: Vec::new(), has_scaler: false, defect: None }
     }
 
     /// Plays the sequences on all processors.
@@ -88,7 +90,11 @@ impl Search {
             let player = replay::<C>(shape, self.defect, &path, false).expect("the cluster starts");
             player.events().into_iter().map(move |event| (shape, path.clone(), event))
         };
-        let queue = Mutex::new(self.beginnings::<C>().into_iter().flat_map(first_events).collect::<Vec<_>>());
+        let mut queue: Vec<_> = self.beginnings::<C>().into_iter().flat_map(first_events).collect();
+        if let Some(half) = self.half {
+            queue = queue.into_iter().skip(half).step_by(2).collect();
+        }
+        let queue = Mutex::new(queue);
         let next = || queue.lock().expect("no thread panics").pop();
         let summary = Mutex::default();
         std::thread::scope(|scope| {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "the paused clock is simulated time")]
 
+mod follower;
+
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -17,8 +19,8 @@ use autopilot::ledger::{Ledger, LedgerStateMachine, StoredLedger};
 use autopilot::overrides::Actor;
 use autopilot::plan::DryRunPlan;
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, Overrides, Promoter,
-    RaftApplication, RequestError, ServerAddress, ServerId, State, Supervisor, supervise,
+    ApplicationError, ApplicationIntegration, Autopilot, Config, KnownServer, LogIndex, ManagedRaft,
+    Overrides, Promoter, RaftApplication, RequestError, ServerAddress, ServerId, State,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -36,14 +38,17 @@ use crate::promoter::TestPromoter;
 const HEARTBEAT: Duration = Duration::from_millis(400);
 const RESPONSE_MAX: Duration = Duration::from_secs(40);
 
-/// A cluster of real servers.
+/// Real servers whose requests go through a follower, if `ManagedRaft` has a method for them.
+pub type ThroughFollower = Servers<true>;
+
+/// A cluster of real servers. By default, every request goes directly to the leader's autopilot.
 #[derive(Debug)]
-pub struct Servers {
+pub struct Servers<const THROUGH_FOLLOWER: bool = false> {
     shape: Shape,
     started_at: Instant,
     network: MemoryNetwork,
     disks: BTreeMap<ServerId, (MemoryLog, MemorySnapshots)>,
-    running: BTreeMap<ServerId, (Raft, Supervisor)>,
+    running: BTreeMap<ServerId, ManagedRaft>,
     shared: Arc<Mutex<Shared>>,
     runtime: Runtime,
 }
@@ -56,10 +61,9 @@ struct Shared {
     ledger_readable_at: Instant,
 }
 
-impl Servers {
+impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
     fn leading(&self) -> Option<(&Raft, Autopilot)> {
-        let leaders =
-            self.running.values().filter_map(|(raft, supervisor)| Some((raft, supervisor.current()?)));
+        let leaders = self.running.values().filter_map(|it| Some((it.raft(), it.supervisor().current()?)));
         leaders
             .filter(|(raft, _)| raft.current_metrics().role == Role::Leader)
             .max_by_key(|(_, autopilot)| autopilot.term())
@@ -75,7 +79,7 @@ impl Servers {
     }
 }
 
-impl Cluster for Servers {
+impl<const THROUGH_FOLLOWER: bool> Cluster for Servers<THROUGH_FOLLOWER> {
     /// Holds, pauses, reboots and grace periods. Waiting for the rate limits too would take five times as long.
     const EXPIRY: Duration = Duration::from_secs(110);
     const SHAPES: &[Shape] = &[
@@ -114,7 +118,7 @@ impl Cluster for Servers {
         };
         let members = shape.members();
         members.iter().for_each(|server| this.start(&server.id, &server.address));
-        let (first, _) = &this.running[&members[0].id];
+        let first = this.running[&members[0].id].raft();
         this.complete(first.bootstrap(Configuration::new(members))).expect("the server is new");
         this
     }
@@ -143,25 +147,23 @@ impl Cluster for Servers {
             let builder = Raft::builder(id.clone(), machine).config(config).seed(number(id) as u64);
             let builder =
                 builder.executor(Executor::tasks(|_| Duration::ZERO)).log_store(log).snapshots(snapshots);
-            let raft = builder
-                .transport(self.network.transport(address.clone()))
-                .start()
-                .await
-                .expect("the server starts");
-            let inner = RaftApplication::new(&raft, DEAD_AFTER).tags(tags);
-            let inner = if self.shape == Shape::NoLedger { inner } else { inner.ledger(ledger) };
-            let application = Application { inner, shape: self.shape, shared: Arc::clone(&self.shared) };
-            let autopilot =
-                Autopilot::builder(raft.clone(), application).clock(autopilot::testing::runtime_clock());
-            let supervisor = supervise(raft.leadership(), autopilot.fallback_voter_floor(VoterFloor::Three));
-            (raft, supervisor)
+            let parts = builder.transport(self.network.transport(address.clone()));
+            let server = ManagedRaft::start_with(parts, ledger.clone(), |raft| {
+                let inner = RaftApplication::new(raft, DEAD_AFTER).tags(tags);
+                let inner = if self.shape == Shape::NoLedger { inner } else { inner.ledger(ledger) };
+                let application = Application { inner, shape: self.shape, shared: Arc::clone(&self.shared) };
+                let autopilot =
+                    Autopilot::builder(raft.clone(), application).clock(autopilot::testing::runtime_clock());
+                autopilot.fallback_voter_floor(VoterFloor::Three)
+            });
+            server.await.expect("the server starts")
         });
         self.running.insert(id.clone(), server);
     }
 
     fn stop(&mut self, id: &ServerId) {
-        let (raft, _) = self.running.remove(id).expect("the server runs");
-        self.complete(raft.shutdown());
+        let server = self.running.remove(id).expect("the server runs");
+        self.complete(server.raft().shutdown());
     }
 
     fn elect(&mut self, id: &ServerId, ledger_delay: Duration) {
@@ -187,10 +189,13 @@ impl Cluster for Servers {
 
     fn request(&mut self, request: Request) -> Reply {
         let Some((_, autopilot)) = self.leading() else {
-            return Reply { result: Err(RequestError::NotRunning), was_concurrent: false };
+            return Reply::new(Err(RequestError::NotRunning));
         };
         let mut events = autopilot.events();
-        let mut reply = Reply { result: self.complete(send(&autopilot, request)), was_concurrent: false };
+        let mut reply = match self.request_through_follower(&request) {
+            Some(reply) => reply,
+            None => Reply::new(self.complete(send(&autopilot, request))),
+        };
         // A step that has waited for the request begins at once, but has its event only when it has committed.
         if Outcome::of(&reply) == Outcome::Refused {
             self.complete(async { sleep(Duration::from_millis(1)).await });
@@ -201,6 +206,10 @@ impl Cluster for Servers {
     }
 
     fn query(&mut self) -> Option<DryRunPlan> {
+        // Health may be unknown here, because a quorum need not run.
+        if let Some(follower) = self.follower() {
+            let _ = self.check_health(follower);
+        }
         let (raft, it) = self.leading()?;
         self.complete(async {
             // Only their lack of effect is judged.
@@ -240,6 +249,9 @@ impl Cluster for Servers {
     }
 
     fn write(&mut self) -> bool {
+        if let Some(follower) = self.follower() {
+            return self.write_through(follower);
+        }
         self.leading().is_some_and(|(raft, _)| self.complete(raft.propose("write")).is_ok())
     }
 }

@@ -3,11 +3,17 @@
 use sequences::Event::*;
 use sequences::Gap::*;
 use sequences::Shape::*;
-use sequences::{Boot::*, Defect, Model, Search, Servers, Size::*, play};
+use sequences::{Boot::*, Defect, Model, Search, Servers, Size::*, ThroughFollower, play};
 
 #[test]
 fn sample_of_the_pairs_keeps_the_promises() {
-    let summary = Search { one_in: 400, ..Search::all(2) }.run::<Servers>();
+    let summary = Search { one_in: 400, half: Some(0), ..Search::all(2) }.run::<Servers>();
+    assert!(summary.has_passed(2), "{summary}");
+}
+
+#[test]
+fn sample_of_the_pairs_keeps_the_promises_through_a_follower() {
+    let summary = Search { one_in: 400, half: Some(1), ..Search::all(2) }.run::<ThroughFollower>();
     assert!(summary.has_passed(2), "{summary}");
 }
 

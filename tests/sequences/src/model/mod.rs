@@ -128,7 +128,7 @@ impl Cluster for Model {
             self.follow_leadership();
             match result {
                 Err(RequestError::LedgerUnread { .. }) => self.wait(POLL * 6),
-                result => return Reply { result, was_concurrent },
+                result => return Reply { was_concurrent, ..Reply::new(result) },
             }
         }
     }

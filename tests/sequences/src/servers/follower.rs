@@ -1,0 +1,121 @@
+//! The route through a follower: makes requests with the methods of `ManagedRaft`, and translates their results for the
+//! judge.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use autopilot::core::requests::{Request, Response};
+use autopilot::error::ManagedError;
+use autopilot::membership::AddServerOutcome;
+use autopilot::overrides::StopResponse;
+use autopilot::{ClusterError, ManagedRaft, ServerId, State};
+use tokio::time::timeout;
+
+use super::Servers;
+use crate::cluster::{Reply, tags};
+
+/// `join` waits for a leader without a limit, and the player restarts no server during a call.
+const JOIN_MAX: Duration = Duration::from_secs(25);
+
+impl<const THROUGH_FOLLOWER: bool> Servers<THROUGH_FOLLOWER> {
+    /// Returns a running member that does not lead, if this route is in use. The last one is often a standby or new.
+    pub(super) fn follower(&self) -> Option<&ManagedRaft> {
+        let (leader, _) = self.leading().filter(|_| THROUGH_FOLLOWER)?;
+        let members = leader.configuration().configuration;
+        self.running.values().rfind(|server| {
+            let (id, address) = (server.raft().id(), server.raft().address());
+            id != leader.id() && members.server(id).is_some_and(|it| it.address == *address)
+        })
+    }
+
+    /// Returns `None` if the request must go to the leader directly: the handle lacks it, or its caller does not run.
+    pub(super) fn request_through_follower(&self, request: &Request) -> Option<Reply> {
+        let follower = self.follower()?;
+        let roles_before = self.roles();
+        let result = match request {
+            Request::AddServer { id, address } => {
+                let outcome = self.complete(follower.add_server(id.clone(), address.clone()));
+                outcome.map(|it| Response::Addition(Ok(it)))
+            }
+            Request::Admit { id, .. } => self.join(self.running.get(id)?, follower),
+            Request::RemoveDeadServers => {
+                self.complete(follower.remove_dead_servers()).map(Response::Cleanup)
+            }
+            Request::Leave(id) => self.complete(self.departing(id)?.leave()).map(Response::Leave),
+            Request::SafeToStop(id) => self.complete(self.departing(id)?.stop()).map(|()| approval(id)),
+            _ => return None,
+        };
+        let has_shut_down = matches!(result, Ok(Response::Leave(_) | Response::Stop(_)));
+        let result = result.map_err(|error| {
+            let reason = format!("{error:?}");
+            match error {
+                // The judge would accept these from a route that never works.
+                ManagedError::NoLeader(_) | ManagedError::OutcomeUnknown { .. }
+                    if self.leading().is_some() =>
+                {
+                    panic!("the call has not reached the leader: {reason}")
+                }
+                ManagedError::OutcomeUnknown { .. } => ClusterError::OutcomeUnknown { reason },
+                // It says that leadership or votes may have moved, but excuses no other change.
+                ManagedError::Waiting { .. } if self.roles() != roles_before => {
+                    ClusterError::OutcomeUnknown { reason }
+                }
+                _ => ClusterError::Refused { reason },
+            }
+        });
+        Some(Reply { has_shut_down, ..Reply::new(result.map_err(Into::into)) })
+    }
+
+    /// A server without data stops without asking, so only the direct request gets a promise for it.
+    fn departing(&self, id: &ServerId) -> Option<&ManagedRaft> {
+        self.running.get(id).filter(|it| !it.raft().configuration().configuration.is_empty())
+    }
+
+    fn join(&self, server: &ManagedRaft, follower: &ManagedRaft) -> Result<Response, ManagedError> {
+        let [(key, value)] = tags(server.raft().id());
+        let (addresses, tags) = ([follower.raft().address().clone()], [(key.as_str(), value.as_str())]);
+        match self.complete(async { timeout(JOIN_MAX, server.join(addresses, &tags)).await }) {
+            // It does not say what has changed, and the judge does not ask.
+            Ok(result) => result.map(|()| Response::Addition(Ok(AddServerOutcome::Unchanged))),
+            Err(_) => Err(ManagedError::OutcomeUnknown { cause: "it is still waiting".to_owned() }),
+        }
+    }
+
+    /// Returns the leader and the voters.
+    fn roles(&self) -> Option<(ServerId, Vec<ServerId>)> {
+        let (leader, _) = self.leading()?;
+        let voters = leader.configuration().configuration.voters().map(|it| it.id.clone()).collect();
+        Some((leader.id().clone(), voters))
+    }
+
+    /// Returns whether a write commits. Then a quorum runs, so health must be known too.
+    pub(super) fn write_through(&self, follower: &ManagedRaft) -> bool {
+        let Ok(applied) = self.complete(follower.propose("write")) else { return false };
+        assert_eq!(applied.response, "write");
+        self.check_health(follower).expect("health is known");
+        true
+    }
+
+    /// Checks that the follower reports what the leader knew at the start of the call, or knows at its end.
+    pub(super) fn check_health(&self, follower: &ManagedRaft) -> Result<(), ManagedError> {
+        let own = || self.leading().map(|(_, it)| (public_part(&it.state()), it.findings().to_vec()));
+        let before = own();
+        let health = self.complete(follower.health())?;
+        let (reported, after) = (Some((public_part(&health.state), health.findings)), own());
+        assert!(
+            reported == before || reported == after,
+            "a follower reports {reported:?}, the leader {after:?}"
+        );
+        Ok(())
+    }
+}
+
+/// Drops the details, because they hold the promoter's memory, which is not sent.
+fn public_part(state: &State) -> State {
+    State { details: BTreeMap::new(), ..state.clone() }
+}
+
+/// The judge reads only the server and the verdict.
+fn approval(id: &ServerId) -> Response {
+    Response::Stop(StopResponse { server: id.clone(), safe: true, failure_tolerance: 0, reasons: Vec::new() })
+}
