@@ -5,6 +5,11 @@
 //! [`Side::after_meeting`] gives the verdict. Both keep the fence with the highest [`Reason`], so all servers agree in
 //! whatever order they meet. Without proof there is no fence, until an operator [chooses](Side::kept).
 //!
+//! **No verdict stops a side that has a quorum and is *in use***, unless it is a proven copy of a side that is in use too. A
+//! recovered side is in use once it has a client's write. The original is if it has acknowledged one since the split, and
+//! since its servers last started. Such a side withholds the fence, and the two are *undecided*: both serve, until an
+//! operator chooses.
+//!
 //! The application passes the result of `Raft::side` to `Raft::meet` of other servers, at least of those in
 //! `Metrics::rivals`, as `autopilot-node` does. If it does not, a server is fenced once a member refuses it as part of a
 //! cluster that [replaces](Side::replaces) its own.
@@ -26,6 +31,9 @@ pub struct Fence {
     pub reason: Reason,
     /// Where they part; `None` if only their ids were compared.
     pub split: Option<Split>,
+    /// For [`Reason::Copy`], whether the original was in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_original_in_use: bool,
 }
 
 /// Why a cluster is fenced, from the weakest reason to the strongest.
@@ -75,6 +83,22 @@ pub struct Side {
     pub(crate) conflict: Option<LogIndex>,
     #[serde(default)]
     pub(crate) choice: Option<Choice>,
+    #[serde(default)]
+    pub(crate) usage: Usage,
+    /// See [`RaftCore::undecided`](crate::core::RaftCore::undecided).
+    #[serde(default)]
+    pub(crate) undecided: Vec<ClusterId>,
+}
+
+/// What shows that clients use a side.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Usage {
+    /// The last entry of the log that may be a client's write. After a crash, even an uncommitted one may be acknowledged.
+    pub(crate) last_write: Option<LogIndex>,
+    /// The last committed write, if it is from after the servers last started. `None` too once this server has had no
+    /// leader for longer than an election takes.
+    pub(crate) recent_write: Option<LogIndex>,
 }
 
 /// An operator's choice between sides with the same cluster id. Their ids cannot tell them apart, so each server derives
@@ -122,6 +146,8 @@ pub struct Record {
     pub(crate) rejoining: Option<History>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) choice: Option<Choice>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) undecided: Vec<ClusterId>,
 }
 
 impl Record {
@@ -129,7 +155,7 @@ impl Record {
     #[cfg(feature = "tokio")]
     pub(crate) fn for_new_data(&self) -> Self {
         let fences = self.fences.iter().filter(|it| !it.is_within_cluster()).cloned().collect();
-        Self { fences, choice: self.choice.clone(), ..Self::default() }
+        Self { fences, choice: self.choice.clone(), undecided: self.undecided.clone(), ..Self::default() }
     }
 
     /// The index of an entry of this server that another side of its cluster is known to lack.
@@ -154,7 +180,7 @@ impl Split {
 
 impl Fence {
     pub(crate) const fn recovered(fenced: ClusterId, continues: ClusterId) -> Self {
-        Self { fenced, continues, reason: Reason::Recovered, split: None }
+        Self { fenced, continues, reason: Reason::Recovered, split: None, is_original_in_use: false }
     }
 
     /// Whether both sides have the same cluster id.
@@ -167,6 +193,19 @@ impl Fence {
         self.fenced == cluster || self.continues == cluster
     }
 
+    fn is_between(&self, one: ClusterId, other: ClusterId) -> bool {
+        self.involves(one) && self.involves(other)
+    }
+
+    const fn is_chosen(&self) -> bool {
+        matches!(self.reason, Reason::Chosen(_))
+    }
+
+    /// Whether a write at this index is the side's own. Without a known split, any may be.
+    fn follows_split(&self, write: Option<LogIndex>) -> bool {
+        write.is_some_and(|index| self.split.as_ref().is_none_or(|split| index >= split.at))
+    }
+
     fn reversed(self, reason: Reason) -> Self {
         let split = self.split.map(|split| Split {
             at: split.at,
@@ -174,7 +213,7 @@ impl Fence {
             continuing_entries: split.fenced_entries,
             recovered_on: Vec::new(),
         });
-        Self { fenced: self.continues, continues: self.fenced, reason, split }
+        Self { reason, split, ..Self::recovered(self.continues, self.fenced) }
     }
 
     /// Whether the original's history shows that the cluster that continues was recovered from a copy.
@@ -193,7 +232,7 @@ impl Fence {
         if self.is_within_cluster() {
             return;
         }
-        match fences.iter_mut().find(|it| it.involves(self.fenced) && it.involves(self.continues)) {
+        match fences.iter_mut().find(|it| it.is_between(self.fenced, self.continues)) {
             // The fences of its earlier clusters stay current too, because it may rejoin their other side.
             Some(known) if rank(known) < rank(&self) => *known = self,
             None if self.involves(own) => fences.push(self),
@@ -208,7 +247,16 @@ impl Side {
     /// Describes a server of an earlier release, which knows no fences.
     #[must_use]
     pub const fn new(history: History, has_leader: bool) -> Self {
-        Self { history, has_leader, fences: Vec::new(), uncommitted: None, conflict: None, choice: None }
+        Self {
+            history,
+            has_leader,
+            fences: Vec::new(),
+            uncommitted: None,
+            conflict: None,
+            choice: None,
+            usage: Usage { last_write: None, recent_write: None },
+            undecided: Vec::new(),
+        }
     }
 
     /// The fence that stops this server, if any.
@@ -230,10 +278,24 @@ impl Side {
         has_led && self.descends_from(cluster)
     }
 
-    /// Whether the two know the same fences and choices.
+    /// The cluster that has replaced `cluster`, as far as this side shows. A fenced side still shows that, unless it was
+    /// fenced in favour of anything but its own later recovery.
+    pub(crate) fn successor_of(&self, cluster: ClusterId) -> Option<ClusterId> {
+        let own = self.history.cluster().filter(|_| self.replaces(cluster))?;
+        let Some(fence) = self.fence() else { return Some(own) };
+        match fence.reason {
+            Reason::Moved => fence.involves(cluster).then_some(own),
+            Reason::Copy => None,
+            Reason::Recovered | Reason::Chosen(_) => {
+                (fence.continues.generations_after(own) > Some(0)).then_some(fence.continues)
+            }
+        }
+    }
+
+    /// Whether the two know the same fences, choices and undecided sides.
     #[must_use]
     pub fn has_same_verdicts(&self, other: &Self) -> bool {
-        self.fences == other.fences && self.choice == other.choice
+        self.fences == other.fences && self.choice == other.choice && self.undecided == other.undecided
     }
 
     /// Whether this server may have acknowledged writes that the other side lacks.
@@ -265,24 +327,125 @@ impl Side {
         )
     }
 
+    /// The least and the greatest possible number of clients' writes that it has acknowledged from `index` on. The greatest
+    /// is `None` if the end of its log is unknown.
+    #[must_use]
+    pub fn writes_from(&self, index: LogIndex) -> (u64, Option<u64>) {
+        let (least, most) = self.history.writes_from(index);
+        let committed = self.history.last().index.max(index.previous());
+        let uncommitted = match self.usage.last_write {
+            Some(last) => Some(last.ahead_of(committed)),
+            // An earlier release shows no usage, and its history does not say which entries are writes.
+            None if most > 0 => self.uncommitted,
+            None => self.uncommitted.map(|_| 0),
+        };
+        (least, uncommitted.map(|count| most.saturating_add(count)))
+    }
+
     /// Returns this side after meeting a server of the same or of another side.
     #[must_use]
     pub fn after_meeting(mut self, other: &Self, contact: Contact) -> Self {
         let Some(own) = self.history.cluster() else { return self };
         self.obey(other.choice.clone(), own);
-        for fence in other.fences.iter().cloned().chain(self.decide(other, contact)) {
+        for undecided in &other.undecided {
+            match other.history.cluster() {
+                Some(theirs) if theirs == own => self.leave_undecided(*undecided, own),
+                Some(theirs) if *undecided == own => self.leave_undecided(theirs, own),
+                _ => {}
+            }
+        }
+        // The strongest comes first, so that no fence is withheld that would not have counted.
+        let mut fences = Vec::from_iter(other.fences.iter().cloned().chain(self.decide(other, contact)));
+        fences.sort_by_key(|it| std::cmp::Reverse(it.reason));
+        for fence in fences {
             match fence.is_disproved_by(&self.history) {
-                true if self.has_leader => fence.reversed(Reason::Copy).merge_into(&mut self.fences, own),
+                true if self.has_leader => self.adopt(self.against_copy(fence), own),
                 // An election must not be mistaken for the loss of the quorum.
                 true if !contact.has_lasted => {}
-                _ => fence.merge_into(&mut self.fences, own),
+                _ => self.adopt(fence, own),
             }
         }
         self
     }
 
-    /// Returns this side after an operator has chosen it over `others` and over every cluster that it yields to. The
-    /// choice takes effect on each server that meets the result. Begin with the servers that it stops.
+    /// Returns this side after a member has refused it as part of a recovered cluster, which it cannot meet.
+    pub(crate) fn after_refusal(mut self, successor: ClusterId) -> Self {
+        if let Some(own) = self.history.cluster() {
+            self.adopt(Fence::recovered(own, successor), own);
+        }
+        self
+    }
+
+    /// Adds a fence. Every fence that a server meets passes through here, so this alone protects a side in use.
+    fn adopt(&mut self, fence: Fence, own: ClusterId) {
+        let other = if fence.fenced == own { fence.continues } else { fence.fenced };
+        if fence.is_chosen() && fence.involves(own) {
+            self.undecided.retain(|it| *it != other);
+        } else if fence.involves(own) && self.undecided.contains(&other) {
+            return;
+        }
+        let is_protected = fence.fenced == own && self.fence().is_none() && self.is_in_use_against(&fence);
+        let mut fences = self.fences.clone();
+        fence.merge_into(&mut fences, own);
+        if !is_protected || fences.iter().all(|it| it.fenced != own) {
+            self.fences = fences;
+        } else if self.has_leader {
+            self.leave_undecided(other, own);
+        }
+        // Without a leader, this server may be cut off or in an election. It waits to see whether its side has a quorum.
+    }
+
+    fn is_in_use_against(&self, fence: &Fence) -> bool {
+        match fence.reason {
+            Reason::Recovered => fence.follows_split(self.usage.recent_write),
+            Reason::Moved => fence.follows_split(self.usage.last_write),
+            Reason::Copy => fence.follows_split(self.usage.last_write) && !fence.is_original_in_use,
+            Reason::Chosen(_) => false,
+        }
+    }
+
+    fn leave_undecided(&mut self, other: ClusterId, own: ClusterId) {
+        leave_undecided(own, other, &mut self.fences, &mut self.undecided);
+    }
+
+    /// Turns a fence of this side against the copy that it would yield to.
+    fn against_copy(&self, yielding: Fence) -> Fence {
+        let is_original_in_use = yielding.follows_split(self.usage.recent_write);
+        Fence { is_original_in_use, ..yielding.reversed(Reason::Copy) }
+    }
+
+    /// Whether this server stops serving once it has met `kept`. It does not if its own side was chosen at the same time.
+    #[must_use]
+    pub fn yields_to_choice(&self, kept: &Self) -> bool {
+        self.conflict.is_some() || self.clone().after_meeting(kept, Contact::default()).fence().is_some()
+    }
+
+    /// Returns the position of a server whose side this one may join, among servers of other sides that serve. There is
+    /// none if its fences name another side, or leave several.
+    #[must_use]
+    pub fn side_to_join(&self, serving: &[Self]) -> Option<usize> {
+        let own = self.history.cluster();
+        let named =
+            Vec::from_iter(self.fences.iter().filter(|it| Some(it.fenced) == own).map(|it| it.continues));
+        let is_named = |side: &Self| side.history.cluster().is_some_and(|it| named.contains(&it));
+        // The named cluster may have been recovered since. If it is an ancestor of this one, so may any copy, but only a
+        // later recovery has inherited the fence.
+        let follows_named = |side: &Self| {
+            let has_fence = |id| side.fences.iter().any(|it| Some(it.fenced) == own && it.continues == id);
+            side.history
+                .clusters()
+                .any(|id| named.contains(&id) && (!self.descends_from(id) || has_fence(id)))
+        };
+        let has_named = serving.iter().any(is_named);
+        let is_candidate =
+            |side: &Self| if has_named { is_named(side) } else { named.is_empty() || follows_named(side) };
+        let first = serving.iter().position(is_candidate)?;
+        let is_ambiguous = serving.iter().any(|it| is_candidate(it) && it.is_relative(&serving[first]));
+        (!is_ambiguous).then_some(first)
+    }
+
+    /// Returns this side after an operator has chosen it over `others`, and over every cluster that it yields to or is
+    /// undecided with. The choice takes effect on each server that meets the result. Begin with the servers that it stops.
     #[must_use]
     pub fn kept(mut self, others: &[Self]) -> Self {
         let Some(own) = self.history.cluster() else { return self };
@@ -290,11 +453,11 @@ impl Side {
         let number = latest.unwrap_or(0).saturating_add(1);
         let reason = Reason::Chosen(number);
         self.obey(self.choice_over(others, number), own);
-        let met = others.iter().filter_map(|other| self.yielding_to(other));
-        let lifted: Vec<Fence> =
-            met.chain(self.fences.iter().filter(|it| it.fenced == own).cloned()).collect();
+        let mut lifted = Vec::from_iter(others.iter().filter_map(|other| self.yielding_to(other)));
+        lifted.extend(self.fences.iter().filter(|it| it.fenced == own).cloned());
+        lifted.extend(self.undecided.iter().map(|other| Fence::recovered(own, *other)));
         for fence in lifted {
-            fence.reversed(reason).merge_into(&mut self.fences, own);
+            self.adopt(fence.reversed(reason), own);
         }
         self
     }
@@ -304,12 +467,14 @@ impl Side {
     fn decide(&self, other: &Self, contact: Contact) -> Option<Fence> {
         let yielding = self.yielding_to(other)?;
         let own = yielding.fenced;
+        if let Some(reason) = self.choice_that_drops(other, &yielding) {
+            return Some(yielding.reversed(reason));
+        }
         if self.has_leader && yielding.is_disproved_by(&self.history) {
-            return Some(yielding.reversed(Reason::Copy));
+            return Some(self.against_copy(yielding));
         }
         if contact.is_at_known_address && other.replaces(own) {
-            let can_serve = other.fence().is_none_or(|it| it.reason == Reason::Moved && it.involves(own));
-            return can_serve.then_some(yielding);
+            return other.successor_of(own).map(|continues| Fence { continues, ..yielding });
         }
         // If the other cluster was recovered in place, this one may be the copy.
         let has_moved = |it: &Self, from: &Self| it.history.forks_from(&from.history).any(|fork| fork.moved);
@@ -317,6 +482,28 @@ impl Side {
         let is_abandoned = other.descends_from(own) && !other.replaces(own);
         (self.has_leader && contact.has_lasted && (is_stray || is_abandoned))
             .then(|| yielding.reversed(Reason::Moved))
+    }
+
+    /// The operator's choice of this cluster over a side that parts from it where `other` does.
+    fn choice_that_drops(&self, other: &Self, yielding: &Fence) -> Option<Reason> {
+        let is_own_choice = |it: &&Fence| it.is_chosen() && it.continues == yielding.fenced;
+        // A server of this side that was recovered after the choice is no earlier branch, however short its log.
+        let is_later_recovery = other.descends_from(yielding.fenced)
+            && other
+                .fences
+                .iter()
+                .filter(is_own_choice)
+                .any(|it| other.history.clusters().all(|id| id != it.fenced));
+        if is_later_recovery || self.fence().is_some() {
+            return None;
+        }
+        // The split moves back if this side has since replaced uncommitted entries that the recovery kept.
+        let mut indexes = Vec::from_iter(yielding.split.as_ref().map(|split| split.at));
+        for fork in [other.history.fork_from(&self.history), self.history.fork_from(&other.history)] {
+            indexes.extend(fork.map(|fork| fork.last.index.next()));
+        }
+        let parts_there = |it: &&Fence| it.split.as_ref().is_some_and(|split| indexes.contains(&split.at));
+        self.fences.iter().filter(is_own_choice).filter(parts_there).map(|it| it.reason).max()
     }
 
     /// Keeps the later of two choices, and fences this server if that has dropped its history.
@@ -334,7 +521,7 @@ impl Side {
             && !self.fences.iter().any(Fence::is_within_cluster)
         {
             let split = Split::between(&self.history, kept);
-            self.fences.push(Fence { fenced: own, continues: own, reason: Reason::Chosen(*number), split });
+            self.fences.push(Fence { reason: Reason::Chosen(*number), split, ..Fence::recovered(own, own) });
         }
     }
 
@@ -388,6 +575,23 @@ impl Side {
         let are_relatives = fenced != continues && own.compare(theirs) != Relation::Unrelated;
         are_relatives
             .then(|| Fence { split: Split::between(own, theirs), ..Fence::recovered(fenced, continues) })
+    }
+}
+
+/// Records that only an operator decides between two clusters, and lifts the fence between them, unless an operator has.
+pub(crate) fn leave_undecided(
+    own: ClusterId,
+    other: ClusterId,
+    fences: &mut Vec<Fence>,
+    undecided: &mut Vec<ClusterId>,
+) {
+    if other == own || fences.iter().any(|it| it.is_between(own, other) && it.is_chosen()) {
+        return;
+    }
+    fences.retain(|it| !it.is_between(own, other));
+    if let Err(position) = undecided.binary_search(&other) {
+        undecided.insert(position, other);
+        undecided.truncate(FENCES_MAX);
     }
 }
 

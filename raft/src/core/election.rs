@@ -355,7 +355,11 @@ impl RaftCore {
     }
 
     pub(super) fn set_leader(&mut self, leader: Option<Peer>) {
+        if self.leader.is_some() {
+            self.integrity.had_leader_at = self.now;
+        }
         if leader.is_some() {
+            self.integrity.first_led_term.get_or_insert(self.hard_state.term);
             self.last_leader_term = self.hard_state.term;
             self.failed_elections = 0;
             self.successor_deadline = self.now;

@@ -5,7 +5,7 @@
 //! field for it. The leader's first entry carries it, which covers an election, and so does each heartbeat.
 
 use bytes::Bytes;
-use raft_types::{EntryId, History, LogIndex, Relation, Term};
+use raft_types::{ClientWrites, EntryId, History, LogIndex, Relation, Term};
 use rand::RngExt;
 
 use super::landmark;
@@ -33,11 +33,12 @@ impl RaftCore {
     }
 
     /// Extends the origin's history with the landmarks among the entries on disk, and the entries in memory.
-    pub(super) fn restore_history(&mut self, landmarks: &[Entry]) {
+    pub(super) fn restore_history(&mut self, landmarks: &[Entry], writes: &ClientWrites) {
         let origin = self.history.last().index;
         for entry in landmarks.iter().filter(|entry| entry.id.index > origin) {
-            landmark::append(&mut self.history, entry.id, &entry.kind, &entry.extensions);
+            landmark::append_landmark(&mut self.history, entry.id, &entry.kind, &entry.extensions);
         }
+        self.history.record_writes(writes);
         if self.log.cache_base().index > origin {
             self.history.skip_to(self.log.cache_base());
         }

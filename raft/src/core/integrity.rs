@@ -7,25 +7,25 @@ use bytes::Bytes;
 use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId};
 
 use super::landmark;
-use super::message::SnapshotMeta;
-use super::state::RaftCore;
-use crate::fence::{Contact, Fence, Record, Side};
+use super::message::{EntryKind, SnapshotMeta};
+use super::state::{MEMORY, RaftCore};
+use crate::fence::{self, Contact, Fence, Record, Side, Usage};
 
 impl RaftCore {
     /// [Fences](crate::fence) this server, because a recovery has replaced its cluster. Nothing happens if `successor`
     /// is unrelated or older, or is fenced for a stronger reason. Call [`RaftCore::step`] next.
     ///
-    /// The core calls this itself if a member refuses it with the id of a later generation. A request from that
-    /// generation is not enough, because it may come from a copy of a disk that was recovered for a test.
+    /// This is the caller's decision, so it also stops a side that is [in use](crate::fence).
     pub fn supersede(&mut self, successor: ClusterId) {
         if let Some(own) = self.cluster().filter(|own| successor.generations_after(*own) >= Some(0)) {
+            self.integrity.record.undecided.retain(|it| *it != successor);
             Fence::recovered(own, successor).merge_into(&mut self.integrity.record.fences, own);
             self.stop_if_fenced();
         }
     }
 
     /// Gives this server that long to [meet](RaftCore::meet) a member that refuses it as part of a recovered cluster.
-    /// Without a meeting, it is then fenced. Default: zero.
+    /// Without a meeting, it is then fenced, unless its side is [in use](crate::fence). Default: zero.
     pub const fn set_meeting_timeout(&mut self, timeout: Duration) {
         self.integrity.meeting_timeout = timeout;
     }
@@ -39,7 +39,8 @@ impl RaftCore {
         };
         // A fenced server stops the other members too, even if they cannot reach the cluster that continues.
         match self.superseded_by() {
-            Some(continuing) => [self.cluster(), Some(continuing)].contains(&sender).then_some(continuing),
+            Some(continuing) if [self.cluster(), Some(continuing)].contains(&sender) => Some(continuing),
+            Some(_) => self.side().successor_of(sender?),
             None => self.cluster().filter(|own| !is_unproven(own)),
         }
     }
@@ -50,7 +51,38 @@ impl RaftCore {
         let Record { fences, conflict, choice, .. } = self.integrity.record.clone();
         let has_leader = self.leader.is_some() && conflict.is_none();
         let uncommitted = Some(self.log.last().index.ahead_of(self.commit));
-        Side { history: self.history(), has_leader, fences, uncommitted, conflict, choice }
+        let usage = Usage {
+            last_write: self.history.last_write(self.log.last().index),
+            recent_write: self.recent_write(),
+        };
+        let undecided = self.undecided().collect();
+        Side { history: self.history(), has_leader, fences, uncommitted, conflict, choice, usage, undecided }
+    }
+
+    /// See [`Usage::recent_write`].
+    pub(super) fn recent_write(&self) -> Option<LogIndex> {
+        let first_term = self.integrity.first_led_term?;
+        let may_be_electing = self.now < self.integrity.had_leader_at + MEMORY * self.config.election_timeout;
+        let index =
+            self.history.last_write(self.commit).filter(|_| self.leader.is_some() || may_be_electing)?;
+        // A leader's term ends with its process, so nothing in these terms is from before all servers were down.
+        self.history.mark_at(index).is_none_or(|(term, _)| term >= first_term).then_some(index)
+    }
+
+    /// The other sides between which and this one only an operator decides, because a fence was withheld.
+    pub fn undecided(&self) -> impl Iterator<Item = ClusterId> {
+        // The record may be from before a rejoin or a detach.
+        let is_relative =
+            |it: &ClusterId| self.cluster().is_some_and(|own| it.generations_after(own).is_some());
+        self.integrity.record.undecided.iter().copied().filter(is_relative)
+    }
+
+    /// Obeys the leader's record of an undecided side.
+    pub(super) fn leave_undecided(&mut self, other: ClusterId) {
+        if let Some(own) = self.cluster() {
+            let Record { fences, undecided, .. } = &mut self.integrity.record;
+            fence::leave_undecided(own, other, fences, undecided);
+        }
     }
 
     /// Sets or lifts fences, given another server's side. Call [`RaftCore::step`] next.
@@ -60,9 +92,21 @@ impl RaftCore {
             self.record_contest();
         }
         self.record_meeting(other.history.cluster());
-        self.integrity.record.fences = side.fences;
-        self.integrity.record.choice = side.choice;
+        self.adopt_verdicts(side);
+    }
+
+    pub(super) fn adopt_verdicts(&mut self, side: Side) {
+        let record = &mut self.integrity.record;
+        let earlier = std::mem::replace(&mut record.undecided, side.undecided.clone());
+        (record.fences, record.choice) = (side.fences, side.choice);
         self.stop_if_fenced();
+        // The followers must know it even without meetings, or a restart of all servers would let the fence through.
+        for other in side.undecided.into_iter().filter(|it| !earlier.contains(it)) {
+            if self.may_append().is_ok() {
+                self.append_as_leader(EntryKind::Barrier, Bytes::new(), landmark::encode_undecided(other));
+                self.replicate_to_all();
+            }
+        }
     }
 
     pub(super) fn stop_if_fenced(&mut self) {

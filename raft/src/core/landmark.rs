@@ -3,17 +3,35 @@
 //! ```text
 //! a leader's first entry       │APm1│mark u32│mark of the previous entry's term u32│
 //! recorded acknowledgements    │APa1│(incarnation u64│index u64│length u16│server id ..)*│     in a barrier
+//! an undecided side            │APu1│cluster id u64│                                          in a barrier
 //! ```
 //!
 //! Earlier releases and other implementations store and replicate them unread.
 
 use bytes::{Buf, BufMut, Bytes};
-use raft_types::{EntryId, History, Incarnation, LogIndex, ServerId};
+use raft_types::{ClusterId, EntryId, History, Incarnation, LogIndex, ServerId};
 
 use super::message::{Entry, EntryKind};
 
 const MARKS: &[u8] = b"APm1";
 const ACKNOWLEDGEMENTS: &[u8] = b"APa1";
+const UNDECIDED: &[u8] = b"APu1";
+/// The extensions of the commands that a cluster writes without any client: autopilot's ledger, and a node's control
+/// state and initial state.
+const MANAGEMENT: [&[u8]; 3] = [b"APLEDGR1", b"APc1", b"APi1"];
+
+pub(super) fn is_client_write(kind: &EntryKind, extensions: &[u8]) -> bool {
+    *kind == EntryKind::Command && !MANAGEMENT.contains(&extensions)
+}
+
+pub(super) fn encode_undecided(other: ClusterId) -> Bytes {
+    [UNDECIDED, &other.0.to_le_bytes()].concat().into()
+}
+
+pub(super) fn undecided(entry: &Entry) -> Option<ClusterId> {
+    let mut rest = entry.extensions.strip_prefix(UNDECIDED).filter(|_| entry.kind == EntryKind::Barrier)?;
+    rest.try_get_u64_le().ok().map(ClusterId)
+}
 
 pub(super) fn encode_marks(own: u32, previous: u32) -> Bytes {
     [MARKS, &own.to_le_bytes(), &previous.to_le_bytes()].concat().into()
@@ -54,6 +72,12 @@ pub(crate) fn is_needed(entry: &Entry) -> bool {
 
 /// Extends a history with its next entry.
 pub(crate) fn append(history: &mut History, id: EntryId, kind: &EntryKind, extensions: &[u8]) {
+    append_landmark(history, id, kind, extensions);
+    history.record_write(is_client_write(kind, extensions));
+}
+
+/// Like [`append`], if entries before this one were left out. The caller records the writes.
+pub(super) fn append_landmark(history: &mut History, id: EntryId, kind: &EntryKind, extensions: &[u8]) {
     history.append(id, marks(kind, extensions).map_or(0, |(mark, _)| mark));
     if let EntryKind::Configuration(configuration) = kind {
         configuration.all_servers().for_each(|server| history.readmit(&server.id));

@@ -66,7 +66,7 @@ impl RaftCore {
         self.replicate_to_all();
     }
 
-    fn may_append(&self) -> Result<(), Refusal> {
+    pub(super) fn may_append(&self) -> Result<(), Refusal> {
         let RoleState::Leader(leader) = &self.role else { return Err(self.not_leader()) };
         if leader.transfer.is_some() {
             return Err(Refusal::TransferInProgress);

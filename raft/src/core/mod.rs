@@ -173,7 +173,7 @@ impl RaftCore {
         effects: &mut Vec<Effect>,
     ) -> Result<Self, RestoreError> {
         let Persisted { mut hard_state, snapshot, base, entries, commit } = persisted;
-        let LogSummary { spans, landmarks } = std::mem::take(&mut prefix.summary);
+        let LogSummary { spans, landmarks, writes } = std::mem::take(&mut prefix.summary);
         let record = std::mem::take(&mut prefix.fence);
         let origin = prefix.checkpoint.as_ref().or(snapshot.as_ref());
         let history = origin.unwrap_or(&SnapshotMeta::default()).history();
@@ -230,7 +230,7 @@ impl RaftCore {
             step_down_reason: None,
             out: Vec::new(),
         };
-        core.restore_log(gap.is_ok(), &landmarks);
+        core.restore_log(gap.is_ok(), &landmarks, &writes);
         core.restore_commit_index(commit.max(core.log.cache_base().index));
         if incarnation_missing {
             core.start_new_incarnation();
@@ -243,13 +243,13 @@ impl RaftCore {
     }
 
     /// Finishes what a crash may have interrupted after a snapshot was stored.
-    fn restore_log(&mut self, reaches_origin: bool, landmarks: &[Entry]) {
+    fn restore_log(&mut self, reaches_origin: bool, landmarks: &[Entry], writes: &raft_types::ClientWrites) {
         if reaches_origin && self.log_lacks_entry(self.origin()) {
             self.reset_log(self.history.clone());
             // A configuration in the log that the snapshot replaced was never committed.
             self.configurations = Configurations::recompute(self.snapshot.as_ref(), &[], &[], &self.log);
         } else {
-            self.restore_history(landmarks);
+            self.restore_history(landmarks, writes);
             // A full log would accept no entries.
             self.compact();
         }
@@ -548,6 +548,9 @@ impl RaftCore {
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 self.configurations.push(entry.id.index, configuration.clone());
                 self.notify_configuration();
+            }
+            if let Some(other) = landmark::undecided(entry) {
+                self.leave_undecided(other);
             }
         }
         self.log.extend(&entries);

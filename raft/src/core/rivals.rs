@@ -8,11 +8,9 @@
 use raft_types::{ClusterId, EntryId, ServerId, Term};
 
 use super::io::{Effect, Peer, ReplyToken, Role};
-use super::state::{RaftCore, Rival};
+use super::state::{MEMORY, RaftCore, Rival};
 
 const RIVALS_MAX: usize = 32;
-/// A rival is forgotten after this many election timeouts of silence, because it may have changed sides.
-const MEMORY: u32 = 25;
 
 impl RaftCore {
     /// The servers that may belong to another side, and that this one should [meet](RaftCore::meet).
@@ -76,15 +74,18 @@ impl RaftCore {
         }
     }
 
-    /// Fences this server only if no meeting gives a verdict in time.
+    /// Takes the refusal for a verdict only if no meeting gives one in time. A request from the recovered cluster is never
+    /// enough, because it may come from a copy of a disk that was recovered for a test.
     pub(super) fn on_refused_by_successor(&mut self, member: Peer, successor: ClusterId) {
         let now = self.now;
         let refusal = &mut self.record_rival(member).successor;
         let earlier = refusal.filter(|(known, _)| *known == successor);
         let (_, since) = *refusal.insert(earlier.unwrap_or((successor, now)));
-        if now.since(since) >= self.integrity.meeting_timeout {
-            self.supersede(successor);
-        } else if earlier.is_none() && !self.is_ready() {
+        if self.integrity.record.undecided.contains(&successor) {
+            // Only an operator decides.
+        } else if now.since(since) >= self.integrity.meeting_timeout {
+            self.adopt_verdicts(self.side().after_refusal(successor));
+        } else if earlier.is_none() && !self.is_ready() && self.recent_write().is_none() {
             // Lost servers that return together should get the verdict before they take writes.
             self.become_follower(self.hard_state.term, None);
         }

@@ -237,6 +237,9 @@ impl FollowerReads {
     }
 }
 
+/// After this many election timeouts of silence, a rival may have changed sides, and a leader is not merely being replaced.
+pub(super) const MEMORY: u32 = 25;
+
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
     pub(super) record: Record,
@@ -249,6 +252,9 @@ pub(super) struct Integrity {
     /// The current leader has confirmed the marks up to this term.
     pub(super) confirmed: Term,
     pub(super) restored: LogIndex,
+    /// The first term in which this process has known a leader. Writes from then on show that the side is in use.
+    pub(super) first_led_term: Option<Term>,
+    pub(super) had_leader_at: Time,
 }
 
 /// A server that may belong to another side.

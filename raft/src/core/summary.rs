@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_types::{Configuration, EntryId, LogIndex, Term};
+use raft_types::{ClientWrites, Configuration, EntryId, LogIndex, Term};
 
 use super::landmark;
 use super::message::{Entry, EntryKind};
@@ -16,6 +16,7 @@ pub struct LogSummary {
     pub(crate) spans: Spans,
     /// The entries that the history and the configurations are made from.
     pub(crate) landmarks: Vec<Entry>,
+    pub(crate) writes: ClientWrites,
 }
 
 impl LogSummary {
@@ -24,6 +25,11 @@ impl LogSummary {
         if self.last().is_none_or(|last| last.term != entry.id.term) || landmark::is_needed(entry) {
             self.landmarks.push(Entry { data: bytes::Bytes::new(), ..entry.clone() });
         }
+        self.writes.record(
+            entry.id.index,
+            landmark::is_client_write(&entry.kind, &entry.extensions),
+            LogIndex::ZERO,
+        );
         self.spans.push(entry.id, entry.size());
     }
 

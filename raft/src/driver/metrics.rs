@@ -75,6 +75,9 @@ pub struct Metrics {
     pub conflict: Option<LogIndex>,
     /// The servers that may belong to [another side](crate::fence): leaders that it ignores, and members that refuse it.
     pub rivals: Vec<Peer>,
+    /// The other sides that serve beside its own until an operator chooses, because a [fence](crate::fence) would have stopped
+    /// a side in use.
+    pub undecided: Vec<ClusterId>,
     /// Whether it has recently come across another side with the same cluster id. Any member may belong to that.
     pub contested: bool,
     /// Whether a read of its log has taken longer than `disk_stall_limit`. It does not lead until that returns.
@@ -100,7 +103,14 @@ impl Metrics {
             self.configuration_index,
             self.configuration_committed,
         );
-        let faults = (self.storage_failed, self.quarantined, &self.fence, self.conflict, &self.rivals);
+        let faults = (
+            self.storage_failed,
+            self.quarantined,
+            &self.fence,
+            self.conflict,
+            &self.rivals,
+            &self.undecided,
+        );
         (leadership, members, faults, self.restored_index)
     }
 
@@ -268,6 +278,7 @@ pub(super) fn collect_metrics(
         fence: core.fence().cloned(),
         conflict: core.conflict(),
         rivals: core.rivals().cloned().collect(),
+        undecided: core.undecided().collect(),
         contested: core.is_contested(),
         log_read_stalled: core.is_fetch_stalled(),
         restored_index: core.restored_index(),

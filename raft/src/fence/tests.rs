@@ -3,6 +3,7 @@ use raft_types::EntryId;
 use super::*;
 
 mod combinations;
+mod in_use;
 
 const ORIGIN: ClusterId = ClusterId::bootstrapped(7 << 32);
 const KNOWN: Contact = Contact::new(true, false);

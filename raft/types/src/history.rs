@@ -1,6 +1,6 @@
 //! The identity of a log, which tells a copy from its original once either has committed on its own.
 
-use crate::{ClusterId, EntryId, Incarnation, LogIndex, ServerId, Term};
+use crate::{ClientWrites, ClusterId, EntryId, Incarnation, LogIndex, ServerId, Term};
 
 /// The number of terms whose marks are kept.
 const TERMS_MAX: usize = 256;
@@ -10,7 +10,7 @@ const ACKNOWLEDGEMENTS_MAX: usize = 128;
 ///
 /// Copies share their ids, and after a rollback they reuse terms and indexes. So each leader puts a random number, the
 /// *mark* of its term, into its first entry. A history has the marks of the latest terms, and every recovery.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
 pub struct History {
     cluster: Option<ClusterId>,
@@ -22,6 +22,16 @@ pub struct History {
     /// Oldest first. They refer to the log of `cluster`.
     acknowledgements: Vec<Acknowledgement>,
     is_tentative: bool,
+    writes: ClientWrites,
+}
+
+impl PartialEq for History {
+    /// Ignores the writes, because two servers with the same log may know different amounts about them.
+    fn eq(&self, other: &Self) -> bool {
+        let Self { cluster, last, terms, forks, acknowledgements, is_tentative, writes: _ } = self;
+        (cluster, last, terms, forks) == (&other.cluster, &other.last, &other.terms, &other.forks)
+            && (acknowledgements, is_tentative) == (&other.acknowledgements, &other.is_tentative)
+    }
 }
 
 /// A server, its incarnation, and an index that it is known to have stored. [`History::LEFT`] in place of the index
@@ -148,6 +158,13 @@ impl History {
         self.last.index.0.saturating_add(1).saturating_sub(index.0)
     }
 
+    /// The least and the greatest possible number of clients' writes from `index` on. Entries that only the cluster's own
+    /// management adds do not count.
+    #[must_use]
+    pub fn writes_from(&self, index: LogIndex) -> (u64, u64) {
+        self.writes.count(index, self.last.index)
+    }
+
     fn common_cluster(&self, other: &Self) -> Option<ClusterId> {
         self.clusters().rev().find(|own| other.clusters().any(|theirs| theirs == *own))
     }
@@ -189,6 +206,28 @@ impl History {
         self.last = last;
     }
 
+    /// Records whether the last entry is a client's write.
+    pub fn record_write(&mut self, is_write: bool) {
+        let split = self.last_split();
+        self.writes.record(self.last.index, is_write, split);
+    }
+
+    /// Takes over the writes among entries that were not recorded one by one.
+    pub fn record_writes(&mut self, writes: &ClientWrites) {
+        let split = self.last_split();
+        self.writes.extend(writes, split);
+    }
+
+    /// The last entry up to `through` that may be a client's write.
+    #[must_use]
+    pub fn last_write(&self, through: LogIndex) -> Option<LogIndex> {
+        self.writes.last(through.min(self.last.index))
+    }
+
+    fn last_split(&self) -> LogIndex {
+        self.forks.last().map_or(LogIndex::ZERO, |fork| LogIndex(fork.last.index.0.saturating_add(1)))
+    }
+
     /// Extends the history to `last`, across entries that are not known.
     pub fn skip_to(&mut self, last: EntryId) {
         if last.term != self.last.term {
@@ -199,6 +238,7 @@ impl History {
 
     pub fn truncate_after(&mut self, last: EntryId) {
         self.terms.retain(|(_, first, _)| *first <= last.index);
+        self.writes.truncate_after(last.index);
         self.last = last;
     }
 
@@ -228,6 +268,7 @@ impl History {
     pub fn recover(&mut self, first: EntryId, servers: Vec<(ServerId, Incarnation)>, moved: bool) {
         self.forks.push(Fork { parent: self.cluster.take(), last: self.last, servers, moved });
         self.append(first, self.mark_at(self.last.index).map_or(0, |(_, mark)| mark));
+        self.record_write(false);
         self.acknowledgements.clear();
         self.is_tentative = false;
     }

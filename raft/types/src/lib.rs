@@ -15,6 +15,7 @@ pub mod input;
 #[doc(hidden)]
 pub mod redact;
 mod time;
+mod writes;
 
 #[cfg(feature = "clock")]
 pub use clock::Clock;
@@ -26,3 +27,5 @@ pub use configuration::{
 pub use history::{Fork, History, Relation};
 pub use ids::{EntryId, Incarnation, LogIndex, ServerAddress, ServerId, Term};
 pub use time::Time;
+#[doc(hidden)]
+pub use writes::ClientWrites;

@@ -85,10 +85,13 @@ impl Conditions {
                 path.display()
             )
         });
+        let related = self.relatives.describe(name, Kinship::Recovery);
+        let related = related
+            .or_else(|| Relatives::describe_silent(name, &self.replica.raft.current_metrics().undecided));
         let findings = [
             (notes::LOG_CONFLICT, self.log_conflict()),
             (notes::OLD_DATA, evidence),
-            (notes::RELATED_CLUSTER, self.relatives.describe(name, Kinship::Recovery)),
+            (notes::RELATED_CLUSTER, related),
             (notes::DATA_SET_ASIDE, set_aside),
         ];
         findings.into_iter().filter_map(|(code, text)| Some(Finding::new(code, text?)))

@@ -37,7 +37,7 @@ use crate::cluster::peer_client::{PeerClient, cluster_of};
 use crate::cluster::replica::Replica;
 use crate::config::application::Application;
 use crate::config::{ServerConfig, Setup};
-use crate::machine::control::{Control, ControlStore};
+use crate::machine::control::{CONTROL_MARKER, Control, ControlStore};
 use crate::machine::on_disk::trial::RestoreTrial;
 use crate::machine::progress::Progress;
 use crate::maintenance::backup::directory::Directory;
@@ -253,6 +253,10 @@ async fn start_replica(
         progress: Arc::clone(progress),
     };
     let raft = runtime.run(start.run(directory, machine)).await?;
+    // By the marker, Raft tells these commands from clients' writes. Every release of the agent ignores it, which is not known
+    // of other controlled state machines.
+    let extensions =
+        if application.is_builtin_kv_store() { Bytes::from_static(CONTROL_MARKER) } else { extensions };
     let control = Control { raft: raft.clone(), store, extensions, promoter: config.promoter };
     finish_detach(&control, &config.data_dir).await?;
     let startup_parts =

@@ -192,7 +192,8 @@ fn summary_keeps_only_what_the_history_needs() {
     while !disk.entries.is_empty() {
         summary.push(&disk.entries.remove(0));
         let prefix = Prefix { summary: summary.clone(), ..Prefix::default() };
-        assert_eq!(Scripted::start_with(prefix, disk.clone()).core.history, expected);
+        let history = Scripted::start_with(prefix, disk.clone()).core.history;
+        assert_eq!((&history, history.writes_from(LogIndex(1))), (&expected, (2, 2)));
     }
     for (through, landmarks, last) in [(0, &[1, 2, 3, 5][..], Some(6)), (3, &[5], Some(6)), (6, &[], None)] {
         summary.compact_through(LogIndex(through));
@@ -224,4 +225,49 @@ fn state_is_replaced_only_by_a_newer_snapshot_of_a_committed_entry() {
     }
     server.core.state_replaced(&marked_snapshot(2, 0, 3));
     assert_eq!((server.tick_at(0).first_index(), server.core.restored_index()), (LogIndex(4), LogIndex(3)));
+}
+
+/// A leader that has committed one command with these extensions.
+fn leader_after_command(extensions: &'static str) -> Scripted {
+    let mut server = Scripted::leader();
+    server.step(Input::Propose { request: RequestId(1), commands: vec![("x".into(), extensions.into())] });
+    server.acknowledge(&["b", "c"]);
+    server
+}
+
+#[test]
+fn refusal_fences_an_idle_leader_but_leaves_one_in_use_undecided_in_its_log() {
+    let successor = CLUSTER.successor(0);
+    for (extensions, is_in_use) in [("APLEDGR1", false), ("", true)] {
+        let mut server = leader_after_command(extensions);
+        server.core.learn_from_refusal(&"b".into(), Some(successor));
+        assert_eq!(server.core.superseded_by().is_none(), is_in_use);
+        assert_eq!(Vec::from_iter(server.core.undecided()), Vec::from_iter(is_in_use.then_some(successor)));
+        let last = server.core.log.get(server.core.last().index).unwrap();
+        assert_eq!(last.extensions() == &landmark::encode_undecided(successor)[..], is_in_use);
+    }
+    let mut follower = Scripted::follower(&[2], 2);
+    let record =
+        Entry { kind: EntryKind::Barrier, extensions: landmark::encode_undecided(successor), ..entry(2, 3) };
+    follower.append(2, (2, 2), &[record]);
+    follower.core.learn_from_refusal(&"c".into(), Some(successor));
+    assert_eq!(follower.core.superseded_by(), None);
+}
+
+#[test]
+fn write_shows_use_through_an_election_but_not_after_a_restart_or_without_a_quorum() {
+    let mut server = leader_after_command("");
+    let write = server.core.last().index;
+    server.tick_at(2_000);
+    server.core.become_follower(server.core.term(), None);
+    for (millis, expected) in [(11_999, Some(write)), (12_000, None)] {
+        let core = server.tick_at(millis);
+        assert_eq!((core.leader(), core.recent_write()), (None, expected), "{millis}");
+    }
+    let mut restarted = Scripted::follower(&[2, 2], 3);
+    restarted.heartbeat("b", 3);
+    assert_eq!(
+        (restarted.core.side().usage.last_write, restarted.core.recent_write()),
+        (Some(LogIndex(3)), None)
+    );
 }

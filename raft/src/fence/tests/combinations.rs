@@ -4,14 +4,14 @@ use super::*;
 
 /// A side, and what really happened to it.
 #[derive(Clone, Debug)]
-struct Case {
-    side: Side,
+pub(super) struct Case {
+    pub(super) side: Side,
     /// Where its log went at each fork: lower case for a rollback, upper case for a recovery.
     path: &'static str,
-    has_led: bool,
+    pub(super) has_led: bool,
 }
 
-fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: [bool; 4]) -> Case {
+pub(super) fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: [bool; 4]) -> Case {
     let mut history = original(0, false).history;
     for step in path.chars() {
         let (last, cluster) = (history.last(), history.cluster().unwrap());
@@ -32,7 +32,7 @@ fn case(path: &'static str, [has_led, has_leader, moved, has_proof]: [bool; 4]) 
     Case { side: Side { uncommitted: Some(0), ..Side::new(history, has_leader) }, path, has_led }
 }
 
-fn pairs() -> Vec<[Case; 2]> {
+pub(super) fn pairs() -> Vec<[Case; 2]> {
     let flags = (0..16).map(|bits| [0, 1, 2, 3].map(|bit| bits >> bit & 1 == 1));
     let cases: Vec<Case> = ["x", "y", "A", "B", "AC"]
         .into_iter()
@@ -48,13 +48,20 @@ fn pairs() -> Vec<[Case; 2]> {
 }
 
 /// Each side has two servers: 0 and 1, 2 and 3. The second is cut off from its leader, if there is one.
-fn servers([one, other]: &[Case; 2]) -> [Side; 4] {
-    let cut_off = |it: &Case| Side { has_leader: false, ..it.side.clone() };
+pub(super) fn servers([one, other]: &[Case; 2]) -> [Side; 4] {
+    let cut_off = |it: &Case| {
+        let usage = Usage { recent_write: None, ..it.side.usage };
+        Side { has_leader: false, usage, ..it.side.clone() }
+    };
     [one.side.clone(), cut_off(one), other.side.clone(), cut_off(other)]
 }
 
 /// Lets each server, in this order, meet all others until nothing changes. Returns why each side is fenced.
-fn settle(servers: &mut [Side; 4], order: [usize; 4], knows_address: [bool; 2]) -> [Option<Reason>; 2] {
+pub(super) fn settle(
+    servers: &mut [Side; 4],
+    order: [usize; 4],
+    knows_address: [bool; 2],
+) -> [Option<Reason>; 2] {
     for round in 0.. {
         let before = servers.clone();
         for (one, other) in order.into_iter().flat_map(|one| order.map(|other| (one, other))) {
@@ -72,7 +79,7 @@ fn settle(servers: &mut [Side; 4], order: [usize; 4], knows_address: [bool; 2]) 
     [reasons[0], reasons[2]]
 }
 
-fn orders() -> impl Iterator<Item = [usize; 4]> {
+pub(super) fn orders() -> impl Iterator<Item = [usize; 4]> {
     let all = (0..256).map(|bits| [0, 2, 4, 6].map(|shift| bits >> shift & 3));
     all.filter(|order| (0..4).all(|it| order.contains(&it)))
 }
@@ -130,11 +137,12 @@ fn operator_can_reverse_every_verdict_and_every_choice() {
 }
 
 #[test]
-fn simultaneous_opposite_choices_stop_neither_side() {
+fn simultaneous_opposite_choices_stop_neither_side_and_are_noticed() {
     for (pair, order) in pairs().iter().zip(Vec::from_iter(orders()).into_iter().cycle()) {
         let mut servers = servers(pair);
         [servers[0], servers[2]] = [0, 2].map(|it| servers[it].clone().kept(&servers));
         assert_eq!(settle(&mut servers, order, [true; 2]), [None, None], "{pair:#?}");
+        assert!(!servers[0].yields_to_choice(&servers[2]) && !servers[2].yields_to_choice(&servers[0]));
     }
 }
 

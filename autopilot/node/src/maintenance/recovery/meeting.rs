@@ -18,7 +18,7 @@ use crate::compat::maintenance as compat;
 const PATH: &str = "/v1/agent/side";
 /// The limit for one exchange.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a server continues while a recovered member refuses it and cannot be met, as with other tokens.
+/// How long a side that is not in use continues while a recovered member refuses it and cannot be met, as with other tokens.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// The limit for each of the two steps in which a leader gathers its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl Meeting {
         let eventual = own.clone().after_meeting(&self.side, Contact::new(self.is_at_known_address, true));
         let metrics = raft.current_metrics();
         let leader = metrics.leader.as_ref().and_then(|leader| replica.cluster.peer(&leader.id));
-        if eventual.fences == own.fences {
+        if eventual.has_same_verdicts(&own) {
             // There is nothing to prove.
         } else if metrics.role == Role::Leader {
             record_proof(replica).await;

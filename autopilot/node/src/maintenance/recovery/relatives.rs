@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::fence::Side;
-use raft::{LogIndex, ServerId};
+use raft::{ClusterId, LogIndex, ServerId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::introduction::Introduction;
@@ -82,6 +82,18 @@ impl Relatives {
         };
         (!servers.is_empty())
             .then(|| format!("{name} meets the other side of a {cause}: {}. {advice}", servers.join("; ")))
+    }
+
+    /// The text of the finding for undecided sides that do not respond. It lasts until an operator chooses.
+    pub(crate) fn describe_silent(name: &str, undecided: &[ClusterId]) -> Option<String> {
+        let clusters = Vec::from_iter(undecided.iter().map(ClusterId::to_string)).join(", ");
+        (!undecided.is_empty()).then(|| {
+            format!(
+                "{name} has met the other side of a recovery, cluster {clusters}, which may still serve and does not respond on \
+                 its HTTP port. Neither was fenced, because clients use the side that would be. `operator raft keep` chooses \
+                 the side of the server that it is run against"
+            )
+        })
     }
 
     /// Runs until the server stops.
@@ -193,10 +205,22 @@ async fn visit(replica: &Replica, peer: Peer, is_known: bool, has_lasted: bool) 
 /// Says where two sides part and what each has committed since, as the end of a sentence about `other`.
 pub(super) fn describe_split(name: &str, own: &Side, other: &Introduction) -> String {
     own.history.parts_at(&other.side.history).map_or_else(String::new, |at| {
+        let [own_writes, their_writes] = [own, &other.side].map(|it| writes(it, at));
         let [own, theirs] =
             [own, &other.side].map(|it| entries(it.history.entries_from(at), it.entries_at_most(at)));
-        format!(" (from index {at} on, it has committed {theirs} and {name} {own})")
+        format!(
+            " (from index {at} on, it has committed {theirs} and {name} {own}; of the clients' writes, it has {their_writes} \
+             that {name} lacks, and {name} has {own_writes} that it lacks)"
+        )
     })
+}
+
+fn writes(side: &Side, from: LogIndex) -> String {
+    match side.writes_from(from) {
+        (least, Some(most)) if least == most => least.to_string(),
+        (least, Some(most)) => format!("{least} to {most}"),
+        (least, None) => format!("{least} or more"),
+    }
 }
 
 /// Tells each process of this cluster once about the current fences.

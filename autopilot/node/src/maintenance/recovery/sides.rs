@@ -121,7 +121,7 @@ impl Recoverer {
         let others = self.other_side().await?;
         let metrics = self.replica.raft.current_metrics();
         let own = self.side().await?;
-        if others.is_empty() && !Status::of_data(&metrics).awaits_choice() {
+        if others.is_empty() && !Status::of_data(&metrics).awaits_choice() && metrics.undecided.is_empty() {
             return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
         }
         let mut plan = KeepPlan::default();
@@ -180,10 +180,18 @@ impl Recoverer {
         let sides: Vec<Side> = others.iter().chain(&members).map(|(_, it)| it.side.clone()).collect();
         let choice = Meeting::relaying(self.side().await?.kept(&sides));
         // The other side stops first. If one of its servers is missed, the others tell it.
-        for servers in [others, members] {
+        for servers in [&others, &members] {
             join_all(servers.iter().map(|(peer, _)| choice.send(replica, peer))).await;
         }
-        choice.hold(replica).await?;
+        let own = choice.hold(replica).await?;
+        for (_, other) in self.ask_all(others.into_iter().map(|(peer, _)| peer).collect()).await {
+            if own.is_relative(&other.side) && !other.is_fenced && !other.side.yields_to_choice(&own) {
+                return Err(ApiError::OutcomeUnknown(format!(
+                    "the side of {} was chosen at the same time, so both may serve; repeat this against one side only",
+                    other.name
+                )));
+            }
+        }
         self.events.report_as(Repair::Kept, &by, &plan.warnings.join(" "));
         match self.follows_leader().await {
             true => Ok(Reply::json(&call, &plan)),
@@ -199,7 +207,8 @@ impl Recoverer {
     }
 
     async fn rejoin_source(&self) -> Result<(Peer, Introduction), ApiError> {
-        let source = self.other_side().await?.into_iter().find(|(_, it)| it.serves());
+        let mut serving = self.other_side().await?;
+        serving.retain(|(_, it)| it.serves());
         let raft = &self.replica.raft;
         let metrics = self.replica.raft.current_metrics();
         // A disputed side with a quorum is only holding an election.
@@ -208,7 +217,7 @@ impl Recoverer {
             status => status.awaits_choice(),
         };
         if !may_rejoin {
-            return Err(refused(match source {
+            return Err(refused(match serving.first() {
                 Some(_) => {
                     "this side can serve too; to give it up, run `operator raft keep` against the other side first"
                 }
@@ -217,8 +226,13 @@ impl Recoverer {
                 }
             }));
         }
-        let (peer, source) = source.ok_or_else(|| {
-            refused(if has_conflict(&metrics) {
+        let own = self.side().await?;
+        let position = own.side_to_join(&Vec::from_iter(serving.iter().map(|(_, it)| it.side.clone())));
+        let position = position.ok_or_else(|| {
+            refused(if !serving.is_empty() {
+                "several other sides serve, or the one that serves is not the one that this server was fenced for; start \
+                 that one, or run `autopilot operator raft keep` against the side that you want, and repeat this"
+            } else if has_conflict(&metrics) {
                 "no server of the other side responds and has a leader; if they run but are no quorum, stop the servers that \
                  have a conflict, run `autopilot operator raft recover` against another, start them, and repeat this"
             } else {
@@ -226,7 +240,7 @@ impl Recoverer {
                  `autopilot join`, which reports another cluster, and repeat this"
             })
         })?;
-        let own = self.side().await?;
+        let (peer, source) = serving.swap_remove(position);
         let is_other = |it: &&Server| {
             it.address != *raft.address() && !was_this_server(it, &metrics, &own, &source.side)
         };

@@ -9,8 +9,10 @@ use raft::{ClusterId, Metrics};
 pub(super) enum Invariant {
     /// A detached copy neither stops a cluster nor is stopped. Nor does a copy at an unknown address stop one.
     DrillIsHarmless,
-    /// A fenced server commits nothing, and of a cluster and its recovery that have met, at most one does.
+    /// A fenced server commits nothing, and of a cluster and its recovery that have met, at most one does, unless they are undecided.
     OneClusterCommits,
+    /// No meeting fences a leader that has acknowledged a write since the split, except as a copy or by a choice.
+    SideInUseServes,
     /// A restart does not lift a fence.
     FenceIsDurable,
     /// Only an operator's request takes an applied command from a server.

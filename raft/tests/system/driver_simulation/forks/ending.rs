@@ -37,10 +37,12 @@ impl World {
 
     async fn intervene(&mut self, chosen: usize, round: usize) {
         let raft = self.raft(chosen).unwrap();
-        // A side without a leader may not be fenced by a meeting, and then cannot rejoin.
+        // A side without a leader may not be fenced by a meeting, and then cannot rejoin. Nor can a server whose fence names
+        // a side that is gone.
         let mut servers = (0..self.production_count).filter_map(|host| self.raft(host));
-        let has_rival =
-            servers.any(|it| cluster(&it) != cluster(&raft) && it.current_metrics().fence.is_none());
+        let has_rival = servers.any(|it| {
+            cluster(&it) != cluster(&raft) && (it.current_metrics().fence.is_none() || round % 5 == 4)
+        });
         if is_stopped(&raft) || has_rival {
             self.keep(chosen).await;
         } else if let Some(leader) = self.leader(chosen, cluster(&raft))

@@ -18,7 +18,7 @@ use checks::Invariant;
 use world::World;
 
 /// The situations that the default seeds must reach.
-const SITUATIONS: [&str; 11] = [
+const SITUATIONS: [&str; 12] = [
     "rebuilt",
     "rolled back",
     "detached",
@@ -26,6 +26,7 @@ const SITUATIONS: [&str; 11] = [
     "recovered",
     "joined",
     "fenced",
+    "undecided",
     "conflict",
     "kept",
     "rejoined",

@@ -124,7 +124,15 @@ impl World {
     pub(super) async fn rejoin(&mut self, host: usize, power: Power) -> Option<()> {
         let raft = self.raft(host).filter(is_stopped)?;
         let production = self.reachable(host).into_iter().filter(|(other, _)| *other < self.production_count);
-        let leader = production.filter_map(|(_, other)| self.leader(host, cluster(&other))).next_back()?;
+        let (own, mut leaders, mut sides) = (raft.side().await.ok()?, Vec::new(), Vec::new());
+        for leader in production.filter_map(|(_, other)| self.leader(host, cluster(&other))) {
+            let side = leader.side().await.ok()?;
+            if own.is_relative(&side) {
+                sides.push(side);
+                leaders.push(leader);
+            }
+        }
+        let leader = leaders.swap_remove(own.side_to_join(&sides)?);
         let (meta, state) = fetch(&leader, true).await?;
         let rejoin = raft.rejoin(raft.current_metrics().last, meta, Cursor::new(state.clone()));
         let done = self.change_data(host, power, Some(&state), rejoin).await;

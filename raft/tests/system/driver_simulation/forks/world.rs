@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use raft::fence::Contact;
+use raft::fence::{Contact, Reason};
 use raft::transport::MemoryNetwork;
-use raft::{ClusterId, Configuration, Raft, Role, Server};
+use raft::{ClusterId, Configuration, LogIndex, Raft, Role, Server, Term};
 use rand::RngExt;
 
 use super::checks::{Invariant, Truth};
@@ -25,6 +25,8 @@ pub(super) struct World {
     pub(super) truth: Truth,
     pub(super) reached: BTreeMap<&'static str, u32>,
     last_value: u64,
+    /// The last write that each host has acknowledged in a cluster and a term, since its start.
+    last_write: BTreeMap<(usize, Option<ClusterId>, Term), LogIndex>,
     traces: bool,
 }
 
@@ -42,6 +44,7 @@ impl World {
             truth: Truth::default(),
             reached: BTreeMap::new(),
             last_value: 0,
+            last_write: BTreeMap::new(),
             traces,
         };
         world.truth.seed = seed;
@@ -118,6 +121,7 @@ impl World {
 
     pub(super) async fn crash(&mut self, host: usize, crash: Crash) {
         self.observe(host);
+        self.last_write.retain(|(writer, ..), _| *writer != host);
         let host = &mut self.hosts[host];
         let Some(server) = host.server.take() else { return };
         if crash == Crash::PowerFailure {
@@ -142,6 +146,7 @@ impl World {
         host.applied = state;
         host.fenced_in = metrics.fence.as_ref().map(|fence| fence.fenced);
         self.reached.extend(metrics.fence.is_some().then_some(("fenced", 1)));
+        self.reached.extend(metrics.undecided.first().map(|_| ("undecided", 1)));
         self.reached.extend(metrics.conflict.map(|_| ("conflict", 1)));
     }
 
@@ -153,7 +158,8 @@ impl World {
             let Some(raft) = self.raft(host) else { continue };
             self.observe(host);
             self.last_value += 1;
-            if soon(raft.propose(self.last_value.to_le_bytes().to_vec())).await.is_some() {
+            if let Some(applied) = soon(raft.propose(self.last_value.to_le_bytes().to_vec())).await {
+                self.last_write.insert((host, cluster(&raft), applied.id.term), applied.id.index);
                 let Host { address, fenced_in, .. } = self.hosts[host];
                 let detail = format_args!("{address} commits although it is fenced");
                 self.truth.require(Invariant::OneClusterCommits, fenced_in.is_none(), detail);
@@ -168,12 +174,23 @@ impl World {
     pub(super) async fn meet(&self, host: usize, has_lasted: bool) -> Option<()> {
         for (other, raft) in self.reachable(host).into_iter().filter(|(other, _)| *other != host) {
             let contact = Contact::new(other < self.production_count || self.knows_drill, has_lasted);
-            self.raft(host)?.meet(raft.side().await.ok()?, contact).await.ok()?;
+            let own = self.raft(host)?;
+            let (before, side) = (own.current_metrics(), raft.side().await.ok()?);
+            let fence = own.meet(side, contact).await.ok()?.fence().cloned();
+            // Every step writes, so a leader that has committed one in its term is in use, unless it is from before the split.
+            let written = self.last_write.get(&(host, before.configuration.cluster(), before.term));
+            if let (Role::Leader, Some(written), Some(fence)) = (before.role, written, fence) {
+                let is_allowed = matches!(fence.reason, Reason::Chosen(_) | Reason::Copy)
+                    || fence.split.as_ref().is_some_and(|split| *written < split.at)
+                    || own.current_metrics().term > before.term;
+                self.truth.require(Invariant::SideInUseServes, is_allowed, format_args!("{fence:?}"));
+            }
         }
         Some(())
     }
 
-    /// Lets all servers meet that this host can reach, and checks that no cluster goes on beside its recovery.
+    /// Lets all servers meet that this host can reach, and checks that no cluster goes on beside its recovery, unless they
+    /// are undecided.
     pub(super) async fn meet_all(&mut self, from: usize) {
         let servers = self.reachable(from);
         let leads = |(_, raft): &&(usize, Raft)| raft.current_metrics().role == Role::Leader;
@@ -193,7 +210,10 @@ impl World {
             servers.iter().filter(|(_, raft)| cluster(raft).is_some_and(|it| clusters.contains(&it)))
         {
             let Ok(side) = raft.side().await else { continue };
-            if side.history.clusters().filter(|it| clusters.contains(it)).count() > 1 {
+            let undecided = &raft.current_metrics().undecided;
+            if side.history.clusters().filter(|it| clusters.contains(it) && !undecided.contains(it)).count()
+                > 1
+            {
                 self.truth.require(
                     Invariant::OneClusterCommits,
                     false,
