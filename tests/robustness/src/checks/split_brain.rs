@@ -1,4 +1,4 @@
-//! Two clusters of one origin never both take writes while they can reach each other.
+//! Two clusters of one origin do not both take writes while they can reach each other, unless clients used both.
 
 use crate::cluster::Cluster;
 use crate::journal::Seconds;
@@ -23,11 +23,15 @@ pub(super) fn check(cluster: &Cluster) {
 
 /// Checks two servers whose clusters have met.
 pub(crate) fn check_pair(cluster: &Cluster, a: usize, b: usize) {
-    if misses_write(cluster, a, b) && misses_write(cluster, b, a) {
+    if both_take_writes(cluster, a, b) {
         let [a, b] = [a, b].map(|server| cluster.names(&[server]));
         let message = format!("{a} and {b} have met, and each acknowledges writes that the other lacks");
         cluster.journal.violation(CODE, message);
     }
+}
+
+pub(crate) fn both_take_writes(cluster: &Cluster, a: usize, b: usize) -> bool {
+    misses_write(cluster, a, b) && misses_write(cluster, b, a)
 }
 
 fn misses_write(cluster: &Cluster, writer: usize, reader: usize) -> bool {

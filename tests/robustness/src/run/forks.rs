@@ -142,12 +142,16 @@ impl Executor {
             run.wait(duration)?;
             Ok((run.side(&majority)?, run.side(servers)?))
         })?;
-        self.meet(majority[0], servers[0])?;
+        self.meet_in_use(majority[0], servers[0])?;
+        self.require("original", "fork/side-in-use-stopped", RECOVERY, |run| {
+            run.try_write_to_all(&majority[..1])
+        })?;
+        let both_served = split_brain::both_take_writes(&self.cluster, majority[0], servers[0]);
         if random.random() {
             // Neither side can learn of the fence from the other again.
             self.partitioned(servers, |run| {
                 run.inject(Action::Disk(DiskFault::PowerCut), &run.cluster.all(), 0.0)?;
-                run.meet(majority[0], servers[0])
+                if both_served { run.wait(DISCOVERY) } else { run.meet(majority[0], servers[0]) }
             })?;
         }
         let mut found = self.choose(keep, &original, &fork, random)?;
@@ -168,6 +172,24 @@ impl Executor {
         self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
         self.expect_one_side(a, b);
         Ok(())
+    }
+
+    /// Both sides may go on, because clients use them, but then both must say so.
+    fn meet_in_use(&mut self, a: usize, b: usize) -> Result<()> {
+        self.wait(DISCOVERY + latency_allowance(&self.cluster))?;
+        self.journal.count("checked/two-clusters");
+        if !split_brain::both_take_writes(&self.cluster, a, b) {
+            return Ok(());
+        }
+        self.require("alarm", "split-brain/no-alarm", RECOVERY, |run| {
+            for server in [a, b] {
+                let health = run.cluster.workload.request(server, "GET", "operator/autopilot/health", "");
+                if !health.is_ok_and(|it| it.body.contains("related-cluster")) {
+                    return Ok(Err(format!("{} raises no finding", run.cluster.names(&[server]))));
+                }
+            }
+            Ok(Ok(()))
+        })
     }
 
     pub(super) fn expect_one_side(&self, a: usize, b: usize) {
@@ -207,11 +229,16 @@ impl Executor {
         entries.map(|entry| entry.path().join("backup.snap")).collect()
     }
 
-    /// Runs `keep` on a server unless its side commits, and then `rejoin` on the servers of the other side.
+    /// Runs `keep` on a server unless only its side commits, and then `rejoin` on the servers of the other side.
     pub(super) fn reunite(&mut self, kept: usize, others: &[usize]) -> Result<()> {
         let mut is_kept = false;
         self.require("keep", "fork/kept-side-stopped", 2.0 * RECOVERY, |run| {
-            let result = run.try_write_to_all(&[kept])?.map(drop);
+            let mut result = run.try_write_to_all(&[kept])?.map(drop);
+            if let Some(other) =
+                others.iter().find(|it| split_brain::both_take_writes(&run.cluster, kept, **it))
+            {
+                result = Err(format!("{} takes writes too", run.cluster.names(&[*other])));
+            }
             if result.is_err() && !is_kept {
                 // This is refused if the side only lacks a leader for the moment.
                 is_kept = run.run_once(kept, KEEP, "keep")?.is_ok();
