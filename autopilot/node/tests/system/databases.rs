@@ -12,9 +12,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{assert_error, counter, http, start, start_alone, text, wait_for_note, wait_until};
+use crate::{
+    assert_error, counter, http, start, start_alone, start_with_elections, text, wait_for_note, wait_until,
+    with_local_ports,
+};
 
 const FILE: &str = "list.db";
+/// If this file exists, the commit of the second row deletes it, and adds its text as a row that no command wrote.
+const STRAY_ROW: &str = "stray-row";
 
 /// A list of JSON values, exported as `R`. Only `sync` writes its file. A method fails while the file `fail-METHOD`
 /// exists, with that file's text.
@@ -60,6 +65,7 @@ impl<R: Serialize + DeserializeOwned + 'static> Durable for List<R> {
     }
 
     fn apply(contents: &mut Contents, row: Value, _: &Context) -> DatabaseResult<usize> {
+        contents.check("apply")?;
         contents.rows.push(row);
         Ok(contents.rows.len())
     }
@@ -68,6 +74,13 @@ impl<R: Serialize + DeserializeOwned + 'static> Durable for List<R> {
         if contents.rows.contains(&json!("orphan")) {
             return Err("a deferred constraint failed".into());
         }
+        if contents.rows.len() == 2
+            && let Ok(row) = std::fs::read_to_string(contents.directory.join(STRAY_ROW))
+        {
+            std::fs::remove_file(contents.directory.join(STRAY_ROW))?;
+            contents.rows.push(json!(row));
+        }
+        let records = if contents.rows.contains(&json!("no checkpoint")) { &[] } else { records };
         for (key, value) in records {
             contents.checkpoint.remove(*key);
             contents.checkpoint.extend(value.map(|value| (key.to_vec(), value.to_vec())));
@@ -92,6 +105,9 @@ impl<R: Serialize + DeserializeOwned + 'static> Durable for List<R> {
 
     fn export(view: &Contents, mut emit: impl FnMut(R) -> DatabaseResult<()>) -> DatabaseResult<()> {
         view.check("export")?;
+        if view.rows.contains(&json!("damaged page")) {
+            return Err("database disk image is malformed".into());
+        }
         view.rows.iter().try_for_each(|row| {
             if row == "slow" {
                 std::thread::sleep(Duration::from_millis(500));
@@ -124,6 +140,13 @@ async fn three() -> (Cluster, usize, usize) {
     cluster.ready().await;
     let leader = cluster.leader().await;
     (cluster, leader, (leader + 1) % 3)
+}
+
+/// Returns one node with one row. It elects itself again after a restart.
+async fn one() -> Cluster {
+    let cluster = start_with_elections(1, list).await;
+    cluster.node(0).propose(&json!("first")).await.unwrap();
+    cluster
 }
 
 /// The method fails until the result is dropped.
@@ -311,4 +334,102 @@ async fn state_in_memory_is_converted_through_a_backup() {
     new.node(0).propose(&json!(2)).await.unwrap();
     assert_eq!(rows(new.node(0)).await, Some(json!([1, 2])));
     tokio::join!(old.shutdown(), new.shutdown());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_and_waits_see_committed_rows() {
+    let (cluster, leader, follower) = three().await;
+    for expected in 2..22 {
+        let (_, index) = cluster.node(leader).propose_with_index(&json!(0)).await.unwrap();
+        for node in cluster.running() {
+            node.wait_for_index(index).await.unwrap();
+            assert_eq!(node.try_read_stale(|view| view.rows.len()), Ok(expected));
+        }
+    }
+    assert_eq!(restore(cluster.node(leader), json!(7)).await.0, 200);
+    let waited = cluster.node(follower).wait_for(|view| view.rows.get(1).cloned());
+    let row = json!(8);
+    assert_eq!(tokio::join!(waited, cluster.node(leader).propose(&row)), (Ok(json!(8)), Ok(2)));
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+/// Proposes the second row, after which one database adds a stray one.
+async fn add_stray_row(cluster: &Cluster, index: usize, row: &str) {
+    std::fs::write(cluster.data_dir(index).join(STRAY_ROW), row).unwrap();
+    cluster.node(index).propose(&json!(2)).await.unwrap();
+}
+
+/// Waits until a comparison finds that the node has diverged, and until it has these rows again.
+async fn wait_for_rebuild(node: &Node<OnDisk<List>>, expected: Value) {
+    let has_diverged = async || node.verify().await.is_ok_and(|it| it.result.code == "diverged");
+    wait_until("the verdict", has_diverged).await;
+    wait_until("the rebuild", async || rows(node).await.as_ref() == Some(&expected)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_row_is_found_and_rebuilt() {
+    let (cluster, _, follower) = three().await;
+    add_stray_row(&cluster, follower, "stray").await;
+    wait_for_rebuild(cluster.node(follower), json!(["first", 2])).await;
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_with_a_damaged_page_is_rebuilt() {
+    let (cluster, leader, _) = three().await;
+    add_stray_row(&cluster, leader, "damaged page").await;
+    wait_for_rebuild(cluster.node(leader), json!(["first", 2])).await;
+    let mut files = std::fs::read_dir(cluster.data_dir(leader)).unwrap().map(|it| it.unwrap().path());
+    assert!(files.any(|directory| directory.join(FILE).exists()), "the evidence is kept");
+    assert_eq!(cluster.node(leader).propose(&json!(3)).await, Ok(3));
+    cluster.assert_replicas_agree().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[should_panic(expected = r#"a replay on n0 gives another state, in the row "stray""#)]
+async fn test_cluster_names_a_row_that_no_command_wrote() {
+    let cluster = one().await;
+    add_stray_row(&cluster, 0, "stray").await;
+    cluster.assert_replicas_agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_error_stops_the_server_and_loses_no_command() {
+    let mut cluster = one().await;
+    let fault = fail(&cluster.data_dir(0), "apply", "no space");
+    let error = cluster.node(0).propose(&json!(2)).await.unwrap_err();
+    assert_eq!(error.outcome(), autopilot_node::CommandOutcome::Unknown);
+    assert_error(cluster.node(0).run_until(std::future::pending()).await, "no space");
+    drop(fault);
+    cluster.restart(0).await;
+    assert_eq!(rows(cluster.node(0)).await, Some(json!(["first", 2])));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn view_of_another_entry_gives_no_snapshot() {
+    let cluster = one().await;
+    cluster.node(0).propose(&json!("no checkpoint")).await.unwrap();
+    assert_error(cluster.node(0).raft().snapshot().await, "`commit` must store the checkpoint");
+    cluster.shutdown().await;
+}
+
+/// Young clusters have the same terms and indexes, so the position of the database fits the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn database_of_another_cluster_is_refused() {
+    let (mut own, mut other) = tokio::join!(one(), one());
+    for _ in 0..10 {
+        own.node(0).propose(&json!(0)).await.unwrap();
+    }
+    tokio::join!(own.stop(0), other.stop(0));
+    let database = other.data_dir(0);
+    let builder = Node::durable_builder("list", move |_| List::<Value>::open(&database));
+    let started = with_local_ports(builder, &own.data_dir(0)).repair_at_start(true).start().await;
+    assert_error(started, "the database belongs to cluster");
+    own.restart(0).await;
+    assert_eq!(own.node(0).read(|view| view.rows.len()).await, Ok(11));
+    own.shutdown().await;
 }

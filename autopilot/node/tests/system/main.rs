@@ -17,7 +17,6 @@ mod promoter;
 mod repair;
 mod services;
 mod settings;
-mod sqlite;
 mod upgrades;
 
 use std::path::Path;
