@@ -86,7 +86,8 @@ fn none_of_three_sides_is_stopped_while_in_use_and_all_agree() {
         let mut cases = Vec::new();
         for bits in 0..8 {
             let [moved, has_proof, is_used] = [0, 1, 2].map(|bit| bits >> bit & 1 == 1);
-            if !(moved && path == "x") && !(has_proof && ["B", "AC"].contains(&path)) {
+            let is_pointless = (moved && path == "x") || (has_proof && ["B", "AC"].contains(&path));
+            if !is_pointless {
                 cases.push(used(
                     case(path, [true, true, moved, has_proof]),
                     if is_used { Use::Now } else { Use::Never },
