@@ -162,12 +162,50 @@ async fn one_server_stops_at_a_time() {
 async fn server_without_peers_stops_and_leaves() {
     let mut machines = Machines::default();
     machines.start("n1").await.stop().await.unwrap();
-    assert_eq!(machines.start("n1").await.leave().await, Ok(LeaveResponse::Left));
     let n1 = machines.start("n1").await;
+    assert!(
+        matches!(n1.leave().await, Err(ManagedError::NoLeader(_))),
+        "it may be a member that has lost its disk"
+    );
     n1.bootstrap().await.unwrap();
     n1.stop().await.unwrap();
     assert_eq!(machines.start("n1").await.leave().await, Ok(LeaveResponse::Last));
-    machines.start("n1").await.propose("ping").await.unwrap();
+
+    let [n1, n2] = [machines.start("n1").await, machines.start("n2").await];
+    n2.join(["n1"], &[]).await.unwrap();
+    n2.raft().shutdown().await;
+    n1.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn leave_during_a_join_leaves_no_member_behind() {
+    let mut machines = Machines::default();
+    let [n1, _n2, _n3] = machines.three().await;
+    machines.network.inject_faults(1, 5..=5, 0);
+    for delay in (0..60).step_by(4) {
+        let server = machines.start(&format!("new{delay}")).await;
+        let leave = async {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            server.leave().await
+        };
+        assert_eq!(tokio::join!(server.join(["n2"], &[("rack", "d")]), leave).1, Ok(LeaveResponse::Left));
+        sleep_secs(1).await;
+        assert_eq!(n1.raft().configuration().configuration.servers().len(), 3, "after {delay} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_do_not_act_on_another_member_by_mistake() {
+    let mut machines = Machines::default();
+    let [n1, n2, n3] = machines.three().await;
+    assert_eq!(n3.add_server("typo", "n2").await.unwrap_err().code(), Some("invalid-request"));
+    n3.raft().shutdown().await;
+    let copy = machines.start_at("n3", "elsewhere").await;
+    for error in [copy.stop().await.unwrap_err(), copy.leave().await.unwrap_err()] {
+        assert_eq!(error.code(), Some("not-member"));
+    }
+    assert_eq!(n2.raft().configuration().configuration.voters().count(), 3);
+    assert!(n1.supervisor().current().unwrap().last_overrides().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

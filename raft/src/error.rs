@@ -83,10 +83,10 @@ pub enum ProposeError {
         limit: usize,
     },
     /// While the command was pending, leadership was lost, the server stopped, or the state machine stalled
-    /// for [`Config::apply_stall_limit`](crate::Config::apply_stall_limit). It **may** still be applied: read
-    /// before retrying.
+    /// for [`Config::apply_stall_limit`](crate::Config::apply_stall_limit); or the response to a forwarded command did not
+    /// arrive. It **may** still be applied: read before retrying.
     #[error(
-        "leadership was lost or the state machine stalled while the command waited; it may be applied yet"
+        "leadership was lost, or the state machine or the leader stalled while the command waited; it may be applied yet"
     )]
     OutcomeUnknown,
     /// A restore replaced the state while the command was pending. Its effect is lost with the old state,

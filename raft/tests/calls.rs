@@ -304,3 +304,24 @@ async fn server_without_calls_receives_only_a_harmless_pre_vote() {
     leader.propose("still works").await.unwrap();
     assert_eq!(machine.commands(), ["still works"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn follower_refuses_proposals_beyond_its_memory_limit() {
+    let cluster = Cluster::bootstrapped(&IDS, no_elections()).await;
+    let follower = &cluster["b"].raft;
+    follower.propose_to_leader("first").await.unwrap();
+    // The requests are lost, so the leader's own limits play no part.
+    cluster.network.inject_faults(1, 1..=1, 1000);
+    let command = Bytes::from(vec![0; 8 << 20]);
+    let proposals = [(); 9].map(|()| {
+        follower.spawn(|raft| {
+            let command = command.clone();
+            async move { raft.propose_to_leader(command).await }
+        })
+    });
+    let mut overloaded = 0;
+    for proposal in proposals {
+        overloaded += usize::from(proposal.await.unwrap() == Err(ProposeError::Overloaded));
+    }
+    assert_eq!(overloaded, 1);
+}

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use raft::{
 use raft_types::{Configuration, Server, ServerAddress, ServerId};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::error::ManagedError;
 use super::protocol::{ClusterHealth, Departed, Failure, Request, SERVICE};
@@ -73,14 +73,15 @@ pub struct ManagedRaft {
     raft: Raft,
     supervisor: Supervisor,
     ledger: ReplicatedLedger,
-    joining: Arc<Joining>,
+    joining: Arc<Mutex<Joining>>,
 }
 
 #[derive(Debug, Default)]
 struct Joining {
     /// The addresses of the last call of `join`.
-    addresses: Mutex<Vec<ServerAddress>>,
-    has_succeeded: AtomicBool,
+    addresses: Vec<ServerAddress>,
+    /// Ends the running calls of `join`, which would otherwise undo a leave.
+    cancel: CancellationToken,
 }
 
 impl ManagedRaft {
@@ -153,8 +154,17 @@ impl ManagedRaft {
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
         tags: &[(&str, &str)],
     ) -> Result<(), ManagedError> {
-        *self.joining.addresses.lock() = addresses.into_iter().map(Into::into).collect();
+        self.joining.lock().addresses = addresses.into_iter().map(Into::into).collect();
+        let cancel = self.joining.lock().cancel.clone();
         let tags = BTreeMap::from_iter(tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())));
+        tokio::select! {
+            biased;
+            () = cancel.cancelled() => Err(ManagedError::OutcomeUnknown { cause: "`leave` has ended the join".to_owned() }),
+            result = self.join_with(tags) => result,
+        }
+    }
+
+    async fn join_with(&self, tags: BTreeMap<String, String>) -> Result<(), ManagedError> {
         let request = Request::Join { tags: tags.clone() };
         while let Err(error) = self.request_repeatedly::<()>(&request).await {
             match &error {
@@ -177,12 +187,11 @@ impl ManagedRaft {
             }
             tracing::info!(%error, "still waiting to join a cluster");
         }
-        self.joining.has_succeeded.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Adds another server on an operator's request, as [`Autopilot::add_server`] does. Unlike [`join`](Self::join), it lets
-    /// a server return that has left.
+    /// a server return that has left. A member with that address is evicted, unless it still responds there.
     ///
     /// # Errors
     /// See [`ManagedError`].
@@ -240,10 +249,10 @@ impl ManagedRaft {
     }
 
     /// Stops this server for a restart, and returns when the process may exit. A leader first transfers leadership, and the
-    /// leader must [approve](Autopilot::safe_to_stop) the stop. The only member of a cluster needs no approval, and neither
-    /// does a server that has failed or has no data.
+    /// leader must [approve](Autopilot::safe_to_stop) the stop. The only voter needs no approval if no other member could
+    /// take its place, and neither does a server that has failed or has no data.
     ///
-    /// To stop although the quorum needs this server, as it needs each of two voters, call [`Raft::shutdown`].
+    /// To stop anyway, as for the shutdown of a whole cluster, call [`Raft::shutdown`].
     ///
     /// # Errors
     /// [`ManagedError::Waiting`] says what has prevented the stop for 10 s. After any error the server keeps running.
@@ -262,13 +271,11 @@ impl ManagedRaft {
     /// The result is [`LeaveResponse::Left`], or [`LeaveResponse::Last`] if it stays the only member.
     ///
     /// # Errors
-    /// [`ManagedError::Waiting`] says why the cluster needs this server. After any error the server keeps running.
+    /// [`ManagedError::Waiting`] says why the cluster needs this server. Only a leader knows whether a server without data is a
+    /// member, so that needs one too. After any error the server keeps running.
     pub async fn leave(&self) -> Result<LeaveResponse, ManagedError> {
-        let may_be_member = self.raft.has_state() || self.joining.has_succeeded.load(Ordering::Relaxed);
-        let departed = match may_be_member {
-            true => self.request_repeatedly(&Request::Leave).await?,
-            false => Departed::Left,
-        };
+        std::mem::take(&mut self.joining.lock().cancel).cancel();
+        let departed = self.request_repeatedly(&Request::Leave).await?;
         self.shutdown().await;
         Ok(match departed {
             Departed::Left => LeaveResponse::Left,
@@ -309,26 +316,22 @@ impl ManagedRaft {
     /// Repeats a request while its outcome is unknown or the leader expects it to succeed soon.
     async fn request_repeatedly<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ManagedError> {
         let mut retries = Retries::new();
+        // The failure of an earlier attempt that may have changed something.
         let mut earlier = None;
         loop {
             let failure = match self.request(request, None).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(failure)) => failure,
                 Err(CallError::OutcomeUnknown { cause }) => Failure::Unknown { cause },
-                // This attempt has changed nothing, but an earlier one may have.
-                Err(error) => {
-                    return Err(match earlier {
-                        Some(earlier) => {
-                            ManagedError::OutcomeUnknown { cause: format!("{earlier}; then {error}") }
-                        }
-                        None => error.into(),
-                    });
-                }
+                Err(error) => return Err(after_earlier(earlier, error)),
             };
-            match &failure {
-                Failure::Unknown { cause } if retries.has_time() => earlier = Some(cause.clone()),
-                Failure::Waiting { soon: true, .. } if retries.has_time() => {}
-                _ => return Err(failure.into()),
+            if !retries.has_time()
+                || !matches!(failure, Failure::Unknown { .. } | Failure::Waiting { soon: true, .. })
+            {
+                return Err(failure.into());
+            }
+            if !matches!(earlier, Some(Failure::Unknown { .. })) {
+                earlier = Some(failure);
             }
             retries.pause().await;
         }
@@ -340,7 +343,7 @@ impl ManagedRaft {
         timeout: Option<Duration>,
     ) -> Result<Result<T, Failure>, CallError> {
         let mut options = CallOptions::default();
-        options.addresses = self.joining.addresses.lock().clone();
+        options.addresses = self.joining.lock().addresses.clone();
         options.timeout = timeout;
         let request = serde_json::to_vec(request).expect("strings always serialize to JSON");
         let response = self.raft.call_leader_with(SERVICE, request, &options).await?;
@@ -349,6 +352,24 @@ impl ManagedRaft {
                 "the leader may run a later release, because its response cannot be read: {error}"
             ),
         })
+    }
+}
+
+/// Keeps the last attempt's claim that nothing was changed from standing for the earlier ones.
+fn after_earlier(earlier: Option<Failure>, error: CallError) -> ManagedError {
+    let last = match &error {
+        CallError::Unavailable { cause } => cause.clone(),
+        CallError::Unsupported { reason } | CallError::Rejected { reason } => reason.clone(),
+        _ => error.to_string(),
+    };
+    match earlier {
+        Some(Failure::Unknown { cause }) => {
+            ManagedError::OutcomeUnknown { cause: format!("{cause}; then {last}") }
+        }
+        Some(Failure::Waiting { code, message, .. }) if error != CallError::Stopped => {
+            ManagedError::Waiting { code, message: format!("{message}; then {last}") }
+        }
+        _ => error.into(),
     }
 }
 

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use raft::core::Peer;
 use raft::{Call, Calls, Raft, WeakRaft};
+use raft_types::{Server, ServerAddress, ServerId};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::protocol::{ClusterHealth, Departed, Failure, Request};
 use crate::driver::{Autopilot, Supervisor};
 use crate::model::{
-    Actor, AddServerError, ClusterError, LeaveResponse, PruneError, PruneReport, Reason, RequestError,
+    Actor, AddServerError, AddServerOutcome, ClusterError, LeaveResponse, NodeStatus, PruneError,
+    PruneReport, Reason, RequestError, ServerState, Tombstone,
 };
 use crate::raft_application::{ReplicatedLedger, SetTagsError};
 
@@ -25,17 +27,35 @@ pub(super) async fn serve(
     ledger: ReplicatedLedger,
 ) {
     let mut running = JoinSet::new();
+    // The tasks of the joins that are running, and their callers.
+    let mut joining = Vec::new();
     while let Some(call) = calls.next().await {
-        while running.try_join_next().is_some() {}
-        if running.len() >= RUNNING_MAX {
-            running.join_next().await;
+        while let Some(task) = match running.len() < RUNNING_MAX {
+            true => running.try_join_next_with_id(),
+            false => running.join_next_with_id().await,
+        } {
+            let ended = task.map_or_else(|error| error.id(), |(id, ())| id);
+            joining.retain(|(task, _)| *task != ended);
         }
         let (Some(raft), Some(autopilot)) = (raft.upgrade(), supervisor.current()) else {
             call.decline(RequestError::NotRunning.to_string());
             continue;
         };
-        let autopilot = autopilot.acting_as(Actor::named(format!("server {}", call.caller().id)));
-        running.spawn(Leader { raft, autopilot, ledger: ledger.clone() }.handle(call));
+        let Ok(request) = serde_json::from_slice(call.request()) else {
+            let message = format!("the leader {} runs a release that lacks this request", raft.id());
+            respond(call, Err::<(), _>(Error::refused("unsupported", message)));
+            continue;
+        };
+        let (caller, is_join) = (call.caller().id.clone(), matches!(request, Request::Join { .. }));
+        if matches!(request, Request::Leave) && joining.iter().any(|(_, id)| *id == caller) {
+            call.decline("the caller's join is still running");
+            continue;
+        }
+        let autopilot = autopilot.acting_as(Actor::named(format!("the application on {caller}")));
+        let task = running.spawn(Leader { raft, autopilot, ledger: ledger.clone() }.handle(call, request));
+        if is_join {
+            joining.push((task.id(), caller));
+        }
     }
 }
 
@@ -88,10 +108,11 @@ impl From<AddServerError> for Error {
         match error {
             AddServerError::Request(error) => error.into(),
             AddServerError::PartlyDone { .. } => Self::unknown(&error),
-            // The leader takes some seconds to see that the previous process with this id or address has stopped.
-            AddServerError::StillAtAddress { .. } | AddServerError::AddressTaken { .. } => {
-                Self::waiting(code, error.to_string(), true)
-            }
+            // The leader takes some seconds to see that the previous process with this id or address has stopped or moved.
+            AddServerError::StillAtAddress { .. }
+            | AddServerError::AddressTaken { .. }
+            | AddServerError::AddressOfLeader { .. }
+            | AddServerError::TooManyRemovals { .. } => Self::waiting(code, error.to_string(), true),
             _ => Self::refused(code, error.to_string()),
         }
     }
@@ -104,23 +125,20 @@ struct Leader {
 }
 
 impl Leader {
-    async fn handle(self, call: Call) {
+    async fn handle(self, call: Call, request: Request) {
         let caller = call.caller().clone();
-        let Ok(request) = serde_json::from_slice(call.request()) else {
-            let message = format!("the leader {} runs a release that lacks this request", self.raft.id());
-            return respond(call, Err::<(), _>(Error::refused("unsupported", message)));
-        };
         match request {
             Request::Join { tags } => respond(call, self.join(&caller, tags).await),
+            Request::Leave => {
+                let result = self.leave(&caller, call.is_from_new_server()).await;
+                respond(call, result);
+            }
             // Nothing shows that it is meant for this cluster.
             _ if call.is_from_new_server() => call.decline("the caller has not joined the cluster yet"),
-            Request::AddServer { id, address } => {
-                respond(call, self.autopilot.add_server(id, address).await.map_err(Error::from));
-            }
+            Request::AddServer { id, address } => respond(call, self.add_server(id, address).await),
             Request::Health => respond(call, self.health().await),
             Request::RemoveDeadServers => respond(call, self.remove_dead_servers().await),
             Request::Stop => respond(call, self.stop(&caller).await),
-            Request::Leave => respond(call, self.leave(&caller).await),
         }
     }
 
@@ -129,11 +147,24 @@ impl Leader {
         self.raft.linearizable_read().await.map_err(|error| Error::Declined(error.to_string()))?;
         // The promoter must not see a new member without its tags. A member's tags wait until the caller is known to be it.
         let is_member = self.raft.configuration().configuration.server(&server.id).is_some();
-        if !is_member {
+        let is_kept_out = |it: &Tombstone| it.id == server.id && it.refuses(None, false);
+        if !is_member && !self.autopilot.tombstones().await?.iter().any(is_kept_out) {
             self.set_tags(server, &tags).await?;
         }
         self.autopilot.admit(server.id.clone(), server.address.clone(), None).await?;
         self.set_tags(server, &tags).await
+    }
+
+    async fn add_server(&self, id: ServerId, address: ServerAddress) -> Result<AddServerOutcome, Error> {
+        // Autopilot would evict that member, which is too much for a mistyped address.
+        let members = self.raft.configuration().configuration;
+        if let Some(holder) = members.server_at(&address).filter(|it| it.id != id)
+            && matches!(self.raft.identify(holder.id.clone(), address.clone()).await, Ok(true))
+        {
+            let message = format!("the member {} responds at {address}; nothing was changed", holder.id);
+            return Err(Error::refused(Reason::InvalidRequest.code(), message));
+        }
+        Ok(self.autopilot.add_server(id, address).await?)
     }
 
     async fn set_tags(&self, server: &Peer, tags: &BTreeMap<String, String>) -> Result<(), Error> {
@@ -168,9 +199,9 @@ impl Leader {
     }
 
     async fn stop(&self, server: &Peer) -> Result<(), Error> {
-        let members = self.raft.configuration();
-        // Nobody could take its place, and it resumes the cluster when it restarts.
-        if members.committed && members.configuration.all_servers().all(|it| it.id == server.id) {
+        self.check_address(server)?;
+        if self.has_no_successor(&server.id) {
+            // It resumes the cluster when it restarts.
             return Ok(());
         }
         let mut reasons = self.autopilot.safe_to_stop(server.id.clone()).await?.reasons;
@@ -183,20 +214,53 @@ impl Leader {
         Err(Error::waiting(first.code(), message, true))
     }
 
-    async fn leave(&self, server: &Peer) -> Result<Departed, Error> {
+    /// Whether this is the only voter, and no other member could take its place.
+    fn has_no_successor(&self, server: &ServerId) -> bool {
+        let (members, state) = (self.raft.configuration(), self.autopilot.state());
+        let cannot_vote =
+            |it: &ServerState| it.node_status == NodeStatus::Failed || it.is_permanent_nonvoter();
+        let is_no_successor = |it: &Server| {
+            !members.configuration.is_voter(&it.id) && state.server(&it.id).is_some_and(cannot_vote)
+        };
+        members.committed
+            && members.configuration.all_servers().all(|it| it.id == *server || is_no_successor(it))
+    }
+
+    /// Refuses a caller that only has the id of a member, such as a copy of its disk.
+    fn check_address(&self, server: &Peer) -> Result<(), Error> {
         let members = self.raft.configuration().configuration;
-        if let Some(member) = members.server(&server.id).filter(|it| it.address != server.address) {
-            let message =
-                format!("the member {} is at {}, not at {}", member.id, member.address, server.address);
-            return Err(Error::refused(Reason::NotMember.code(), message));
+        let Some(member) = members.server(&server.id).filter(|it| it.address != server.address) else {
+            return Ok(());
+        };
+        let message = format!("the member {} is at {}, not at {}", member.id, member.address, server.address);
+        Err(Error::refused(Reason::NotMember.code(), message))
+    }
+
+    async fn leave(&self, server: &Peer, is_new: bool) -> Result<Departed, Error> {
+        // Without a cluster id, only a member's id and address show that the request is meant for this cluster.
+        let members = self.raft.configuration();
+        let is_listed =
+            members.configuration.server(&server.id).is_some_and(|it| it.address == server.address);
+        if is_new && !is_listed {
+            self.raft.linearizable_read().await.map_err(|error| Error::Declined(error.to_string()))?;
+            return match members.committed {
+                true => Ok(Departed::Left),
+                false => Err(Error::Declined(Reason::ChangeInProgress { index: members.index }.to_string())),
+            };
         }
+        self.check_address(server)?;
         match self.autopilot.leave(server.id.clone()).await? {
             LeaveResponse::Left => Ok(Departed::Left),
             LeaveResponse::Last => Ok(Departed::Last),
             LeaveResponse::Needed { reason, soon } => {
                 Err(Error::waiting(reason.code(), reason.to_string(), soon))
             }
-            LeaveResponse::Leads => Err(self.hand_over().await),
+            LeaveResponse::Leads => {
+                let waiting = self.hand_over().await;
+                // This succeeds only on a server that still leads, whose hold would keep the others from stopping.
+                let _ = self.autopilot.cancel_leave(server.id.clone()).await;
+                Err(waiting)
+            }
         }
     }
 

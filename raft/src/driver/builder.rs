@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::calls::receive::Receiver;
+use super::calls::send::WAITING_BYTES_MAX;
 use super::calls::service::Service;
 use super::executor::{Executor, Jobs};
 use super::handle::{Inner, Raft};
@@ -275,6 +276,7 @@ impl RaftBuilder {
             transport: weak_transport,
             call_handler,
             call_timeout: self.call_timeout,
+            call_bytes: Semaphore::new(WAITING_BYTES_MAX),
             commands,
             batch_permits: Arc::new(Semaphore::new(self.config.proposal_queue)),
             batch_max: self.config.proposal_queue,

@@ -76,6 +76,8 @@ pub(super) struct Inner {
     /// Handles this server's own calls while it leads.
     pub(super) call_handler: CallHandler,
     pub(super) call_timeout: Duration,
+    /// One permit for each byte of the calls that wait for a response.
+    pub(super) call_bytes: Semaphore,
     pub(super) commands: mpsc::Sender<Command>,
     /// One permit for each command of `propose_all` that may be queued.
     pub(super) batch_permits: Arc<Semaphore>,

@@ -116,3 +116,8 @@ fn second_step_follows_even_if_the_promoter_no_longer_asks_for_it() {
 fn dead_voter_of_four_is_demoted_once_the_hold_of_another_has_ended() {
     play::<Model>(Four, &[(AtOnce, ShortReboot("n1")), (AtOnce, SafeToStop("n1")), (Settled, Crash("n4"))]);
 }
+
+#[test]
+fn leader_that_finds_no_successor_for_its_leave_keeps_no_hold() {
+    play::<ThroughFollower>(Three, &[(AtOnce, Cordon("n3")), (Settled, Leave("n2")), (AtOnce, Leave("n1"))]);
+}

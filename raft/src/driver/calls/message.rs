@@ -39,6 +39,15 @@ impl Origin {
 }
 
 impl Request {
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::FindLeader => 0,
+            Self::Propose { data, extensions: head } | Self::Service { name: head, data } => {
+                head.len() + data.len()
+            }
+        }
+    }
+
     pub(super) fn encode(&self, origin: Origin) -> Bytes {
         let (kind, head, body): (u8, &[u8], &[u8]) = match self {
             Self::FindLeader => (0, &[], &[]),

@@ -38,6 +38,9 @@ pub struct CallOptions {
     pub timeout: Option<Duration>,
 }
 
+/// How many bytes of requests a server may have waiting for a response. The largest command fits.
+pub(in crate::driver) const WAITING_BYTES_MAX: usize = 64 << 20;
+
 /// Why an attempt failed.
 enum Failure {
     /// Nothing was executed, and another attempt may succeed. This is the error if none does.
@@ -145,12 +148,12 @@ impl Raft {
         let mut pause = PAUSE_MIN;
         let mut has_failed = false;
         loop {
-            let is_stopped = leadership.borrow_and_update().is_none();
+            let known = self.known_leader(&mut leadership);
             let metrics = self.current_metrics();
-            if is_stopped || metrics.storage_failed {
+            if leadership.borrow().is_none() || metrics.storage_failed {
                 return Err(CallError::Stopped);
             }
-            let leader = match &metrics.leader {
+            let leader = match &known {
                 // A member soon hears of a new leader, and many proposals should not each ask the others.
                 None if matches!(request, Request::Propose { .. }) => {
                     Err(Failure::unavailable("no leader is known"))
@@ -180,10 +183,18 @@ impl Raft {
                 return Err(error);
             }
             has_failed = !has_failed;
-            if self.current_metrics().leader == metrics.leader {
+            if self.known_leader(&mut leadership) == known {
                 let _ = timeout(pause, leadership.changed()).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
+        }
+    }
+
+    /// The metrics would not do, because they show a new leader only after the watch has woken its readers.
+    fn known_leader(&self, leadership: &mut LeadershipReceiver) -> Option<Peer> {
+        match leadership.borrow_and_update().as_ref()? {
+            Leadership::Leader { .. } => Some(self.inner.me.clone()),
+            Leadership::Follower { leader } => leader.clone(),
         }
     }
 
@@ -262,6 +273,14 @@ impl Raft {
         let response = if is_local && let Request::Propose { data, extensions } = request {
             self.propose_with(data.clone(), extensions.clone()).await.map_err(outcome_of)
         } else {
+            // The encoded request is a copy, which the caller's own memory does not bound.
+            let size = u32::try_from(request.size()).unwrap_or(u32::MAX);
+            let Ok(_reserved) = self.inner.call_bytes.try_acquire_many(size) else {
+                return Err(match request {
+                    Request::Propose { .. } => Failure::Proposal(ProposeError::Overloaded),
+                    _ => Failure::unavailable("too many calls of this server are waiting"),
+                });
+            };
             let bytes = request.encode(Origin::of(&self.current_metrics().configuration));
             let response = match is_local {
                 true => self.inner.call_handler.handle(to, &bytes).await,
@@ -296,7 +315,7 @@ impl Raft {
                     if changed.is_err() {
                         break CallFailure::Lost("this server has stopped".to_owned());
                     }
-                    if self.current_metrics().leader.as_ref().is_none_or(|it| it.address == to.address) {
+                    if self.known_leader(leadership).is_none_or(|it| it.address == to.address) {
                         continue;
                     }
                     if pending.withdraw() {
