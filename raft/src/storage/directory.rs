@@ -26,7 +26,7 @@ use crate::core::SnapshotMeta;
 const MAGIC: &str = "raft data directory";
 const FORMAT: u32 = 1;
 /// Names allowed in a directory that counts as empty: our own initial files, and `lost+found` from mkfs.
-const IGNORED: [&str; 3] = ["lock", "identity.tmp", "lost+found"];
+const IGNORED: [&str; 4] = ["lock", "lock.unshared.tmp", "identity.tmp", "lost+found"];
 /// The directories of the stores, in the order in which a repair replaces them.
 const STORES: [&str; 2] = ["snapshots", "log"];
 /// An empty file that passes for the last segment, so that every release finds the log damaged while it exists.
@@ -297,7 +297,7 @@ impl DataDirectory {
     }
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -10,6 +10,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use super::hard_links;
 #[cfg(unix)]
 use super::reclaim::remove_gradually;
 
@@ -207,6 +208,8 @@ pub(super) fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io
 
 /// The operating system's file system.
 ///
+/// On Unix, it never opens a file for writing that has another hard link: that name keeps the old content.
+///
 /// On Linux, it frees a large removed file in steps and in the background, once that has no other link or handle.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFileSystem;
@@ -218,7 +221,20 @@ impl StdFileSystem {
         Arc::new(Self)
     }
 
+    /// Replaces a file that has another hard link with a copy, so that writes do not reach a backup made with `cp -al`.
+    /// [`FileSystem::open`] does this itself; call it for a file of your own, while nothing has that open.
+    ///
+    /// The replacement is atomic and durable. It does nothing if the file is missing, or on Windows.
+    ///
+    /// # Errors
+    /// No space for the copy, or another I/O error; the content is unchanged.
+    pub fn unshare(path: &Path) -> io::Result<()> {
+        hard_links::unshare(path)
+    }
+
     /// Like [`FileSystem::remove_file`], but frees the space before it returns, unless the file is open elsewhere.
+    ///
+    /// Both can empty a file that is also bind-mounted elsewhere, so do not use them for files that you hand to others.
     ///
     /// # Errors
     /// Any I/O error; nothing was removed.
@@ -246,7 +262,7 @@ fn directory_builder(recursive: bool) -> fs::DirBuilder {
     builder
 }
 
-fn writable() -> fs::OpenOptions {
+pub(super) fn writable() -> fs::OpenOptions {
     let mut options = fs::OpenOptions::new();
     options.write(true);
     #[cfg(unix)]
@@ -273,11 +289,15 @@ impl FileSystem for StdFileSystem {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        if hard_links::is_shared(path) {
+            fs::remove_file(path)?;
+        }
         let file = writable().create(true).truncate(true).open(path)?;
         Ok(Box::new(StdFile { file, position: 0 }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        Self::unshare(path)?;
         Ok(Box::new(StdFile { file: writable().open(path)?, position: 0 }))
     }
 
@@ -357,12 +377,8 @@ impl FileSystem for StdFileSystem {
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn LockGuard>>> {
-        let file = writable().create(true).open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(Box::new(StdLock { _file: file }))),
-            Err(fs::TryLockError::WouldBlock) => Ok(None),
-            Err(fs::TryLockError::Error(error)) => Err(error),
-        }
+        let Some(file) = hard_links::try_lock(path)? else { return Ok(None) };
+        Ok(Some(Box::new(StdLock { _file: file })))
     }
 }
 

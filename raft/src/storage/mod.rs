@@ -6,6 +6,7 @@
 
 mod directory;
 mod fs;
+mod hard_links;
 mod lazy;
 mod memory;
 mod pacer;

@@ -3,6 +3,8 @@
 mod conformance;
 mod directory;
 mod disk;
+#[cfg(unix)]
+mod hard_links;
 mod io_errors;
 mod log;
 mod log_format;
