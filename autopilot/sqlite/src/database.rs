@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use autopilot_node::raft::storage::StdFileSystem;
 use autopilot_node::{Context, DatabaseResult, Durable, FailureKind, Rejection};
 use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
@@ -47,12 +48,18 @@ pub struct Transaction(pub(crate) Writer);
 impl<C> Sqlite<C> {
     /// Opens or creates `sqlite.db` in a directory. [`builder`](crate::builder) calls it.
     ///
+    /// A file that has another hard link is first replaced with a copy, so no other connection may have it open.
+    ///
     /// # Errors
-    /// The file cannot be opened, or was created by another program.
+    /// The file cannot be opened or copied, or was created by another program.
     pub fn open(data_dir: &Path) -> DatabaseResult<Self> {
         // A relative path could be taken for a URI.
         let path = std::path::absolute(data_dir.join("sqlite.db"))?;
         let _temp_dir = path.parent().and_then(TempDir::offer);
+        // SQLite writes all of them in place.
+        for extension in ["db", "db-wal", "db-shm", "db-journal"] {
+            StdFileSystem::unshare(&path.with_extension(extension))?;
+        }
         // The last process may have been killed after a failed sync.
         let _wal_index = wal::reset_index(&path)?;
         let db = Connection::open(&path)?;

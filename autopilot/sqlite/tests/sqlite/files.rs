@@ -113,6 +113,24 @@ fn lock_fails_the_begin_as_busy() {
 }
 
 #[test]
+fn writes_do_not_reach_a_hard_linked_copy() {
+    const NAMES: [&str; 3] = ["sqlite.db", "sqlite.db-wal", "sqlite.db-shm"];
+    let running = Replica::<Indexed>::new();
+    let [crashed, linked] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    for name in NAMES {
+        fs::copy(running.dir.path().join(name), crashed.path().join(name)).unwrap();
+        fs::hard_link(crashed.path().join(name), linked.path().join(name)).unwrap();
+    }
+    let contents = || NAMES.map(|name| fs::read(crashed.path().join(name)).unwrap());
+    let before = contents();
+    let replica = Replica::<Indexed>::open(linked);
+    replica.run("INSERT INTO t VALUES (2, 2)").unwrap();
+    assert_eq!(replica.read("SELECT a FROM t"), "1 2");
+    drop(replica);
+    assert!(contents() == before);
+}
+
+#[test]
 fn other_files_are_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sqlite.db");
