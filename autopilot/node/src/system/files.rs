@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use autopilot_operator::clock::date_of_unix_ms;
@@ -13,7 +13,16 @@ use crate::system::tasks::spawn_blocking;
 
 /// Creates or truncates a file that only the owner can read.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
+    remove_if_shared(path)?;
     File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
+/// Call it before a file is overwritten, so that another hard link, as in a copy by `cp -al`, keeps the old content.
+pub(crate) fn remove_if_shared(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) {
+        return fs::remove_file(path);
+    }
+    Ok(())
 }
 
 /// Creates an unlinked file, which is freed when closed, even after a crash.
@@ -41,6 +50,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically, even across a power failure.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
+    remove_if_shared(&temporary)?;
     let mut file = File::create(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -82,4 +92,25 @@ pub(crate) async fn unblock<T: Send + 'static>(
 /// Formats a time for a file name, as in `20260131T120000Z`.
 pub(crate) fn timestamp(unix_ms: u64) -> String {
     date_of_unix_ms(unix_ms).unwrap_or_default().replace(['-', ':'], "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overwriting_a_file_spares_its_other_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let [other, created, left_by_a_crash, replaced] =
+            ["other", "created", "replaced.new", "replaced"].map(|name| dir.path().join(name));
+        fs::write(&other, "old").unwrap();
+        fs::hard_link(&other, &created).unwrap();
+        fs::hard_link(&other, left_by_a_crash).unwrap();
+        create(&created).unwrap();
+        replace(&replaced, b"new").unwrap();
+        assert_eq!(
+            [other, created, replaced].map(|path| fs::read_to_string(path).unwrap()),
+            ["old", "", "new"]
+        );
+    }
 }

@@ -518,7 +518,8 @@ fn next_generation(file: &Path) -> Result<u64, GossipError> {
     let previous = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<u64>().ok());
     let generation = previous.map_or(0, |number| number.saturating_add(1)).max(unix_ms());
     let temporary = file.with_extension("new");
-    let written = std::fs::write(&temporary, format!("{generation}\n"))
+    let written = crate::system::files::remove_if_shared(&temporary)
+        .and_then(|()| std::fs::write(&temporary, format!("{generation}\n")))
         .and_then(|()| std::fs::rename(&temporary, file));
     match written {
         Ok(()) => Ok(generation),

@@ -9,6 +9,7 @@ use raft::storage::LogOptions;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::usage::{Demand, ReserveAction, Usage};
+use crate::system::files;
 
 pub(super) const RESERVE_FILE: &str = "reserve";
 /// The subdirectories that may be on volumes of their own.
@@ -69,8 +70,9 @@ pub(super) fn separate(data_dir: &Path, store: &str) -> Option<PathBuf> {
 pub(super) fn measure(data_dir: &Path, demand: Demand) -> io::Result<Usage> {
     // Read first, so that a snapshot that grows meanwhile is not counted twice.
     let (size, free) = size_and_free(data_dir)?;
-    let mut usage =
-        Usage { size, free, reserved: size_of(&data_dir.join(RESERVE_FILE)), demand, ..Usage::default() };
+    // A reserve with another hard link would free nothing, so it counts as missing and is replaced.
+    let reserved = freed_by(&data_dir.join(RESERVE_FILE));
+    let mut usage = Usage { size, free, reserved, demand, ..Usage::default() };
     usage.journal =
         children(data_dir).filter(|it| it.to_string_lossy().ends_with("-wal")).map(|it| size_of(&it)).sum();
     for path in children(&data_dir.join("snapshots")) {
@@ -152,6 +154,7 @@ pub(crate) fn adjust_reserve(data_dir: &Path, action: ReserveAction) -> io::Resu
         ReserveAction::Keep => Ok(()),
         ReserveAction::Release => fs::remove_file(path),
         ReserveAction::Allocate(bytes) => {
+            files::remove_if_shared(&path)?;
             let result =
                 File::create(&path).and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?));
             if result.is_err() {
@@ -196,6 +199,18 @@ mod tests {
         assert!(!usage().is_low(false));
         File::create(dir.path().join("shop.db-wal")).unwrap().set_len(19 << 20).unwrap();
         assert!(usage().is_low(false));
+    }
+
+    #[test]
+    fn reserve_with_another_link_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (other, reserved) =
+            (dir.path().join("other"), || measure(dir.path(), Demand::default()).unwrap().reserved);
+        adjust_reserve(dir.path(), ReserveAction::Allocate(4096)).unwrap();
+        fs::hard_link(dir.path().join(RESERVE_FILE), &other).unwrap();
+        assert_eq!(reserved(), 0);
+        adjust_reserve(dir.path(), ReserveAction::Allocate(8192)).unwrap();
+        assert_eq!((reserved(), size_of(&other)), (8192, 4096));
     }
 
     #[test]
