@@ -3,6 +3,7 @@
 //! Only the application can replay its log, so the operator's command merely leaves a file, and the next start does the
 //! work. The file is removed last, before the server serves or gossips, so a crash repeats all steps.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
@@ -56,6 +57,17 @@ pub enum DetachError {
         /// The link.
         path: PathBuf,
     },
+    /// A file has a hard link outside it, perhaps in the original. Nothing was changed.
+    #[error(
+        "{} has a hard link outside the directory, so the original may use the same file; make a copy with files of its \
+         own, as `cp -aL` does and `cp -al` does not",
+        .path.display()
+    )]
+    #[non_exhaustive]
+    HardLink {
+        /// The file.
+        path: PathBuf,
+    },
     /// At startup, the server turns out to be a member and not a copy. Nothing was changed.
     #[error("this is not a copy: it has a member's address, and {peer} of its cluster responds")]
     #[non_exhaustive]
@@ -90,6 +102,7 @@ impl DetachRequest {
         let server =
             DataDirectory::owner(&path)?.filter(|_| path.join("log").is_dir()).ok_or(DetachError::NoData)?;
         refuse_links(&path)?;
+        refuse_hard_links(&path)?;
         // Opening would create a missing lock file, which the server's user might then be unable to open.
         let lock = path.join("lock").exists().then(|| DataDirectory::open(&path)).transpose()?;
         if path.join(PEERS_FILE).exists() {
@@ -126,6 +139,31 @@ fn refuse_links(data_dir: &Path) -> Result<(), DetachError> {
     let root = fs::canonicalize(data_dir)?;
     let leads_out = |path: &PathBuf| fs::canonicalize(path).is_ok_and(|target| !target.starts_with(&root));
     volume::children(data_dir).find(leads_out).map_or(Ok(()), |path| Err(DetachError::Link { path }))
+}
+
+/// The application's database may be any file, and would be written in place. Links within the directory are harmless,
+/// and repairs leave some.
+fn refuse_hard_links(data_dir: &Path) -> Result<(), DetachError> {
+    // For each file with several names: one of them, and how many were not found.
+    let mut linked = BTreeMap::new();
+    let mut pending: Vec<PathBuf> = volume::children(data_dir).collect();
+    while let Some(path) = pending.pop() {
+        // A running server deletes files meanwhile, and its lock refuses the request.
+        let Ok(file) = fs::symlink_metadata(&path) else { continue };
+        if file.is_dir() {
+            pending.extend(volume::children(&path));
+        } else if file.is_file() && file.nlink() > 1 && !is_snapshot_state(&path) {
+            let (_, elsewhere) = linked.entry((file.dev(), file.ino())).or_insert((path, file.nlink()));
+            *elsewhere = elsewhere.saturating_sub(1);
+        }
+    }
+    let shared = linked.into_values().filter(|(_, elsewhere)| *elsewhere > 0).min();
+    shared.map_or(Ok(()), |(path, _)| Err(DetachError::HardLink { path }))
+}
+
+/// It never changes, and data that was set aside shares it with its server. Its directory may be a repair's evidence.
+fn is_snapshot_state(path: &Path) -> bool {
+    path.ends_with("state.bin") && path.with_file_name("meta.json").exists()
 }
 
 pub(crate) fn is_requested(data_dir: &Path) -> bool {
@@ -194,5 +232,30 @@ mod tests {
             request.submit().unwrap();
         }
         assert!(!path.join("lock").exists());
+    }
+
+    #[test]
+    fn file_with_a_hard_link_elsewhere_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("data");
+        let mut directory = DataDirectory::open(&path).unwrap();
+        directory.bind_id(&"n1".into()).unwrap();
+        directory.log(LogOptions::default()).unwrap();
+        drop(directory);
+        fs::create_dir_all(path.join("snapshots/1-1-1")).unwrap();
+        fs::write(path.join("snapshots/1-1-1/meta.json"), "").unwrap();
+        fs::create_dir(path.join("shop")).unwrap();
+        for (name, link, is_refused) in [
+            ("snapshots/1-1-1/state.bin", "set-aside", false),
+            ("shop/index", "data/index", false),
+            ("shop/state.bin", "original", true),
+        ] {
+            fs::write(path.join(name), "").unwrap();
+            fs::hard_link(path.join(name), parent.path().join(link)).unwrap();
+            match DetachRequest::new(&path) {
+                Err(DetachError::HardLink { path }) => assert!(is_refused && path.ends_with(name), "{name}"),
+                other => assert!(!is_refused && other.is_ok(), "{name}: {other:?}"),
+            }
+        }
     }
 }
