@@ -268,10 +268,6 @@ impl Directory {
                 (_, false) => position,
             };
             if rank >= self.config.retain && !is_added {
-                // This yields to the log. After a failure, `remove` reports the error.
-                for path in backup.files.iter().filter(|_| self.is_on_data_disk()) {
-                    let _ = raft::storage::StdFileSystem::remove_and_free(path);
-                }
                 result = result.and(backup.remove());
             }
             newer += usize::from(exists);

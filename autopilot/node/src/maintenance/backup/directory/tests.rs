@@ -55,6 +55,22 @@ fn retention_is_per_cluster_and_by_index() {
     );
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn expired_backup_is_not_shortened() {
+    use rustix::fs::{Mode, OFlags};
+
+    const BYTES: u64 = 9 << 20;
+    let (dir, directory) = directory(1, None, "A-1.snap B-2.snap");
+    assert!(directory.locate(dir.path()));
+    let path = dir.path().join("app-none-A-1.snap");
+    files::create(&path).unwrap().set_len(BYTES).unwrap();
+    // Like a bind mount, this handle keeps the file, but is neither a link nor a reader.
+    let mounted = File::from(rustix::fs::open(&path, OFlags::PATH, Mode::empty()).unwrap());
+    directory.prune(None).unwrap();
+    assert_eq!((path.exists(), mounted.metadata().unwrap().len()), (false, BYTES));
+}
+
 #[test]
 fn undelivered_backups_displace_only_each_other() {
     let after = pruned(
