@@ -76,7 +76,9 @@ impl Deleted {
     /// Whether its disk can do without the space of all deleted files for a while.
     fn can_wait(&self) -> bool {
         let queued: u64 = queues().get(&self.device).into_iter().flatten().map(|file| file.bytes).sum();
-        let free = rustix::fs::fstatvfs(&self.file).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        // Linux reports a project quota only for a directory.
+        let disk = rustix::fs::statvfs(&self.directory);
+        let free = disk.map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
         free.saturating_sub(FREE_BYTES_MIN) / FREE_FACTOR >= self.bytes + queued
     }
 
@@ -105,6 +107,11 @@ fn check_only_handle(file: &File) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     const F_SETSIG: libc::c_int = 10;
+    const OVERLAYFS: rustix::fs::FsWord = 0x794c_7630;
+    // There, a lease misses mappings, and readers of the upper directory.
+    if rustix::fs::fstatfs(file)?.f_type == OVERLAYFS {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     // An open during the lease raises a signal. SIGIO would end the process, whereas SIGURG is ignored.
     let calls =
         [(F_SETSIG, libc::SIGURG), (libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETLEASE, libc::F_UNLCK)];
@@ -181,6 +188,13 @@ mod tests {
     fn file_as_large_as_the_free_space_cannot_wait() {
         let file = tempfile::tempfile().unwrap();
         let bytes = rustix::fs::fstatvfs(&file).map(|it| it.f_bavail * it.f_frsize).unwrap();
-        assert!(!Deleted { file, device: 0, bytes, directory: PathBuf::new(), retries: 0 }.can_wait());
+        assert!(!Deleted { file, device: 0, bytes, directory: std::env::temp_dir(), retries: 0 }.can_wait());
+    }
+
+    #[test]
+    fn free_space_is_that_of_the_directory() {
+        // Like a directory whose quota is used up, `/proc` has no free space.
+        let (file, directory) = (tempfile::tempfile().unwrap(), PathBuf::from("/proc"));
+        assert!(!Deleted { file, device: 0, bytes: 1, directory, retries: 0 }.can_wait());
     }
 }

@@ -8,4 +8,6 @@ mod support;
 #[cfg(unix)]
 mod bad_input;
 mod driver_simulation;
+#[cfg(target_os = "linux")]
+mod overlayfs;
 mod storage_crash;
