@@ -1,6 +1,7 @@
 //! Decides whether and how to recover from quorum loss, given the reports of the servers that still respond.
 //!
 //! The source is the survivor whose data is kept: the one with the most complete log among those with a sound state.
+//! A recovery stays on the [side](crate::fence) of the server that is asked, and never chooses between two sides.
 
 mod report;
 #[cfg(test)]
@@ -20,7 +21,10 @@ pub struct Plan {
     pub survivors: Vec<Report>,
     /// The survivors, as they are members afterwards.
     pub members: Configuration,
+    /// The members that do not survive, including those in `fenced`.
     pub lost: Vec<Server>,
+    /// The servers that respond, but take no part because they are fenced.
+    pub fenced: Vec<ServerId>,
     /// Whether an earlier recovery has given the source a leader, and some survivors have yet to join it.
     pub resumes: bool,
 }
@@ -70,6 +74,8 @@ struct ClusterView<'a> {
     responses: &'a BTreeMap<ServerId, Response>,
     /// The reports of the servers that hold data of this cluster, or of a relative.
     related: Vec<&'a Report>,
+    /// Those whose fence keeps them out of `related`.
+    fenced: Vec<ServerId>,
 }
 
 /// Returns the name under which any server knows this one, or else its id.
@@ -90,15 +96,17 @@ pub fn decide(
 ) -> Result<Plan, String> {
     let own = responses.get(own).and_then(Response::report).filter(|own| own.has_data());
     let own = own.ok_or("this server has no data to recover from; ask a survivor that has")?;
-    // A recovery that has been fenced was a mistake or a drill.
-    let is_undone = |other: &Report| other.is_superseded && other.recoveries() > own.recoveries();
-    let is_related = |other: &&Report| {
-        other.has_data() && (other.is_same_cluster(own) || (other.is_relative(own) && !is_undone(other)))
-    };
-    let view = ClusterView {
-        responses,
-        related: responses.values().filter_map(Response::report).filter(is_related).collect(),
-    };
+    let mut view = ClusterView { responses, related: Vec::new(), fenced: Vec::new() };
+    for other in responses.values().filter_map(Response::report) {
+        if !other.has_data() || !(other.is_same_cluster(own) || other.is_relative(own)) {
+            continue;
+        }
+        if is_fenced_off(other, own) {
+            view.fenced.push(other.id.clone());
+        } else {
+            view.related.push(other);
+        }
+    }
     let related = || view.related.iter().copied();
     let newest = related().max_by_key(|it| (it.recoveries(), it.leader.is_some(), it.last)).unwrap_or(own);
     let rank = |it: &&Report| {
@@ -120,7 +128,11 @@ pub fn decide(
         ));
     }
     let survivors: Vec<&Report> = related().filter(survives).collect();
-    let resumes = view.check_quorum(source, &survivors)?;
+    let resumes = view.check_leader(source, &survivors)?;
+    if !resumes {
+        view.check_one_side(own, source, &survivors)?;
+        check_quorum(source, &survivors)?;
+    }
     let lost = view.lost(source, &survivors, declared_lost, resumes)?;
 
     let member = |report: &&Report| {
@@ -131,7 +143,40 @@ pub fn decide(
     let members = Configuration::new(survivors.iter().map(member).collect());
     let survivors = survivors.into_iter().cloned().collect();
     let lost = lost.into_iter().cloned().collect();
-    Ok(Plan { source: source.clone(), survivors, members, lost, resumes })
+    Ok(Plan { source: source.clone(), survivors, members, lost, fenced: view.fenced, resumes })
+}
+
+/// Whether a fence keeps `other` out of a recovery of the side of `own`.
+fn is_fenced_off(other: &Report, own: &Report) -> bool {
+    if !other.is_superseded {
+        return false;
+    }
+    if other.is_same_cluster(own) {
+        return !own.is_superseded || other.has_forked_from(own);
+    }
+    // An interrupted recovery fences the survivors that it has not reached. They still join it, and cannot be its source.
+    other.recoveries() >= own.recoveries()
+}
+
+/// Fails if the cluster can elect a leader by itself.
+fn check_quorum(source: &Report, survivors: &[&Report]) -> Result<(), String> {
+    // A voter whose disk was replaced does not count.
+    let is_available = |voter: &&Server| {
+        survivors.iter().any(|it| {
+            it.id == voter.id
+                && it.is_same_cluster(source)
+                && it.incarnation == voter.incarnation
+                && !it.is_superseded
+        })
+    };
+    let has_quorum = |set: &[Server]| {
+        let voters: Vec<&Server> = set.iter().filter(|server| server.suffrage == Suffrage::Voter).collect();
+        2 * voters.iter().copied().filter(is_available).count() > voters.len()
+    };
+    if source.configuration.quorum_sets().all(has_quorum) {
+        return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
+    }
+    Ok(())
 }
 
 impl ClusterView<'_> {
@@ -139,9 +184,9 @@ impl ClusterView<'_> {
         name(self.responses, id)
     }
 
-    /// Fails if the cluster can elect a leader by itself. Returns true if an earlier recovery already produced a
+    /// Fails if the cluster has a leader. Returns true if an earlier recovery already produced a
     /// leader, but some survivors have not joined it yet.
-    fn check_quorum(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
+    fn check_leader(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
         let with_leader: Vec<_> =
             self.related.iter().filter_map(|report| Some((*report, report.leader.as_ref()?))).collect();
         let is_unfinished = survivors.iter().any(|survivor| !survivor.is_same_cluster(source));
@@ -151,30 +196,26 @@ impl ClusterView<'_> {
             let (name, leader) = (self.name(&report.id), self.name(leader));
             return Err(format!("the cluster has a quorum: {name} reports {leader} as the leader"));
         }
-        // A voter whose disk was replaced does not count.
-        let is_available = |voter: &&Server| {
-            survivors.iter().any(|it| {
-                it.id == voter.id
-                    && it.is_same_cluster(source)
-                    && it.incarnation == voter.incarnation
-                    && !it.is_superseded
-            })
-        };
-        let has_quorum = |set: &[Server]| {
-            let voters: Vec<&Server> =
-                set.iter().filter(|server| server.suffrage == Suffrage::Voter).collect();
-            2 * voters.iter().copied().filter(is_available).count() > voters.len()
-        };
-        if with_leader.is_empty() && source.configuration.quorum_sets().all(has_quorum) {
-            if let Some(report) = survivors.iter().find(|it| it.has_conflict) {
-                let name = self.name(&report.id);
+        Ok(!with_leader.is_empty())
+    }
+
+    /// Fails if the recovery would choose between two sides. Terms and indexes do not say which is the right one.
+    fn check_one_side(&self, own: &Report, source: &Report, survivors: &[&Report]) -> Result<(), String> {
+        for survivor in survivors {
+            let is_other_side = if survivor.is_same_cluster(source) {
+                survivor.may_be_other_branch_than(source)
+            } else {
+                // An earlier recovery has passed over a quarantined log on purpose.
+                survivor.id == own.id && !own.is_quarantined && own.has_gone_on_without(source)
+            };
+            if is_other_side {
+                let (name, source) = (self.name(&survivor.id), self.name(&source.id));
                 return Err(format!(
-                    "the log of {name} conflicts with another voter's; stop the servers whose data you do not want, and repeat this against one of the others"
+                    "{name} and {source} may be on different sides of the cluster, each with writes that the other lacks; stop the servers whose data you do not want, and repeat this against one of the others"
                 ));
             }
-            return Err("a quorum of the voters responds, so they can elect a leader; if they do not, check the network between them".to_owned());
         }
-        Ok(!with_leader.is_empty())
+        Ok(())
     }
 
     /// Returns the members that are lost, after checking them against the operator's list.
@@ -210,7 +251,8 @@ impl ClusterView<'_> {
             if let Some(Response::Running(why)) = self.responses.get(&server.id) {
                 return Err(format!("{name} is still running: {why}"));
             }
-            if !declared_lost.is_empty() && !declared_lost.iter().any(|text| matches_name(&server.id, text)) {
+            let is_declared = declared_lost.iter().any(|text| matches_name(&server.id, text));
+            if !declared_lost.is_empty() && !is_declared && !self.fenced.contains(&server.id) {
                 return Err(format!(
                     "{name} does not respond, and is not named as lost; start it, or name it too"
                 ));

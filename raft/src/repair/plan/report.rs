@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use raft_types::{Configuration, EntryId, Incarnation, ServerAddress, ServerId};
+use raft_types::{Configuration, EntryId, History, Incarnation, Relation, ServerAddress, ServerId};
 use serde::{Deserialize, Serialize};
 
+use crate::fence::{Fence, Side};
 use crate::recovery::RECOVERY_TERMS;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +28,10 @@ pub struct Report {
     pub records_ancestor: bool,
     /// The names of this server and of its configuration's members.
     pub names: BTreeMap<ServerId, String>,
+    /// `None` if the server has not shown it. The coordinator asks for it separately, because a long history exceeds the
+    /// size of a report that earlier releases accept.
+    #[serde(skip)]
+    pub side: Option<Side>,
 }
 
 /// The response to a request for a server's report.
@@ -73,6 +78,44 @@ impl Report {
             )
         };
         claim(self, other).cmp(&claim(other, self))
+    }
+
+    /// How the entries that the two know to be committed relate.
+    #[must_use]
+    pub fn compare_histories(&self, other: &Self) -> Relation {
+        self.history().zip(other.history()).map_or(Relation::Unknown, |(own, theirs)| own.compare(theirs))
+    }
+
+    /// The committed history, unless its last entry may yet be withdrawn.
+    fn history(&self) -> Option<&History> {
+        self.side.as_ref().map(|side| &side.history).filter(|history| !history.is_tentative())
+    }
+
+    pub(super) fn has_forked_from(&self, other: &Self) -> bool {
+        matches!(self.compare_histories(other), Relation::Forked { .. })
+    }
+
+    /// Whether this server has committed entries that another cluster lacks, apart from that of a recovery.
+    pub(super) fn has_gone_on_without(&self, other: &Self) -> bool {
+        self.has_forked_from(other) && !self.history().is_some_and(History::ends_with_recovery)
+    }
+
+    /// Whether a rollback may have separated this server from `source`, which has the same cluster id.
+    pub(super) fn may_be_other_branch_than(&self, source: &Self) -> bool {
+        if self.has_forked_from(source) {
+            return true;
+        }
+        // A crash loses the commit index, so the fork can lie beyond either history. These are its other signs.
+        let committed = self.history().map(History::last).unwrap_or_default();
+        if source.last > self.last && source.last.index < committed.index {
+            return true;
+        }
+        let is_dropped =
+            |it: &Self| it.side.as_ref().and_then(Side::fence).is_some_and(Fence::is_within_cluster);
+        if is_dropped(self) || is_dropped(source) {
+            return is_dropped(self) != is_dropped(source);
+        }
+        self.has_conflict != source.has_conflict
     }
 
     pub(super) const fn recoveries(&self) -> u64 {

@@ -1,8 +1,9 @@
 //! Tests the plans for recovery from quorum loss.
 
-use raft_types::{ClusterId, EntryId, Incarnation};
+use raft_types::{ClusterId, EntryId, History, Incarnation};
 
 use super::*;
+use crate::fence::{Contact, Side};
 use crate::recovery::RECOVERY_TERMS;
 
 const THREE: &[&str] = &["a", "b", "c"];
@@ -23,7 +24,44 @@ fn report(id: &str, voters: &[&str], cluster: u64, last: (u64, u64)) -> Report {
         has_conflict: false,
         records_ancestor: true,
         names: BTreeMap::new(),
+        side: None,
     }
+}
+
+const ORIGIN: ClusterId = ClusterId::bootstrapped(7 << 32);
+
+/// Builds a history from the term, the mark and the number of entries of each leader.
+fn history(leaders: &[(u64, u32, u64)]) -> History {
+    let mut history = History::default().in_cluster(Some(ORIGIN));
+    for (term, mark, count) in leaders {
+        for _ in 0..*count {
+            history.append(EntryId::new(*term, history.last().index.0 + 1), *mark);
+        }
+    }
+    history
+}
+
+fn after_recovery(mut history: History, hash: u64) -> History {
+    let last = history.last();
+    history.recover(EntryId::new(last.term.0 + RECOVERY_TERMS, last.index.0 + 1), Vec::new(), false);
+    history.in_cluster(Some(ORIGIN.successor(hash << 8)))
+}
+
+/// The report of one of five voters, which knows that its whole log is committed.
+fn holding(id: &str, history: History) -> Report {
+    let (cluster, last) = (history.cluster().unwrap(), history.last());
+    let mut side = Side::new(history, false);
+    side.uncommitted = Some(0);
+    Report { side: Some(side), ..report(id, FIVE, cluster.0, (last.term.0, last.index.0)) }
+}
+
+/// The two sides of a rollback. The second has the longer log.
+fn branches() -> [History; 2] {
+    [history(&[(1, 5, 10), (2, 6, 20)]), history(&[(1, 5, 10), (2, 7, 100)])]
+}
+
+fn fenced(report: Report) -> Report {
+    Report { is_superseded: true, ..report }
 }
 
 fn with_nonvoters(report: Report, ids: &[&str]) -> Report {
@@ -211,5 +249,84 @@ fn lost_server_may_be_declared_by_name_and_an_empty_one_is_not_lost() {
 #[test]
 fn refusal_names_a_conflict_within_the_quorum() {
     let conflicting = Report { has_conflict: true, ..report("b", THREE, 1, (2, 9)) };
-    assert!(refusal(&[report("a", THREE, 1, (2, 9)), conflicting], &[]).contains("the log of b conflicts"));
+    assert!(
+        refusal(&[report("a", THREE, 1, (2, 9)), conflicting], &[]).contains("may be on different sides")
+    );
+}
+
+#[test]
+fn fenced_server_is_not_the_source_of_the_side_that_was_kept() {
+    let [kept, dropped] = branches();
+    let recovery = |id, entries| holding(id, after_recovery(history(&[(1, 5, entries)]), entries));
+    for reports in [
+        [holding("a", kept), fenced(holding("b", dropped))],
+        [recovery("a", 10), fenced(recovery("b", 20))],
+        [report("a", FIVE, 1, (2, 30)), fenced(report("b", FIVE, 1, (2, 110)))],
+    ] {
+        for declared_lost in [&[][..], &["c", "d", "e"], &["b", "c", "d", "e"]] {
+            let plan = plan(&reports, declared_lost).unwrap();
+            assert_eq!(summary(&plan), "a is the source, a votes");
+            assert_eq!(plan.fenced, [ServerId::from("b")]);
+        }
+    }
+}
+
+#[test]
+fn fenced_side_is_recovered_from_its_own_history() {
+    let [own, other] = branches();
+    let reports = [holding("a", history(&[(1, 5, 10), (2, 6, 5)])), holding("b", own), holding("c", other)];
+    assert_eq!(
+        summary(&plan(&reports.map(fenced), &[]).unwrap()),
+        "b is the source, a votes, b votes, a joins"
+    );
+}
+
+#[test]
+fn fenced_straggler_still_joins_an_interrupted_recovery() {
+    let log = history(&[(1, 5, 10)]);
+    let recovered = Report { leader: Some("a".into()), ..holding("a", after_recovery(log.clone(), 1)) };
+    let straggler = fenced(holding("b", log));
+    for reports in [[recovered.clone(), straggler.clone()], [straggler, recovered]] {
+        assert_eq!(summary(&plan(&reports, &[]).unwrap()), "a is the source, b joins");
+    }
+}
+
+#[test]
+fn recovery_does_not_choose_between_two_sides() {
+    let [short, long] = branches();
+    let common = || history(&[(1, 5, 10)]);
+    // After a crash, it does not know that its own entries are committed.
+    let restarted = |term, index| Report { last: EntryId::new(term, index), ..holding("b", common()) };
+    let with_conflict = Report { has_conflict: true, ..holding("a", short.clone()) };
+    let dropped = fenced(holding("a", long.clone()));
+    let mut choice = Side::new(short.clone(), false).kept(&[Side::new(long.clone(), false)]);
+    choice = dropped.side.clone().unwrap().after_meeting(&choice, Contact::default());
+    for reports in [
+        vec![holding("a", short.clone()), holding("b", long.clone())],
+        vec![holding("a", long.clone()), holding("b", short.clone())],
+        vec![holding("c", common()), holding("a", short.clone()), holding("b", long)],
+        vec![holding("a", short.clone()), restarted(3, 16)],
+        vec![with_conflict.clone(), restarted(3, 40)],
+        vec![restarted(2, 16), with_conflict],
+        vec![Report { side: Some(choice), ..dropped }, restarted(3, 200)],
+        vec![holding("a", short), holding("b", after_recovery(common(), 1))],
+    ] {
+        assert!(
+            refusal(&reports, &[]).contains("stop the servers whose data you do not want"),
+            "{reports:?}"
+        );
+    }
+}
+
+#[test]
+fn interrupted_recovery_of_the_same_history_is_repeated() {
+    let recovered = holding("b", after_recovery(history(&[(1, 5, 10)]), 1));
+    for own in [
+        holding("a", history(&[(1, 5, 8)])),
+        holding("a", after_recovery(history(&[(1, 5, 8)]), 2)),
+        Report { is_quarantined: true, ..holding("a", history(&[(1, 5, 12)])) },
+    ] {
+        let plan = plan(&[own, recovered.clone()], &[]).unwrap();
+        assert_eq!(summary(&plan), "b is the source, a votes, b votes, a joins");
+    }
 }

@@ -146,6 +146,26 @@ fn intact_server_rejoins_after_a_rollback_and_its_data_stays_usable() {
 }
 
 #[test]
+fn recovery_after_a_rollback_stays_on_its_side() {
+    let (mut cluster, [majority, _], _) = rolled_back(App::Agent);
+    let recover = |agent: &Agent, flag| agent.cli(&["operator", "raft", "recover", flag]);
+    cluster.agents[1].kill();
+    wait_for("the refusal", || match recover(&cluster.agents[0], "--dry-run") {
+        Err(text) if text.contains("n3") && text.contains("different sides") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    cluster.restart(1);
+    wait_for("the choice", || cluster.agents[0].cli(&["operator", "raft", "keep", "--yes"]));
+    wait_for_fence(&cluster.agents[2]);
+
+    cluster.agents[1].kill();
+    let plan = wait_for("the recovery", || recover(&cluster.agents[0], "--yes"));
+    assert!(plan.contains("n3 is fenced and takes no part") && !plan.contains("replace its log"), "{plan}");
+    wait_for("the rejoin", || cluster.agents[2].cli(&["operator", "raft", "rejoin"]));
+    App::Agent.assert_write_count(&cluster, majority);
+}
+
+#[test]
 fn repair_keeps_the_only_copy_of_writes() {
     let (mut cluster, [majority, _], _) = rolled_back(App::Agent);
     let agent = &mut cluster.agents[2];

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::introduction::Introduction;
 use super::relatives::Relatives;
 use super::{meeting, report, set_aside, summary};
-use crate::cluster::peer_client::Peer;
+use crate::cluster::peer_client::{Peer, cluster_of};
 use crate::cluster::replica::Replica;
 use crate::cluster::status;
 use crate::maintenance::backup::archive;
@@ -130,9 +130,13 @@ impl Recoverer {
         }
         let plan = plan.map_err(|reason| refused(&reason))?;
         let mut summary = summary::of(&plan, &responses);
-        summary.warnings.extend(choice.map(|_| {
-            "This server has met another side of its cluster, whose own writes will be missing.".to_owned()
-        }));
+        // If the source is of another cluster, that is the side that this server has met.
+        if choice.is_some() && plan.source.configuration.cluster() == cluster_of(&self.replica.raft) {
+            summary.warnings.push(
+                "This server has met another side of its cluster, whose own writes will be missing."
+                    .to_owned(),
+            );
+        }
         Ok((plan, summary))
     }
 

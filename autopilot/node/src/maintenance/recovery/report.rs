@@ -10,6 +10,7 @@ use raft::{ServerAddress, ServerId};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
+use super::meeting;
 use crate::cluster::peer_client::{Peer, PeerClient};
 use crate::cluster::replica::Replica;
 use crate::network::gossip::Liveness;
@@ -32,6 +33,7 @@ pub(super) fn own(replica: &Replica) -> Report {
         has_conflict: metrics.conflict.is_some(),
         records_ancestor: true,
         names: ids.map(|id| (id.clone(), replica.cluster.name(id))).collect(),
+        side: None,
     }
 }
 
@@ -91,9 +93,23 @@ pub(crate) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
     }
 }
 
+/// Like [`fetch`], and adds the server's side to its report.
+async fn fetch_with_side(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
+    let mut response = fetch(replica, id, raft).await;
+    let Response::Report(report) = &mut response else { return response };
+    if *id == replica.cluster.id {
+        report.side = replica.raft.side().await.ok();
+    } else if let Some(peer) = peer(replica, id, raft) {
+        // The side of a release without meetings is made up from its report, and counts every entry as committed.
+        report.side = meeting::ask(replica, &peer).await.filter(|it| it.gossip.is_some()).map(|it| it.side);
+    }
+    response
+}
+
 /// Asks every server that gossip or the configuration of a survivor lists, unless an operator has removed it.
 pub(super) async fn collect(replica: &Replica) -> BTreeMap<ServerId, Response> {
-    let mut responses = BTreeMap::from([(replica.cluster.id.clone(), Response::Report(own(replica).into()))]);
+    let own_id = &replica.cluster.id;
+    let mut responses = BTreeMap::from([(own_id.clone(), fetch_with_side(replica, own_id, None).await)]);
     let members = replica.cluster.members.list();
     let removed = replica.control.state().kept_out;
     let alive = members
@@ -111,8 +127,9 @@ pub(super) async fn collect(replica: &Replica) -> BTreeMap<ServerId, Response> {
         if next.is_empty() {
             return responses;
         }
-        let requests =
-            next.iter().map(async |(id, raft)| (id.clone(), fetch(replica, id, raft.as_ref()).await));
+        let requests = next
+            .iter()
+            .map(async |(id, raft)| (id.clone(), fetch_with_side(replica, id, raft.as_ref()).await));
         responses.extend(join_all(requests).await);
     }
 }

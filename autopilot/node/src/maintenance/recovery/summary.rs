@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use autopilot_operator::api::repair::{LostServer, RecoveryPlan, Survivor};
-use raft::ServerId;
-use raft::repair::plan::{self, Plan, Response};
+use raft::repair::plan::{self, Plan, Report, Response};
+use raft::{Relation, ServerId};
 
 /// The id of the result stays the same for as long as the plan does. So it leaves out the logs of a cluster with a
 /// leader, and which of them is the longest.
@@ -40,7 +40,7 @@ pub(super) fn of(plan: &Plan, responses: &BTreeMap<ServerId, Response>) -> Recov
 }
 
 fn warnings(
-    Plan { source, survivors, lost, resumes, .. }: &Plan,
+    Plan { source, survivors, lost, fenced, resumes, .. }: &Plan,
     responses: &BTreeMap<ServerId, Response>,
 ) -> Vec<String> {
     if *resumes {
@@ -50,12 +50,22 @@ fn warnings(
     let name = |id| plan::name(responses, id);
     let mut warnings = vec![
         format!(
-            "Acknowledged writes after index {}, which only the lost servers hold, are lost.",
+            "Acknowledged writes that are not in the log of {}, which ends at index {}, are lost.",
+            name(&source.id),
             source.last.index
         ),
         format!("Unacknowledged writes in the log of {} take effect.", name(&source.id)),
-        "A lost server that returns is normally fenced, and keeps its data until `operator raft rejoin` sets it aside.".to_owned(),
     ];
+    for id in fenced {
+        warnings.push(format!(
+            "{} is fenced and takes no part. It keeps its data, but writes that only it holds will be missing.",
+            name(id)
+        ));
+    }
+    for survivor in survivors.iter().filter(|it| it.id != source.id) {
+        warnings.extend(about_replaced_log(survivor, source, responses));
+    }
+    warnings.extend(about_returning_servers(source, &name(&source.id)));
     if !source.records_ancestor {
         warnings.push(format!(
             "Upgrade {} first, or lost servers that return will form a second cluster.",
@@ -79,4 +89,46 @@ fn warnings(
         ));
     }
     warnings
+}
+
+/// Warns if the source may lack writes of a survivor.
+fn about_replaced_log(
+    survivor: &Report,
+    source: &Report,
+    responses: &BTreeMap<ServerId, Response>,
+) -> Option<String> {
+    let [name, source_name] = [survivor, source].map(|it| plan::name(responses, &it.id));
+    if survivor
+        .side
+        .as_ref()
+        .zip(source.side.as_ref())
+        .is_some_and(|(own, kept)| own.may_have_unique_writes(kept))
+    {
+        return Some(format!("{name} may hold writes that {source_name} lacks. Its data is set aside."));
+    }
+    (survivor.compare_histories(source) == Relation::Unknown).then(|| {
+        format!(
+            "It is unknown whether {name} and {source_name} have the same history. If disks were rolled back, first stop \
+             the servers whose data you do not want."
+        )
+    })
+}
+
+/// Says when the lost servers are fenced, and when they are not.
+fn about_returning_servers(source: &Report, name: &str) -> [String; 4] {
+    let is_in_place = source.configuration.server(&source.id).is_some_and(|it| it.address == source.address);
+    let exception = if is_in_place {
+        "The lost servers are not fenced if they form a quorum and acknowledge a write first.".to_owned()
+    } else {
+        format!("The lost servers are not fenced if they form a quorum, because {name} has a new address.")
+    };
+    [
+        "A lost server that returns is fenced when it meets this cluster at an address that it knows. It keeps its data."
+            .to_owned(),
+        exception,
+        "Both sides then serve, and raise related-cluster until you run `operator raft keep`.".to_owned(),
+        "Keep clients away from the lost servers until they are fenced or have rejoined: keep them off, or out of DNS \
+         and load balancers."
+            .to_owned(),
+    ]
 }

@@ -147,7 +147,8 @@ pub(super) fn cluster(raft: &Raft) -> Option<ClusterId> {
     raft.current_metrics().configuration.cluster()
 }
 
-pub(super) fn report(raft: &Raft) -> Report {
+pub(super) async fn report(raft: &Raft) -> Report {
+    let side = soon(raft.side()).await;
     let metrics = raft.current_metrics();
     Report {
         id: raft.id().clone(),
@@ -161,6 +162,7 @@ pub(super) fn report(raft: &Raft) -> Report {
         has_conflict: metrics.conflict.is_some(),
         records_ancestor: true,
         names: BTreeMap::new(),
+        side,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The operator's commands. They call the servers directly, where `autopilot-node` uses HTTP.
 
+use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use raft::fence::{Contact, Fence};
@@ -70,9 +71,11 @@ impl World {
     pub(super) async fn recover(&mut self, host: usize, power: Power) -> Option<()> {
         let mut reachable = self.reachable(host);
         reachable.retain(|(host, _)| *host < self.production_count);
-        let responses =
-            reachable.iter().map(|(_, raft)| (raft.id().clone(), Response::Report(report(raft).into())));
-        let plan = plan::decide(&self.hosts[host].id, &responses.collect(), &[]);
+        let mut responses = BTreeMap::new();
+        for (_, raft) in &reachable {
+            responses.insert(raft.id().clone(), Response::Report(report(raft).await.into()));
+        }
+        let plan = plan::decide(&self.hosts[host].id, &responses, &[]);
         let plan = plan.inspect_err(|reason| self.trace(format_args!("refused: {reason}"))).ok()?;
         self.truth.has_recovered = true;
         let find = |id: &ServerId| reachable.iter().find(|(_, raft)| raft.id() == id).cloned();
