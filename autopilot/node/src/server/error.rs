@@ -12,12 +12,15 @@ use thiserror::Error;
 use super::cluster_name;
 use crate::config::ConfigError;
 use crate::maintenance::recovery::detach::{self, DetachError};
-use crate::maintenance::recovery::peers_file::FORCE_FILE;
+use crate::maintenance::recovery::peers_file::{FORCE_FILE, REFUSED_FILE};
 use crate::network::address::bind_advice;
 use crate::network::gossip::GossipError;
 use crate::network::security::certificates::SettingError;
 
 /// Why a server did not start. All resources are released, and no data was changed.
+///
+/// A `peers.json` in the data directory is renamed to `peers.json.refused`, so that a later start does not apply it. It
+/// stays if the configuration is invalid, if the directory is in use or not this server's, or if a detach is requested.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -32,8 +35,12 @@ pub enum StartError {
         /// The cause. It is part of the message, so it is not also a source.
         cause: StorageError,
     },
-    /// The operator's `peers.json` cannot be applied. The file is kept.
-    #[error("data_dir {}: {cause}", .path.display())]
+    /// The operator's `peers.json` cannot be applied.
+    #[error(
+        "data_dir {}: {cause}. {} The file is now {REFUSED_FILE}, and the next start ignores it; to try again, rename it to peers.json",
+        .path.display(),
+        recovery_outcome(.cause)
+    )]
     Recovery {
         /// The configured `data_dir`.
         path: PathBuf,
@@ -95,10 +102,11 @@ pub enum StartError {
         /// The reason why it was not repaired.
         obstacle: String,
     },
-    /// `peers.json` would drop entries that a running server holds. The file is kept.
+    /// `peers.json` would drop entries that a running server holds.
     #[error(
-        "data_dir {}: peers.json would drop entries: this log ends at {own}, and {name} holds entries up to {theirs}; nothing was \
-         changed. Remove the file, start this server and run: autopilot operator raft recover; or to drop them, create the file {}",
+        "data_dir {}: peers.json would drop entries: this log ends at {own}, and {name} holds entries up to {theirs}; no data was \
+         changed. The file is now {REFUSED_FILE}, and the next start ignores it. Start this server and run: autopilot operator raft \
+         recover; or to drop them, rename the file to peers.json and create the file {}",
         .path.display(),
         .path.join(FORCE_FILE).display()
     )]
@@ -112,10 +120,11 @@ pub enum StartError {
         /// Its last entry.
         theirs: EntryId,
     },
-    /// `peers.json` would replace a cluster that works. The file is kept.
+    /// `peers.json` would replace a cluster that works.
     #[error(
-        "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; nothing was changed. Remove \
-         the file, or stop that cluster first; if this is a copy, remove the file and run: autopilot operator raft detach",
+        "data_dir {}: peers.json would replace a cluster that has a quorum and the leader {leader}; no data was changed. The file \
+         is now {REFUSED_FILE}, and the next start ignores it. To replace that cluster, stop it and rename the file to peers.json; \
+         if this is a copy, run: autopilot operator raft detach",
         .path.display()
     )]
     #[non_exhaustive]
@@ -157,6 +166,15 @@ pub enum StartError {
 
 fn describe_name(name: Option<&str>) -> String {
     name.map_or_else(|| "no cluster_name".to_owned(), |name| format!("the cluster_name {name:?}"))
+}
+
+fn recovery_outcome(error: &recovery::RecoverError) -> &'static str {
+    match error {
+        recovery::RecoverError::Storage(cause) if !cause.is_damage() => {
+            "The recovery may have taken effect, and repeating it is safe."
+        }
+        _ => "The recovery has not taken effect.",
+    }
 }
 
 /// Never suggests a withdrawal for what may be a copy, which would then start as a member of the original cluster.

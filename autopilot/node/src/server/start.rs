@@ -27,7 +27,7 @@ use super::reload::Reloader;
 use super::report::Reporter;
 use super::running::Server;
 use super::start_probes::StartProbes;
-use super::start_raft::RaftStart;
+use super::start_raft::{RaftStart, withdraw_peers_file};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::{self, DiskGuard};
 use crate::cluster::formats::Formats;
@@ -140,10 +140,12 @@ async fn start_with(
     };
     let discovery =
         Discovery::new(&spec.setup.config.join).with_functions(&spec.join_functions, &runtimes.application);
+    let replica = start_replica(&spec, Arc::new(discovery), &metrics, &runtimes.raft, open_machine);
     let (started, http, state) = runtimes
         .node
-        .enter(start_replica(&spec, Arc::new(discovery), &metrics, &runtimes.raft, open_machine))
-        .await?;
+        .enter(replica)
+        .await
+        .map_err(|error| withdraw_peers_file(&spec.setup.config.data_dir, error))?;
     let node_runtime = runtimes.node.handle.clone();
     let _entered = node_runtime.enter();
     Ok((assemble(spec, started, metrics, runtimes), http, state))

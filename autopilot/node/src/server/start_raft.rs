@@ -1,6 +1,8 @@
 //! Starts Raft on the data directory. Before that, it applies an operator's `detach` or `peers.json`. If the local
 //! data is damaged, it is replaced with a copy from the cluster.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use autopilot_operator::Metrics;
@@ -48,6 +50,43 @@ pub(super) struct RaftStart {
 }
 
 type Machine = Box<dyn StateMachine>;
+
+/// Keeps the `peers.json` of a failed start from applying at a later one, as after a power cut, when no other server
+/// responds to refuse it. Returns the error to report. It blocks.
+pub(super) fn withdraw_peers_file(data_dir: &Path, error: StartError) -> StartError {
+    let file = data_dir.join(recovery::PEERS_FILE);
+    if !file.exists() {
+        return match error {
+            // Its message would say that the file was renamed.
+            StartError::Recovery { path, cause: RecoverError::Storage(cause) } => {
+                StartError::DataDir { path, cause }
+            }
+            error => error,
+        };
+    }
+    let is_not_ours = matches!(
+        error,
+        StartError::OtherApplication { .. }
+            | StartError::DataDir { cause: StorageError::Locked { .. } | StorageError::Foreign { .. }, .. }
+    );
+    // Two requests block each other until the operator removes one. Without this file, the next start would detach.
+    if is_not_ours || detach::is_requested(data_dir) {
+        return error;
+    }
+    if let Err(cause) = peers_file::withdraw(data_dir) {
+        let text = format!(
+            "{cause}; this start has failed, and a later one may apply the file unless you remove it"
+        );
+        let cause = StorageError::io("rename", file.display(), io::Error::new(cause.kind(), text));
+        tracing::error!("the start has failed, and peers.json could not be renamed: {error}");
+        return StartError::DataDir { path: data_dir.to_owned(), cause };
+    }
+    tracing::error!(
+        "the start has failed, so peers.json is now {}, and the next start ignores it; to try again, rename it back",
+        peers_file::REFUSED_FILE
+    );
+    error
+}
 
 impl RaftStart {
     pub(super) async fn run(self, directory: DataDirectory, machine: Machine) -> Result<Raft, StartError> {

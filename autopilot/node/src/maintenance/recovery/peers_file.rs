@@ -1,19 +1,33 @@
 //! Keeps a manual recovery with `peers.json` from replacing a working cluster, or dropping entries that a running
-//! server holds.
+//! server holds. The file applies to one start only.
 
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft::recovery::PEERS_FILE;
 use raft::{Configuration, EntryId};
 use serde_json::Value;
 
 use crate::cluster::peer_client::{PeerClient, known_peers};
 use crate::config::AgentConfig;
 use crate::network::discovery::Discovery;
+use crate::system::files;
 
 /// An empty file beside `peers.json` that allows it to drop entries, and is removed with it.
 pub(crate) const FORCE_FILE: &str = "peers.force";
+/// What a failed start renames `peers.json` to. No release reads it.
+pub(crate) const REFUSED_FILE: &str = "peers.json.refused";
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Withdraws the request for a recovery, and the consent to drop entries. It blocks.
+pub(crate) fn withdraw(data_dir: &Path) -> io::Result<()> {
+    files::rename(&data_dir.join(PEERS_FILE), &data_dir.join(REFUSED_FILE))?;
+    // Without `peers.json` it has no effect, and a start that gets further removes it or fails.
+    let _ = files::remove(&data_dir.join(FORCE_FILE));
+    Ok(())
+}
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Survivor {
