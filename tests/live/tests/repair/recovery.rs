@@ -5,7 +5,7 @@ use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 
-use super::{App, wait_for_event};
+use super::{App, damage_log, wait_for_event};
 
 fn recover(agent: &Agent, extra_flags: &[&str]) -> Result<String, String> {
     agent.cli(&[&["operator", "raft", "recover"], extra_flags].concat())
@@ -34,6 +34,7 @@ fn one_of_three_agents_recovers() {
     let process = cluster.agents[0].pid();
     let output = recover(&cluster.agents[0], &["--yes", "--lost=n2,n3"]).expect("the recovery to succeed");
     assert!(output.contains("keep its log") && output.contains("are lost"), "{output}");
+    assert!(output.contains("are not fenced if") && output.contains("Keep clients away"), "{output}");
     app.assert_write_count(&cluster, writes);
     let writes = app.write_up_to(&cluster.agents[0], writes + 5);
     wait_for_event(&cluster, 0, "recovered", "quorum-lost");
@@ -126,8 +127,10 @@ fn peers_json_drops_a_survivors_writes_only_if_forced() {
     )
     .expect("failed to write the file");
     let error = String::from_utf8_lossy(&run(&mut lagging.command()).stderr).into_owned();
-    assert!(error.contains("n2 holds entries up to") && lagging.data.join("peers.json").exists(), "{error}");
+    assert!(error.contains("n2 holds entries up to") && error.contains("peers.json.refused"), "{error}");
 
+    std::fs::rename(lagging.data.join("peers.json.refused"), lagging.data.join("peers.json"))
+        .expect("failed to rename the file");
     std::fs::write(lagging.data.join("peers.force"), "").expect("failed to write the file");
     cluster.restart(0);
     assert!(wait_for("a read", || App::Agent.try_count_writes(&cluster.agents[0])) < writes);
@@ -138,7 +141,7 @@ fn peers_json_drops_a_survivors_writes_only_if_forced() {
 fn peers_json_never_replaces_a_working_cluster() {
     let mut cluster = App::Agent.start(3);
     cluster.agents[0].kill();
-    App::Agent.write_up_to(&cluster.agents[1], 1);
+    let writes = App::Agent.write_up_to(&cluster.agents[1], 1);
     let stopped = &cluster.agents[0];
     for (name, text) in [
         ("peers.json", json!([{"id": stopped.name, "address": stopped.raft}]).to_string()),
@@ -148,4 +151,47 @@ fn peers_json_never_replaces_a_working_cluster() {
     }
     let error = String::from_utf8_lossy(&run(&mut stopped.command()).stderr).into_owned();
     assert!(error.contains("would replace a cluster that has a quorum"), "{error}");
+    assert!(!stopped.data.join("peers.json").exists() && !stopped.data.join("peers.force").exists());
+
+    // After a power cut, it starts first.
+    cluster.agents[1..].iter_mut().for_each(Agent::kill);
+    (0..3).for_each(|server| cluster.restart(server));
+    App::Agent.assert_write_count(&cluster, writes);
+}
+
+#[test]
+fn peers_json_does_not_outlast_a_failed_start() {
+    let mut cluster = App::Agent.start(1);
+    let agent = &mut cluster.agents[0];
+    let (file, refused) = (agent.data.join("peers.json"), agent.data.join("peers.json.refused"));
+    std::fs::write(&file, json!([{"id": agent.name, "address": agent.raft}]).to_string()).expect("a file");
+    assert!(!run(&mut agent.command()).status.success());
+    assert!(file.exists(), "the directory belongs to the running server");
+
+    agent.kill();
+    let _taken = std::net::TcpListener::bind(&agent.raft).expect("the free port");
+    let output = run(&mut agent.command());
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(text.contains("cannot open the") && text.contains("peers.json.refused"), "{text}");
+    assert!(!file.exists() && refused.exists());
+}
+
+#[test]
+fn damaged_lost_server_is_told_how_to_join() {
+    let mut cluster = App::Agent.start(3);
+    App::Agent.write_up_to(&cluster.agents[0], 5);
+    cluster.agents[1..].iter_mut().for_each(Agent::kill);
+    wait_for("the recovery", || recover(&cluster.agents[0], &["--yes"]));
+    let writes = App::Agent.write_up_to(&cluster.agents[0], 6);
+
+    let lost = &mut cluster.agents[1];
+    damage_log(lost);
+    let error = String::from_utf8_lossy(&run(&mut lost.command()).stderr).into_owned();
+    assert!(
+        error.contains("move this data directory to safe storage and start with an empty one"),
+        "{error}"
+    );
+    lost.data.set_extension("new");
+    cluster.restart(1);
+    App::Agent.assert_write_count(&cluster, writes);
 }

@@ -93,6 +93,11 @@ pub(crate) async fn fetch_from(peers: &PeerClient, peer: &Peer) -> Response {
     }
 }
 
+/// Returns the report of whichever server has this address.
+pub(crate) async fn fetch_any(peers: &PeerClient, peer: &Peer) -> Option<Report> {
+    serde_json::from_slice(&peers.get_ok(None, peer, PATH, TIMEOUT).await?).ok()
+}
+
 /// Like [`fetch`], and adds the server's side to its report.
 async fn fetch_with_side(replica: &Replica, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
     let mut response = fetch(replica, id, raft).await;

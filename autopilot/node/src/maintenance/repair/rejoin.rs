@@ -4,19 +4,21 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::core::SnapshotMeta;
 use raft::repair::{Failure, Rejoin, RejoinAttempts, RejoinStep, Remains};
 use raft::storage::{DataDirectory, LogOptions, SnapshotStore, StorageError};
-use raft::{ServerId, StartError, Time};
+use raft::{ClusterId, ServerId, StartError, Time};
 use tokio::time::Instant;
 
 use super::download::{Download, StateReader};
 use super::identity::IdentityCopy;
 use super::transfer::SnapshotKind;
 use super::{record, short_log};
-use crate::cluster::peer_client::{PeerClient, known_peers};
+use crate::cluster::peer_client::{Peer, PeerClient, known_peers};
 use crate::config::AgentConfig;
+use crate::maintenance::recovery::report;
 use crate::network::discovery::Discovery;
 use crate::system::disk::budget::Budget;
 use crate::system::disk::evidence;
@@ -24,6 +26,7 @@ use crate::system::files;
 
 const FORKED: &str = "the history of the other servers has forked from this one's, which may hold the only copy of some writes; to \
                       join them without those, move this data directory to safe storage and start with an empty one";
+const JOIN_EMPTY: &str = "to join that cluster without those, move this data directory to safe storage and start with an empty one";
 const RESTORE: &str = "keep this directory, and restore a backup into a new cluster";
 const RECOVER: &str = "if too few servers are intact, run `autopilot operator raft recover` on one, or restore a \
                        backup into a new cluster";
@@ -102,12 +105,33 @@ pub(crate) async fn run(
             RejoinStep::GiveUp { errors } if errors.iter().any(|it| it.contains(Rejoin::FORKED)) => {
                 return Err(FORKED.into());
             }
-            RejoinStep::GiveUp { errors } => break (describe_failures(&rejoin, &errors), RECOVER),
+            RejoinStep::GiveUp { errors } => {
+                let Some(other) = serving_relative(peers, &candidates, cluster).await else {
+                    break (describe_failures(&rejoin, &errors), RECOVER);
+                };
+                let obstacle = format!(
+                    "a recovery has separated it from cluster {other}, which serves; its data is unchanged, and may hold \
+                     the only copy of some writes"
+                );
+                break (obstacle, JOIN_EMPTY);
+            }
         }
     };
     let advice =
         if damage.log_is_short { short_log::advice(&config.data_dir) } else { last_resort.to_owned() };
     Err(format!("{obstacle}; {advice}").into())
+}
+
+/// Returns a cluster with a leader that a recovery has separated from `own`. Its servers refuse to be a source.
+async fn serving_relative(
+    peers: &PeerClient,
+    candidates: &[Peer],
+    own: Option<ClusterId>,
+) -> Option<ClusterId> {
+    let own = own?;
+    let reports = join_all(candidates.iter().map(|peer| report::fetch_any(peers, peer))).await;
+    let serving = reports.into_iter().flatten().filter(|report| report.leader.is_some());
+    serving.filter_map(|report| report.configuration.cluster()).find(|it| it.generations_after(own).is_some())
 }
 
 fn describe_failures(rejoin: &Rejoin, errors: &[String]) -> String {
