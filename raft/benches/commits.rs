@@ -1,8 +1,9 @@
 //! Commits per second of a durable cluster of three processes on loopback: `cargo bench -p raft --bench commits`.
 //!
 //! One server and the clients run in this process, and each client proposes one command at a time. The other servers
-//! are child processes. Each round measures with this server as the leader, and then as a follower that forwards. Every server has a log on disk with one `fdatasync` per batch, and uses the TCP transport.
-//! The state machine does nothing.
+//! are child processes. Each round measures with this server as the leader, and then as a follower that forwards.
+//! Every server has a log on disk with one `fdatasync` per batch, and uses the TCP transport. The state machine does
+//! nothing.
 //!
 //! Options, after `--`: `--clients 1,64,256`, `--bytes 256`, `--seconds 3`, `--rounds 3`, `--directory DIR`.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock and starts tasks")]
