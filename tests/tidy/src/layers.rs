@@ -27,7 +27,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         path: "raft/src/repair",
         crates: &["raft_types", "serde"],
-        modules: &["core", "digest", "recovery", "repair"],
+        modules: &["core", "digest", "fence", "recovery", "repair"],
     },
     Layer {
         path: "raft/src/storage",

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::introduction::Introduction;
 use super::relatives::Relatives;
-use super::{meeting, report, set_aside, summary};
+use super::{meeting, report, set_aside, summary, survivors};
 use crate::cluster::peer_client::{Peer, cluster_of};
 use crate::cluster::replica::Replica;
 use crate::cluster::status;
@@ -117,7 +117,7 @@ impl Recoverer {
     /// The parameter `lost` names the servers that the operator declares lost.
     async fn plan(&self, call: &Call) -> Result<(Plan, RecoveryPlan), ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
-        let responses = report::collect(&self.replica).await;
+        let responses = survivors::collect(&self.replica).await;
         let plan = plan::decide(&self.replica.cluster.id, &responses, &declared_lost);
         let choice = self.replica.explain_choice().filter(|_| !plan.as_ref().is_ok_and(|plan| plan.resumes));
         if let Some(choice) = &choice

@@ -12,3 +12,4 @@ pub(crate) mod report;
 mod set_aside;
 pub(crate) mod sides;
 mod summary;
+mod survivors;
