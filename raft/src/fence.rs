@@ -158,6 +158,12 @@ impl Record {
         Self { fences, choice: self.choice.clone(), undecided: self.undecided.clone(), ..Self::default() }
     }
 
+    /// What still applies once the server has joined another side. That side's members tell it what is undecided there.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn for_other_side(&self) -> Self {
+        Self { undecided: Vec::new(), ..self.for_new_data() }
+    }
+
     /// The index of an entry of this server that another side of its cluster is known to lack.
     pub(crate) fn disputed_index(&self) -> Option<LogIndex> {
         let fence = self.fences.iter().find(|it| it.is_within_cluster());
@@ -389,10 +395,10 @@ impl Side {
         fence.merge_into(&mut fences, own);
         if !is_protected || fences.iter().all(|it| it.fenced != own) {
             self.fences = fences;
-        } else if self.has_leader {
+        } else {
+            // This does not wait for a leader, whose election may need the vote of a member that has taken the fence.
             self.leave_undecided(other, own);
         }
-        // Without a leader, this server may be cut off or in an election. It waits to see whether its side has a quorum.
     }
 
     fn is_in_use_against(&self, fence: &Fence) -> bool {

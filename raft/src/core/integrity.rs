@@ -71,7 +71,7 @@ impl RaftCore {
 
     /// The other sides between which and this one only an operator decides, because a fence was withheld.
     pub fn undecided(&self) -> impl Iterator<Item = ClusterId> {
-        // The record may be from before a rejoin or a detach.
+        // The record may be from before a detach.
         let is_relative =
             |it: &ClusterId| self.cluster().is_some_and(|own| it.generations_after(own).is_some());
         self.integrity.record.undecided.iter().copied().filter(is_relative)

@@ -307,11 +307,10 @@ impl RaftCore {
     pub(crate) fn restart(
         &mut self,
         now: Time,
-        persisted: Persisted,
+        (persisted, fence): (Persisted, crate::fence::Record),
         effects: &mut Vec<Effect>,
     ) -> Result<(), RestoreError> {
         let seed = rand::RngExt::random(&mut self.rng);
-        let fence = self.integrity.record.for_new_data();
         let prefix = Prefix { promise: self.longest_promise(), fence, ..Prefix::default() };
         let mut core =
             Self::restore_with(self.me.clone(), &self.config, seed, now, (prefix, persisted), effects)?;

@@ -105,9 +105,13 @@ impl Actor {
 
     async fn try_recover(&mut self, recovery: Recovery) -> Result<(), RepairError> {
         self.check_recovery(&recovery)?;
+        let record = match recovery.source {
+            Source::OtherSide { .. } => self.core.fence_record().for_other_side(),
+            _ => self.core.fence_record().for_new_data(),
+        };
         let work = self.prepare_recovery(recovery.source).await?;
         // After a failure from here on, the state machine may be ahead of the log.
-        Ok(self.run_recovery(work).await.inspect_err(|error| self.on_storage_failed(error))?)
+        Ok(self.run_recovery(work, record).await.inspect_err(|error| self.on_storage_failed(error))?)
     }
 
     fn check_recovery(&self, Recovery { expected, source }: &Recovery) -> Result<(), RepairError> {
@@ -156,11 +160,11 @@ impl Actor {
         Ok(())
     }
 
-    async fn run_recovery(&mut self, work: Work) -> Result<(), StorageError> {
+    async fn run_recovery(&mut self, work: Work, record: Record) -> Result<(), StorageError> {
         let persisted = run_blocking(&self.jobs, self.apply.exclusive(work)).await?;
         let last = persisted.base;
         self.fail_requests();
-        self.core.restart(self.jobs.clock().now(), persisted, &mut self.effects).map_err(failed)?;
+        self.core.restart(self.jobs.clock().now(), (persisted, record), &mut self.effects).map_err(failed)?;
         self.feed.set_dispatched(last.index);
         self.membership = Membership::Unknown;
         self.repair.has_diverged = false;

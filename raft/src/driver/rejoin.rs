@@ -55,6 +55,6 @@ pub(super) fn complete(
         }
         rewritten => rewritten?,
     }
-    *record = record.for_new_data();
+    *record = record.for_other_side();
     snapshots.store_fence(record).map(|_| Some(state))
 }

@@ -35,6 +35,8 @@ pub(crate) struct Replica {
     pub(crate) cluster: Arc<ClusterClient>,
     /// Describes a server of another side that had a leader when this one last met it.
     pub(crate) other_side: Mutex<Option<String>>,
+    /// The ids and HTTP addresses of the servers of undecided sides that responded last.
+    pub(crate) undecided_servers: Mutex<Vec<(String, std::net::SocketAddr)>>,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
     pub(crate) halted: CancellationToken,

@@ -40,6 +40,7 @@ pub(crate) async fn introduction(
         gossip: None,
         members: report.configuration,
         is_fenced: report.is_superseded,
+        undecided_servers: Vec::new(),
     })
 }
 

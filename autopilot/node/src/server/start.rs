@@ -288,6 +288,7 @@ async fn start_replica(
         memory: MemoryBudget::new(settings.memory_budget()),
         restore_trial,
         other_side: Mutex::default(),
+        undecided_servers: Mutex::default(),
         stopping: progress.stopping.clone(),
     });
     let started = Started { replica, initial_state, security, transport, address_provider, startup_parts };

@@ -130,15 +130,32 @@ fn check_three(cases: &[Case; 3], sides: &[Side]) {
     }
 }
 
+/// A member that has restarted, or has missed the writes, takes the fence. The others may need its vote.
 #[test]
-fn server_in_an_election_waits_and_one_without_a_quorum_yields() {
-    let mut electing = used(case("x", [true, true, false, false]), Use::Now).side;
-    electing.has_leader = false;
-    let recovered = case("A", [true, true, false, false]).side;
-    let waiting = electing.clone().after_meeting(&recovered, Contact::new(true, true));
-    assert_eq!(waiting, electing);
-    electing.usage.recent_write = None;
-    assert!(electing.after_meeting(&recovered, KNOWN).fence().is_some());
+fn server_without_a_leader_lifts_the_fence_of_a_member_that_cannot_know_of_the_use() {
+    let side = |path, moved| case(path, [true, true, moved, false]);
+    let lasting = Contact::new(false, true);
+    for (own, other) in [(side("x", false), side("A", false)), (side("A", true), side("x", false))] {
+        let unaware = Side { has_leader: false, ..own.side.clone() };
+        let contact =
+            if other.side.descends_from(own.side.history.cluster().unwrap()) { KNOWN } else { lasting };
+        let other = other.side.after_meeting(&unaware, contact);
+        let unaware = unaware.after_meeting(&other, contact);
+        assert!(unaware.fence().is_some());
+
+        let aware = Side { has_leader: false, ..used(own, Use::Now).side }.after_meeting(&unaware, KNOWN);
+        for server in [unaware, other, aware.clone()] {
+            let server = server.after_meeting(&aware, KNOWN);
+            assert_eq!((server.fence(), server.undecided.len()), (None, 1));
+        }
+    }
+}
+
+#[cfg(feature = "tokio")]
+#[test]
+fn side_stays_undecided_through_a_recovery_but_not_through_a_rejoin() {
+    let record = Record { undecided: vec![ORIGIN], ..Record::default() };
+    assert_eq!((record.for_other_side(), record.for_new_data()), (Record::default(), record));
 }
 
 #[test]

@@ -69,6 +69,36 @@ fn mistaken_recovery_is_undone() {
     app.assert_write_count(&cluster, recovered);
 }
 
+/// Waits for the finding that counts the writes of both sides.
+fn wait_for_write_counts(agent: &Agent) -> String {
+    wait_for("the finding", || {
+        let health = agent.request("GET", "/v1/operator/autopilot/health", b"")?.json().to_string();
+        if health.contains("of the clients' writes") { Ok(health) } else { Err(health) }
+    })
+}
+
+#[test]
+fn original_in_use_serves_until_an_operator_chooses() {
+    let app = App::Agent;
+    let mut cluster = app.start(3);
+    app.write_up_to(&cluster.agents[0], 5);
+    cluster.agents.iter_mut().for_each(Agent::kill);
+    cluster.restart(0);
+    wait_for("the recovery", || cluster.agents[0].cli(&["operator", "raft", "recover", "--yes"]));
+    cluster.agents[0].kill();
+    (1..3).for_each(|server| cluster.restart(server));
+    app.write_up_to(&cluster.agents[1], 15);
+
+    cluster.restart(0);
+    wait_for_write_counts(&cluster.agents[0]);
+    let advice = wait_for_write_counts(&cluster.agents[1]);
+    let writes = app.write_up_to(&cluster.agents[2], 20);
+
+    follow(&cluster.agents[1], &advice, "operator raft keep", &["--yes"]);
+    follow(&cluster.agents[0], &wait_for_fence(&cluster.agents[0]), "operator raft rejoin", &[]);
+    app.assert_write_count(&cluster, writes);
+}
+
 fn save_image(Agent { data, .. }: &Agent) {
     let copied = Command::new("cp").arg("-a").arg(data).arg(data.with_extension("image")).status();
     assert!(copied.expect("cp runs").success());

@@ -17,6 +17,9 @@ pub(crate) struct Introduction {
     pub(crate) members: Configuration,
     pub(crate) is_fenced: bool,
     pub(crate) side: Side,
+    /// The ids and HTTP addresses of the servers of undecided sides that it meets.
+    #[serde(default)]
+    pub(crate) undecided_servers: Vec<(String, SocketAddr)>,
 }
 
 impl Introduction {

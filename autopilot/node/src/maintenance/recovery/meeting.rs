@@ -121,6 +121,7 @@ async fn introduce(replica: Arc<Replica>, call: Arc<Call>) -> Result<Reply, ApiE
         members: replica.raft.configuration().configuration,
         is_fenced: side.fence().is_some(),
         side,
+        undecided_servers: replica.undecided_servers.lock().clone(),
     };
     Ok(Reply::json(&call, &introduction))
 }

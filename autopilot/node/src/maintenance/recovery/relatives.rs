@@ -112,6 +112,12 @@ impl Relatives {
             for peer in suspects(replica) {
                 watched.entry((peer.id.unwrap_or_default(), peer.http)).or_insert((Instant::now(), false));
             }
+            let undecided = replica.raft.current_metrics().undecided.clone();
+            if watched.is_empty() && !undecided.is_empty() {
+                for server in known_to_members(replica).await {
+                    watched.insert(server, (Instant::now(), false));
+                }
+            }
             for (id, relative) in replica.cluster.members.take_relatives() {
                 watched.entry((id, relative.http)).or_insert((Instant::now(), false)).1 =
                     relative.is_at_known_address;
@@ -131,6 +137,7 @@ impl Relatives {
             {
                 *replica.other_side.lock() = serving.map(|it| it.description.clone());
             }
+            *replica.undecided_servers.lock() = servers_of(&undecided, &met);
             *self.met.lock() = met;
         }
     }
@@ -160,6 +167,23 @@ fn suspects(replica: &Replica) -> Vec<Peer> {
     let may_be_any = metrics.contested || Status::of_data(&metrics).awaits_choice();
     let members = if may_be_any { live_members(replica) } else { Vec::new() };
     rivals.chain(members.into_iter().map(|(peer, _)| peer)).collect()
+}
+
+/// The servers of undecided sides that other members meet. Those sides do not know a server that was added after the split.
+async fn known_to_members(replica: &Replica) -> Vec<(String, SocketAddr)> {
+    let members = live_members(replica);
+    let responses = join_all(members.iter().map(|(peer, _)| meeting::ask(replica, peer))).await;
+    responses.into_iter().flatten().flat_map(|it| it.undecided_servers).take(RELATIVES_MAX).collect()
+}
+
+fn servers_of(clusters: &[ClusterId], met: &[Relative]) -> Vec<(String, SocketAddr)> {
+    let mut servers = Vec::new();
+    for Relative { peer, introduction, .. } in met {
+        if introduction.side.history.cluster().is_some_and(|it| clusters.contains(&it)) {
+            servers.push((introduction.id.to_string(), peer.http));
+        }
+    }
+    servers
 }
 
 /// The other servers that gossip lists as alive, and their generations.

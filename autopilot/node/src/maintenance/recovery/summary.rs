@@ -122,11 +122,17 @@ fn about_returning_servers(source: &Report, name: &str) -> [String; 4] {
     } else {
         format!("The lost servers are not fenced if they form a quorum, because {name} has a new address.")
     };
+    let outcome = if is_in_place {
+        "Both sides then serve, and raise related-cluster until you run `operator raft keep`."
+    } else {
+        "They then fence this cluster if it has no client's write yet. Otherwise both sides serve, and raise \
+         related-cluster until you run `operator raft keep`."
+    };
     [
         "A lost server that returns is fenced when it meets this cluster at an address that it knows. It keeps its data."
             .to_owned(),
         exception,
-        "Both sides then serve, and raise related-cluster until you run `operator raft keep`.".to_owned(),
+        outcome.to_owned(),
         "Keep clients away from the lost servers until they are fenced or have rejoined: keep them off, or out of DNS \
          and load balancers."
             .to_owned(),
