@@ -195,6 +195,36 @@ async fn leave_during_a_join_leaves_no_member_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn join_continues_after_a_leave_that_fails() {
+    let mut machines = Machines::default();
+    let [n1, n2] = [machines.start("n1").await, machines.start("n2").await];
+    let leave = async {
+        n2.leave().await.unwrap_err();
+        n1.bootstrap().await.unwrap();
+    };
+    assert_eq!(tokio::join!(n2.join(["n1"], &[]), leave).0, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn added_server_takes_the_address_of_a_failed_member_but_not_of_one_that_pauses() {
+    let mut machines = Machines::default();
+    let [n1, n2, _n3] = machines.three().await;
+    machines.network.isolate("n2");
+    let resume = async {
+        sleep_secs(4).await;
+        machines.network.heal();
+    };
+    assert_eq!(
+        tokio::join!(n1.add_server("typo", "n2"), resume).0.unwrap_err().code(),
+        Some("invalid-request")
+    );
+
+    n2.raft().shutdown().await;
+    n1.add_server("n4", "n2").await.unwrap();
+    assert!(n1.raft().configuration().configuration.server(&id("n2")).is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn requests_do_not_act_on_another_member_by_mistake() {
     let mut machines = Machines::default();
     let [n1, n2, n3] = machines.three().await;

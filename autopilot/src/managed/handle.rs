@@ -73,15 +73,10 @@ pub struct ManagedRaft {
     raft: Raft,
     supervisor: Supervisor,
     ledger: ReplicatedLedger,
-    joining: Arc<Mutex<Joining>>,
-}
-
-#[derive(Debug, Default)]
-struct Joining {
     /// The addresses of the last call of `join`.
-    addresses: Vec<ServerAddress>,
-    /// Ends the running calls of `join`, which would otherwise undo a leave.
-    cancel: CancellationToken,
+    addresses: Arc<Mutex<Vec<ServerAddress>>>,
+    /// A join would undo a leave. So `leave` cancels this token, and holds the lock to keep the joins from continuing.
+    interrupt_joins: Arc<tokio::sync::Mutex<CancellationToken>>,
 }
 
 impl ManagedRaft {
@@ -124,7 +119,7 @@ impl ManagedRaft {
         let raft = parts.service(service.open_to_new_servers()).start().await?;
         let supervisor = supervise(raft.leadership(), autopilot(&raft));
         tokio::spawn(serve(calls, raft.downgrade(), supervisor.clone(), ledger.clone()));
-        Ok(Self { raft, supervisor, ledger, joining: Arc::default() })
+        Ok(Self { raft, supervisor, ledger, addresses: Arc::default(), interrupt_joins: Arc::default() })
     }
 
     /// Creates a cluster with this server as its only member. Do that once, on an operator's request. A program that did it
@@ -154,13 +149,15 @@ impl ManagedRaft {
         addresses: impl IntoIterator<Item = impl Into<ServerAddress>>,
         tags: &[(&str, &str)],
     ) -> Result<(), ManagedError> {
-        self.joining.lock().addresses = addresses.into_iter().map(Into::into).collect();
-        let cancel = self.joining.lock().cancel.clone();
+        *self.addresses.lock() = addresses.into_iter().map(Into::into).collect();
         let tags = BTreeMap::from_iter(tags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())));
-        tokio::select! {
-            biased;
-            () = cancel.cancelled() => Err(ManagedError::OutcomeUnknown { cause: "`leave` has ended the join".to_owned() }),
-            result = self.join_with(tags) => result,
+        loop {
+            let interrupt = self.interrupt_joins.lock().await.clone();
+            tokio::select! {
+                biased;
+                () = interrupt.cancelled() => {}
+                result = self.join_with(tags.clone()) => return result,
+            }
         }
     }
 
@@ -191,7 +188,7 @@ impl ManagedRaft {
     }
 
     /// Adds another server on an operator's request, as [`Autopilot::add_server`] does. Unlike [`join`](Self::join), it lets
-    /// a server return that has left. A member with that address is evicted, unless it still responds there.
+    /// a server return that has left. A member with that address is evicted, but only once it has failed.
     ///
     /// # Errors
     /// See [`ManagedError`].
@@ -272,9 +269,10 @@ impl ManagedRaft {
     ///
     /// # Errors
     /// [`ManagedError::Waiting`] says why the cluster needs this server. Only a leader knows whether a server without data is a
-    /// member, so that needs one too. After any error the server keeps running.
+    /// member, so that needs one too. After any error the server keeps running, and a waiting [`join`](Self::join) continues.
     pub async fn leave(&self) -> Result<LeaveResponse, ManagedError> {
-        std::mem::take(&mut self.joining.lock().cancel).cancel();
+        let mut interrupt = self.interrupt_joins.lock().await;
+        std::mem::take(&mut *interrupt).cancel();
         let departed = self.request_repeatedly(&Request::Leave).await?;
         self.shutdown().await;
         Ok(match departed {
@@ -343,7 +341,7 @@ impl ManagedRaft {
         timeout: Option<Duration>,
     ) -> Result<Result<T, Failure>, CallError> {
         let mut options = CallOptions::default();
-        options.addresses = self.joining.lock().addresses.clone();
+        options.addresses = self.addresses.lock().clone();
         options.timeout = timeout;
         let request = serde_json::to_vec(request).expect("strings always serialize to JSON");
         let response = self.raft.call_leader_with(SERVICE, request, &options).await?;

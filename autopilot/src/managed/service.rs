@@ -158,11 +158,16 @@ impl Leader {
     async fn add_server(&self, id: ServerId, address: ServerAddress) -> Result<AddServerOutcome, Error> {
         // Autopilot would evict that member, which is too much for a mistyped address.
         let members = self.raft.configuration().configuration;
-        if let Some(holder) = members.server_at(&address).filter(|it| it.id != id)
-            && matches!(self.raft.identify(holder.id.clone(), address.clone()).await, Ok(true))
-        {
-            let message = format!("the member {} responds at {address}; nothing was changed", holder.id);
-            return Err(Error::refused(Reason::InvalidRequest.code(), message));
+        if let Some(Server { id: holder, .. }) = members.server_at(&address).filter(|it| it.id != id) {
+            if matches!(self.raft.identify(holder.clone(), address.clone()).await, Ok(true)) {
+                let message = format!("the member {holder} responds at {address}; nothing was changed");
+                return Err(Error::refused(Reason::InvalidRequest.code(), message));
+            }
+            // One call without a response does not tell a failure from a pause.
+            if self.autopilot.state().server(holder).is_none_or(|it| it.node_status != NodeStatus::Failed) {
+                let message = format!("the member {holder} has the address {address}, and has not failed");
+                return Err(Error::waiting("still-answers", message, true));
+            }
         }
         Ok(self.autopilot.add_server(id, address).await?)
     }
