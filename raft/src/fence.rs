@@ -363,12 +363,14 @@ impl Side {
         // The strongest comes first, so that no fence is withheld that would not have counted.
         let mut fences = Vec::from_iter(other.fences.iter().cloned().chain(self.decide(other, contact)));
         fences.sort_by_key(|it| std::cmp::Reverse(it.reason));
+        // A member that has restarted, or has missed the writes, takes the fence. An election may need its vote.
+        let may_have_quorum = self.has_leader || other.history.cluster() == Some(own);
         for fence in fences {
             match fence.is_disproved_by(&self.history) {
-                true if self.has_leader => self.adopt(self.against_copy(fence), own),
+                true if self.has_leader => self.adopt(self.against_copy(fence), own, may_have_quorum),
                 // An election must not be mistaken for the loss of the quorum.
                 true if !contact.has_lasted => {}
-                _ => self.adopt(fence, own),
+                _ => self.adopt(fence, own, may_have_quorum),
             }
         }
         self
@@ -377,13 +379,13 @@ impl Side {
     /// Returns this side after a member has refused it as part of a recovered cluster, which it cannot meet.
     pub(crate) fn after_refusal(mut self, successor: ClusterId) -> Self {
         if let Some(own) = self.history.cluster() {
-            self.adopt(Fence::recovered(own, successor), own);
+            self.adopt(Fence::recovered(own, successor), own, self.has_leader);
         }
         self
     }
 
     /// Adds a fence. Every fence that a server meets passes through here, so this alone protects a side in use.
-    fn adopt(&mut self, fence: Fence, own: ClusterId) {
+    fn adopt(&mut self, fence: Fence, own: ClusterId, may_have_quorum: bool) {
         let other = if fence.fenced == own { fence.continues } else { fence.fenced };
         if fence.is_chosen() && fence.involves(own) {
             self.undecided.retain(|it| *it != other);
@@ -395,10 +397,10 @@ impl Side {
         fence.merge_into(&mut fences, own);
         if !is_protected || fences.iter().all(|it| it.fenced != own) {
             self.fences = fences;
-        } else {
-            // This does not wait for a leader, whose election may need the vote of a member that has taken the fence.
+        } else if may_have_quorum {
             self.leave_undecided(other, own);
         }
+        // Otherwise this server may be cut off or in an election. It waits to see whether its side has a quorum.
     }
 
     fn is_in_use_against(&self, fence: &Fence) -> bool {
@@ -463,7 +465,7 @@ impl Side {
         lifted.extend(self.fences.iter().filter(|it| it.fenced == own).cloned());
         lifted.extend(self.undecided.iter().map(|other| Fence::recovered(own, *other)));
         for fence in lifted {
-            self.adopt(fence.reversed(reason), own);
+            self.adopt(fence.reversed(reason), own, self.has_leader);
         }
         self
     }

@@ -130,6 +130,15 @@ fn check_three(cases: &[Case; 3], sides: &[Side]) {
     }
 }
 
+#[test]
+fn server_that_is_alone_waits_and_then_yields() {
+    let mut alone = Side { has_leader: false, ..used(case("x", [true, true, false, false]), Use::Now).side };
+    let recovered = case("A", [true, true, false, false]).side;
+    assert_eq!(alone.clone().after_meeting(&recovered, Contact::new(true, true)), alone);
+    alone.usage.recent_write = None;
+    assert!(alone.after_meeting(&recovered, KNOWN).fence().is_some());
+}
+
 /// A member that has restarted, or has missed the writes, takes the fence. The others may need its vote.
 #[test]
 fn server_without_a_leader_lifts_the_fence_of_a_member_that_cannot_know_of_the_use() {

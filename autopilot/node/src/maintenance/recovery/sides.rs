@@ -83,6 +83,19 @@ impl Recoverer {
         }
     }
 
+    /// Returns the servers of further sides that only `others` meet. Two separate recoveries do not know each other.
+    async fn third_sides(&self, own: &Side, others: &Servers) -> Servers {
+        let mut peers = Vec::<Peer>::new();
+        for (id, http) in others.iter().flat_map(|(_, it)| &it.undecided_servers) {
+            if others.iter().map(|(peer, _)| peer).chain(&peers).all(|it| it.http != *http) {
+                peers.push(Peer { id: Some(id.clone()), http: *http });
+            }
+        }
+        let mut servers = self.ask_all(peers).await;
+        servers.retain(|(_, it)| own.is_relative(&it.side));
+        servers
+    }
+
     /// Returns the other members of this side whose fence can be lifted.
     async fn own_side(&self, members: &Configuration) -> Result<Servers, ApiError> {
         let own_id = &self.replica.cluster.id;
@@ -118,9 +131,10 @@ impl Recoverer {
 
     /// Returns the plan, the servers of the other side, and those of this one.
     async fn plan_keep(&self) -> Result<(KeepPlan, Servers, Servers), ApiError> {
-        let others = self.other_side().await?;
+        let mut others = self.other_side().await?;
         let metrics = self.replica.raft.current_metrics();
         let own = self.side().await?;
+        others.extend(self.third_sides(&own, &others).await);
         if others.is_empty() && !Status::of_data(&metrics).awaits_choice() && metrics.undecided.is_empty() {
             return Err(refused("this server is not fenced, has no conflict, and meets no other side"));
         }
