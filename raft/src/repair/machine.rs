@@ -172,10 +172,23 @@ impl Repair {
         self.record.snapshot = view.snapshot;
         self.record.superseded = view.superseded;
         let previous = std::mem::replace(&mut self.view, view);
+        self.release_restored_leader(effects);
         self.store(effects);
         effects.extend(self.schedule_verification(&previous));
         if self.transfer_leadership(effects) || self.view.blocked.is_some() {
             effects.extend(self.start_rebuild());
+        }
+    }
+
+    /// The restore of a backup replaces the state that was judged. The others then need the leader's snapshot before they
+    /// could lead or be its source, and it sends none during a quarantine.
+    fn release_restored_leader(&mut self, effects: &mut Vec<Effect>) {
+        let restored = self.view.restored;
+        let is_replaced = self.record.diverged.as_ref().is_some_and(|verdict| verdict.index <= restored);
+        if is_replaced && self.view.members.is_some() && self.rebuild.running.is_none() {
+            self.release(effects);
+            self.store(effects);
+            effects.push(Effect::Report(Change::Released(restored)));
         }
     }
 

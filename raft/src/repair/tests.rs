@@ -100,6 +100,21 @@ fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
     assert_eq!(actions, [(true, false), (false, false), (true, true), (true, false)]);
 }
 
+/// The others need its snapshot before they could lead or be its source, and it sends none during a quarantine.
+#[test]
+fn restore_of_a_backup_ends_the_quarantine_of_a_leader() {
+    for (restored, is_released) in [(4, false), (9, true)] {
+        let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
+        let verdict = Verdict { index: LogIndex(5), digest: 1, sources: vec!["b".into()] };
+        repair.judged(verdict, Some(1), &mut Vec::new());
+        let mut effects = Vec::new();
+        let view = View { restored: LogIndex(restored), members: Some(BTreeMap::new()), ..View::default() };
+        repair.observe(view, &mut effects);
+        assert_eq!(effects.contains(&Effect::Quarantine(false)), is_released);
+        assert_eq!(repair.quarantine().is_none(), is_released);
+    }
+}
+
 #[test]
 fn quarantine_and_release_are_stored_before_they_are_reported() {
     let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());

@@ -187,10 +187,11 @@ impl Task {
                 self.events.report(events::Repair::Quarantined, &text);
             }
             Effect::Report(Change::Released(index)) => {
-                self.events.report(
-                    events::Repair::Released,
-                    &format!("its state agrees with the majority at index {index}"),
-                );
+                let text = match replica.raft.current_metrics().restored_index == index {
+                    true => format!("a restore has replaced its state at index {index}"),
+                    false => format!("its state agrees with the majority at index {index}"),
+                };
+                self.events.report(events::Repair::Released, &text);
             }
             Effect::Report(Change::Stalled(obstacle)) => {
                 tracing::error!("this server is quarantined: {obstacle}");
