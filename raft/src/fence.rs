@@ -88,6 +88,9 @@ pub struct Side {
     /// See [`RaftCore::undecided`](crate::core::RaftCore::undecided).
     #[serde(default)]
     pub(crate) undecided: Vec<ClusterId>,
+    /// See [`Record::left`].
+    #[serde(skip)]
+    pub(crate) left: Option<ClusterId>,
 }
 
 /// What shows that clients use a side.
@@ -148,6 +151,9 @@ pub struct Record {
     pub(crate) choice: Option<Choice>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) undecided: Vec<ClusterId>,
+    /// The cluster that the server was in before its last rejoin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) left: Option<ClusterId>,
 }
 
 impl Record {
@@ -155,7 +161,7 @@ impl Record {
     #[cfg(feature = "tokio")]
     pub(crate) fn for_new_data(&self) -> Self {
         let fences = self.fences.iter().filter(|it| !it.is_within_cluster()).cloned().collect();
-        Self { fences, choice: self.choice.clone(), undecided: self.undecided.clone(), ..Self::default() }
+        Self { fences, conflict: None, rejoining: None, ..self.clone() }
     }
 
     /// What still applies once the server has joined another side. That side's members tell it what is undecided there.
@@ -262,6 +268,7 @@ impl Side {
             choice: None,
             usage: Usage { last_write: None, recent_write: None },
             undecided: Vec::new(),
+            left: None,
         }
     }
 
@@ -296,6 +303,14 @@ impl Side {
                 (fence.continues.generations_after(own) > Some(0)).then_some(fence.continues)
             }
         }
+    }
+
+    /// Whether this server has come from the other side by a rejoin. It still knows that side's addresses, so they prove
+    /// nothing.
+    #[must_use]
+    pub fn has_left(&self, other: &Self) -> bool {
+        let includes = |side: &Self, cluster| side.history.clusters().any(|it| it == cluster);
+        self.left.is_some_and(|left| includes(other, left) && !includes(self, left))
     }
 
     /// Whether the two know the same fences, choices and undecided sides.
@@ -481,7 +496,7 @@ impl Side {
         if self.has_leader && yielding.is_disproved_by(&self.history) {
             return Some(self.against_copy(yielding));
         }
-        if contact.is_at_known_address && other.replaces(own) {
+        if contact.is_at_known_address && other.replaces(own) && !self.has_left(other) {
             return other.successor_of(own).map(|continues| Fence { continues, ..yielding });
         }
         // If the other cluster was recovered in place, this one may be the copy.

@@ -48,7 +48,7 @@ impl RaftCore {
     /// What this server shows when it meets another.
     #[must_use]
     pub fn side(&self) -> Side {
-        let Record { fences, conflict, choice, .. } = self.integrity.record.clone();
+        let Record { fences, conflict, choice, left, .. } = self.integrity.record.clone();
         let has_leader = self.leader.is_some() && conflict.is_none();
         let uncommitted = Some(self.log.last().index.ahead_of(self.commit));
         let usage = Usage {
@@ -56,7 +56,17 @@ impl RaftCore {
             recent_write: self.recent_write(),
         };
         let undecided = self.undecided().collect();
-        Side { history: self.history(), has_leader, fences, uncommitted, conflict, choice, usage, undecided }
+        Side {
+            history: self.history(),
+            has_leader,
+            fences,
+            uncommitted,
+            conflict,
+            choice,
+            usage,
+            undecided,
+            left,
+        }
     }
 
     /// See [`Usage::recent_write`].

@@ -106,7 +106,9 @@ impl Actor {
     async fn try_recover(&mut self, recovery: Recovery) -> Result<(), RepairError> {
         self.check_recovery(&recovery)?;
         let record = match recovery.source {
-            Source::OtherSide { .. } => self.core.fence_record().for_other_side(),
+            Source::OtherSide { .. } => {
+                Record { left: self.core.cluster(), ..self.core.fence_record().for_other_side() }
+            }
             _ => self.core.fence_record().for_new_data(),
         };
         let work = self.prepare_recovery(recovery.source).await?;
@@ -216,7 +218,8 @@ impl Actor {
                 })
             }
             Source::OtherSide { meta, mut state } => {
-                let record = Record { rejoining: Some(meta.history()), ..core.fence_record().clone() };
+                let (rejoining, left) = (Some(meta.history()), core.cluster());
+                let record = Record { rejoining, left, ..core.fence_record().clone() };
                 let receive = move || {
                     let sink = repair::receive(&*store, &meta, &mut state)?;
                     let unsupported =

@@ -1,6 +1,6 @@
 //! Recovery from quorum loss on running servers, and the return of those that it has left behind.
 
-use raft::fence::Contact;
+use raft::fence::{Contact, Side};
 use raft::storage::{LogStore as _, SnapshotStore as _};
 use raft::testing::{Faults, Operation};
 use raft::{Config, EntryId, Incarnation, LogIndex, Raft, RepairError, SnapshotSchedule};
@@ -116,6 +116,20 @@ async fn server_that_was_left_behind_is_fenced_until_it_rejoins() {
     wait_for_count(&cluster, 3).await;
     let recorded = a.record_acknowledgements(Vec::new()).await.unwrap();
     assert!(!a.entry(recorded.index).await.unwrap().extensions.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_has_rejoined_the_original_remembers_the_side_that_it_has_left() {
+    let (mut cluster, _) = partitioned().await;
+    let (a, b) = (cluster["a"].raft.clone(), cluster["b"].raft.clone());
+    let (meta, state) = backup(&a).await;
+    b.recover(last(&b), voters(&["b", "c"])).await.unwrap();
+    let recovered = Side::new(b.side().await.unwrap().history, true);
+    b.rejoin(last(&b), meta, state).await.unwrap();
+    assert_eq!(b.meet(recovered.clone(), Contact::new(true, true)).await.unwrap().fence(), None);
+    b.shutdown().await;
+    cluster.resume("b").await.unwrap();
+    assert_eq!(cluster["b"].raft.meet(recovered, Contact::new(true, true)).await.unwrap().fence(), None);
 }
 
 #[tokio::test(start_paused = true)]

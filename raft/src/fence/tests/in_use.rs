@@ -177,6 +177,19 @@ fn fence_of_an_earlier_release_stays_on_a_side_with_writes() {
 }
 
 #[test]
+fn server_that_has_rejoined_does_not_yield_at_the_addresses_that_it_has_left() {
+    let side = |path| case(path, [true, true, path != "x", false]).side;
+    let original = side("x").after_meeting(&side("A"), Contact::new(false, true));
+    let rejoined = Side { left: side("A").history.cluster(), ..original };
+    assert_eq!(outcome(&rejoined, &side("A"), KNOWN), [None, Some(Reason::Moved)]);
+    assert_eq!(outcome(&rejoined, &side("B"), KNOWN), [Some(Reason::Recovered), None]);
+
+    // Every later recovery of the side that it has joined descends from the original too.
+    let rejoined = Side { left: side("x").history.cluster(), ..side("A") };
+    assert_eq!(outcome(&rejoined, &side("AC"), KNOWN), [Some(Reason::Recovered), None]);
+}
+
+#[test]
 fn servers_lost_two_recoveries_ago_yield_to_the_newest_through_a_fenced_server() {
     let [oldest, first, second] = ["x", "A", "AC"].map(|path| case(path, [true, true, false, false]).side);
     let fenced = Side { has_leader: false, ..first.after_meeting(&second, KNOWN) };

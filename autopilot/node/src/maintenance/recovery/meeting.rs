@@ -49,9 +49,11 @@ impl Meeting {
     }
 
     /// Returns this server's side afterwards. A cluster with a leader decides there, where the proof is current.
-    pub(super) async fn hold(self, replica: &Replica) -> Result<Side, ApiError> {
+    pub(super) async fn hold(mut self, replica: &Replica) -> Result<Side, ApiError> {
         let raft = &replica.raft;
         let own = raft.side().await.map_err(|_| replica.halted_error())?;
+        // The leader does not know where this server has come from.
+        self.is_at_known_address &= !own.has_left(&self.side);
         let eventual = own.clone().after_meeting(&self.side, Contact::new(self.is_at_known_address, true));
         let metrics = raft.current_metrics();
         let leader = metrics.leader.as_ref().and_then(|leader| replica.cluster.peer(&leader.id));
