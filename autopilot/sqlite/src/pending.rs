@@ -37,7 +37,7 @@ pub(crate) fn classify(Rejected { kind, message }: &Rejected, pending: &[&str]) 
         // The application may have wrapped SQLite's error in its own.
         let is_from_sqlite = *kind != RejectedKind::Application
             || MISSING.iter().chain(&["constraint failed"]).any(|it| message.contains(it));
-        is_from_sqlite.then(|| Rejection::Data(reason()))
+        Some(if is_from_sqlite { Rejection::Data(reason()) } else { Rejection::Application })
     }
 }
 

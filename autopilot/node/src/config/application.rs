@@ -27,6 +27,8 @@ pub struct Application {
     /// Whether that state is a [`Durable`](crate::Durable) one.
     pub(crate) is_durable: bool,
     pub(crate) migrations_id: Option<u32>,
+    pub(crate) revision: u32,
+    pub(crate) meter: Option<u32>,
     pub(crate) scripts: Scripts,
     /// Set for a database.
     pub(crate) command_budget: Option<u32>,
@@ -53,6 +55,8 @@ impl Application {
             state_type: None,
             is_durable: false,
             migrations_id: None,
+            revision: 0,
+            meter: None,
             scripts: Scripts::default(),
             command_budget: None,
             checks_commands: false,
@@ -84,6 +88,11 @@ impl Application {
 
     pub(crate) const fn is_typed(&self) -> bool {
         self.state_type.is_some()
+    }
+
+    /// See [`Durable::meter`](crate::Durable::meter).
+    pub(crate) fn meter(&self) -> u32 {
+        self.meter.unwrap_or(self.build_id)
     }
 
     /// Sets the build id. It is derived from the executable, because a program need not set a version. Blocks.

@@ -114,8 +114,20 @@ pub trait Durable: Send + Sync + 'static {
         &[]
     }
 
-    /// Recognizes a response that rejects a command which another build may accept. During an upgrade, the node asks the
-    /// other servers before such a response counts.
+    /// The version of the database's own rules for commands and migrations, which unlike a format needs no migration. A
+    /// library that changes a rule raises it, and follows the old rule while [`Context::revision`] is lower.
+    fn revision() -> u32 {
+        0
+    }
+
+    /// Identifies how the database counts [a command's work](Context::budget), for example by a checksum of its version.
+    /// Builds with the same *meter* must reject the same commands for their budget. With the default, each build has its own.
+    fn meter() -> Option<u32> {
+        None
+    }
+
+    /// Recognizes a response that rejects its command. The node records that for the other servers. During an upgrade, it
+    /// asks them before a rejection counts that another build may not share.
     fn rejection(response: &Self::Response, context: &Context) -> Option<Rejection> {
         let _ = (response, context);
         None
@@ -132,7 +144,7 @@ pub trait Durable: Send + Sync + 'static {
     }
 }
 
-/// Why a [`Durable`] database has rejected a command that another build may accept.
+/// Why a [`Durable`] database has rejected a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rejection {
@@ -142,6 +154,8 @@ pub enum Rejection {
     Data(String),
     /// It needs more than [`Context::budget`].
     Budget,
+    /// A rule of the application forbids it. That always counts.
+    Application,
 }
 
 /// What an error of a [`Durable`] database says about the database.

@@ -102,9 +102,11 @@ pub struct Context {
     /// previous command.
     pub time: SystemTime,
     /// How much work a database may do for the command; see [`Builder::command_budget`](crate::Builder::command_budget).
-    /// It is lower on a server with another build than the leader. `None` means no limit: the state is in memory, or a
-    /// member ran release 0.1.3 or earlier.
+    /// `None` means no limit: the state is in memory, or a member ran release 0.1.3 or earlier.
     pub budget: Option<u32>,
+    /// The lowest [`Durable::revision`](crate::Durable::revision) among the members when the leader accepted the command.
+    /// The default is above every revision.
+    pub revision: u32,
 }
 
 impl Context {
@@ -119,6 +121,7 @@ impl Default for Context {
             format: 0,
             time: SystemTime::UNIX_EPOCH,
             budget: Some(Self::DEFAULT_BUDGET),
+            revision: u32::MAX,
         }
     }
 }

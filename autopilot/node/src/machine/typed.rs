@@ -164,7 +164,7 @@ impl Applier {
         self.progress.lacks_budget.store(budget.is_none(), Ordering::Relaxed);
         self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
         let (format, time) = (self.progress.format(), time_of(self.unix_ms));
-        let context = Context { index, term: entry.id.term, format, time, budget };
+        let context = Context { index, term: entry.id.term, format, time, budget, revision: 0 };
         let response = S::apply(target, command, &context)?;
         S::rejection(&response, &context)
             .map_or(Ok(()), |rejection| self.check_rejection(rejection, is_author))?;
@@ -274,7 +274,7 @@ impl<S: Store> Migrate for TypedMachine<S> {
         let unix_ms = self.applier.unix_ms.max(migration.unix_ms.unwrap_or(0));
         // An entry without a time may be from release 0.1.3.
         let budget = migration.unix_ms.map(|_| u32::MAX);
-        let context = Context { index, term: at.term, format, time: time_of(unix_ms), budget };
+        let context = Context { index, term: at.term, format, time: time_of(unix_ms), budget, revision: 0 };
         let outcome = self.store.migrate(migration, &context)?;
         if outcome == Some(Ok(())) && !migration.is_trial {
             self.applier.unix_ms = unix_ms;

@@ -112,6 +112,8 @@ impl<D: Durable> Node<OnDisk<D>> {
         });
         builder.spec.application.is_durable = true;
         builder.spec.application.migrations_id = D::migrations_id();
+        builder.spec.application.revision = D::revision();
+        builder.spec.application.meter = D::meter();
         builder.spec.application.scripts = Scripts::new(D::scripts());
         builder.command_budget(Context::DEFAULT_BUDGET)
     }
