@@ -95,6 +95,10 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
                 Some(format!("as many servers on version {} as on other versions", migration.to)),
             )
         }
+        Ok(()) if state.replicas_differ() => (
+            UpgradeStatus::AwaitServerRemoval,
+            Some(String::from("the replicas differ: choose the state to keep before any server is removed")),
+        ),
         Ok(()) => (
             UpgradeStatus::AwaitServerRemoval,
             Some(String::from("servers on other versions can be removed")),

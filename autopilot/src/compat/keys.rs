@@ -1,5 +1,6 @@
-//! The reserved keys under which `State::details` holds the promoter's memory and number of voters, and
-//! `ServerState::details` a server's latency. Fields of their own would break programs that build these structs.
+//! The reserved keys under which `State::details` holds the promoter's memory, its number of voters and whether the
+//! replicas differ, and `ServerState::details` a server's latency. Fields of their own would break programs that build
+//! these structs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use serde::{Serialize, Serializer};
 use crate::model::{Latency, LatencyStats, MemoryEntries, Metadata};
 
 const MEMORY_KEY: &str = "autopilot.promoter-memory";
+pub(crate) const REPLICAS_DIFFER: &str = "autopilot.replicas-differ";
 pub(crate) const VOTERS_WANTED: &str = "voters-wanted";
 
 const LATENCY_PREFIX: &str = "autopilot.latency.";
@@ -23,7 +25,7 @@ const OUTLIER_CAUSE: &str = "autopilot.latency.outlier-cause";
 
 /// Returns whether autopilot added this detail, and not the promoter.
 pub(crate) fn is_reserved(key: &str) -> bool {
-    key == MEMORY_KEY || is_latency(key)
+    key == MEMORY_KEY || key == REPLICAS_DIFFER || is_latency(key)
 }
 
 pub(crate) fn read_promoter_memory(from: &BTreeMap<String, String>) -> MemoryEntries {

@@ -46,6 +46,11 @@ pub struct MemberReport {
     /// never lists them for termination, until each is healthy and reports a set without itself. `None` changes nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_writes: Option<BTreeSet<ServerId>>,
+    /// While the replicas differ: for each state that must be kept, the members that have it. The last running one of each
+    /// set is removed only by force, and no running one is listed for termination. Autopilot does not remember this, so
+    /// every leader needs it from its first round on, in any member's report.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub distinct_states: Vec<BTreeSet<ServerId>>,
     /// Identifies its executable. Autopilot only records it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build: Option<u32>,

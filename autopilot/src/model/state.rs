@@ -109,6 +109,13 @@ impl State {
         keys::read_voters_wanted(&self.details)
     }
 
+    /// Returns whether a member reports [distinct states](crate::health::MemberReport::distinct_states), so that the removal
+    /// of a server may lose data.
+    #[must_use]
+    pub fn replicas_differ(&self) -> bool {
+        self.details.contains_key(keys::REPLICAS_DIFFER)
+    }
+
     /// The member with this id.
     #[must_use]
     pub fn server(&self, id: &ServerId) -> Option<&ServerState> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use autopilot::core::Mode;
+use autopilot::health::MemberReport;
 use autopilot::membership::DeadClass;
 use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
@@ -227,4 +228,18 @@ fn server_of_unknown_status_is_kept_with_reason() {
     let situation = reference_cluster().failed("n3").status("n3", NodeStatus::Unknown);
     assert_eq!(step(&situation), None);
     assert_eq!(refused(&run(&situation), "n3", Action::Remove), "status-unknown");
+}
+
+#[test]
+fn last_server_with_a_state_loses_its_vote_but_stays_a_member() {
+    let mut report = MemberReport::default();
+    report.distinct_states = vec![[id("n4")].into()];
+    for status in [NodeStatus::Failed, NodeStatus::Left] {
+        let four = Situation::new("n1").voter("n2").voter("n3").voter("n4").failed("n4").status("n4", status);
+        for situation in [four.clone(), four.nonvoter("n5")] {
+            let (settled, steps) = settle(situation.report("n1", report.clone()), &StablePromoter);
+            assert!(!settled.inputs.view.configuration.is_voter(&id("n4")), "{steps:?}");
+            assert_eq!(refused(&run(&settled), "n4", Action::Remove), "last-with-state");
+        }
+    }
 }

@@ -162,3 +162,11 @@ fn canary_fails_only_on_evidence() {
     assert!(!has_failed("v2", 11, |it| it.health.reasons =
         vec![HealthReason::RecentMisses { bad: 2, of: 3, limit: 2 }]));
 }
+
+#[test]
+fn old_servers_are_not_called_removable_while_the_replicas_differ() {
+    let mut report = autopilot::health::MemberReport::default();
+    report.distinct_states = vec![["n4".into(), "n5".into(), "n6".into()].into()];
+    let needs = needs(&policies(&[UPGRADE]), &cluster("V2 V2 V2 S1 S1 S1 =3").report("n1", report));
+    assert!(needs.starts_with("the replicas differ: choose the state"), "{needs}");
+}

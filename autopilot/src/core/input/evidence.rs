@@ -6,7 +6,9 @@ use std::time::Duration;
 use raft_types::{Configuration, ServerId, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ChosenModes, Latency, LatencyStats, MemberReport, MemoryEntries, Witnesses};
+use crate::model::{
+    ChosenModes, Latency, LatencyStats, MemberReport, MemoryEntries, NodeStatus, State, Witnesses,
+};
 
 /// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an
 /// idle cluster.
@@ -90,6 +92,24 @@ impl Evidence {
     #[must_use]
     pub fn is_replaced(&self, id: &ServerId) -> bool {
         self.voted.contains(id) || self.replaced.contains(id)
+    }
+
+    /// See [`MemberReport::distinct_states`].
+    pub(crate) fn distinct_states(&self) -> impl Iterator<Item = &BTreeSet<ServerId>> {
+        self.reports.values().flat_map(|report| &report.distinct_states)
+    }
+
+    /// Returns whether the replicas differ, and no other running member has this server's state. One that is down does not
+    /// count, because its disk may be lost.
+    pub(crate) fn is_last_with_state(&self, id: &ServerId, state: &State) -> bool {
+        let runs =
+            |other: &ServerId| state.server(other).is_some_and(|it| it.node_status == NodeStatus::Alive);
+        for holders in self.distinct_states() {
+            if holders.contains(id) && !holders.iter().any(|other| other != id && runs(other)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Counts the other voters that reach this member (`alive`), and those whose link to it is broken (`dead`). The links

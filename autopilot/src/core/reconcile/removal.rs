@@ -112,11 +112,13 @@ impl<'a> RemovalRules<'a> {
     /// Returns the class of a dead voter that may be removed now if another server takes its vote. The number of voters
     /// then stays, so neither the floor nor a rate limit applies.
     pub(crate) fn due(&self, voter: &ServerState, promoter: &mut GuardedPromoter<'_>) -> Option<DeadClass> {
-        let is_due = self.is_past_grace_period(voter, promoter) && self.check_hold(voter).is_ok();
+        let is_due = self.is_past_grace_period(voter, promoter)
+            && self.check_hold(voter).is_ok()
+            && self.safety.check_other_copy(self.origin(voter), voter).is_ok();
         if is_due { Some(DeadClass::of(voter.known, voter.suffrage)) } else { None }
     }
 
-    /// Returns whether the server is dead, and at most a hold or the size of the cluster keeps it a member.
+    /// Returns whether the server is dead, and at most a hold, its state or the size of the cluster keeps it a member.
     pub(crate) fn is_past_grace_period(
         &self,
         server: &ServerState,
@@ -161,6 +163,7 @@ impl<'a> RemovalRules<'a> {
         let (config, state, origin) = (self.safety.config, self.input.state, self.origin(server));
         self.check_permitted(server, origin, promoter)?;
         self.check_hold(server)?;
+        self.safety.check_other_copy(origin, server)?;
         check_not_replicating(self.inputs, server)?;
         self.safety.check_removal(server)?;
         if server.is_voter() {

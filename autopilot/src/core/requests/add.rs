@@ -64,8 +64,8 @@ impl Handler<'_, '_> {
         let evicted = self.next_eviction(origin, id, address);
         if let Some(holder) = holder {
             self.check(Origin::Eviction)?;
-            // Votes are moved to make an eviction possible only if that member is down.
-            if !holder.is_down() {
+            // Votes are moved to make an eviction possible only if that member is down, and its state may go.
+            if !holder.is_down() || self.leader.evidence.is_last_with_state(&holder.id, state) {
                 evicted.clone().map_err(refuse)?;
             }
         }

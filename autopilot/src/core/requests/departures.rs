@@ -29,6 +29,9 @@ impl Handler<'_, '_> {
             });
         };
         self.check_committed()?;
+        if let Err(reason) = self.check_other_copy(Origin::RemoveServer, server) {
+            return Ok(Err(self.refuse_removal(id, reason)));
+        }
         // Unlike a leave, this moves no vote for a server that the quorum needs, nor where the application moves them all.
         let is_spare = state.voters.len() > 1
             && Purpose::Removal(id.clone()).check(state, self.leader.overrides, None, now).is_ok();
@@ -48,15 +51,27 @@ impl Handler<'_, '_> {
             return Ok(Err(RemoveServerError::NotMember { id: id.clone() }));
         };
         self.check(Origin::RemoveServer)?;
+        if let Err(reason) = self.check_other_copy(Origin::RemoveServer, server) {
+            return Ok(Err(self.refuse_removal(id, reason)));
+        }
         Ok(self.removal_permit(server)?.map(drop))
     }
 
     fn removal_permit(&mut self, server: &ServerState) -> Flow<Result<Permit, RemoveServerError>> {
         let change = Change::Remove { id: server.id.clone(), was_voter: server.is_voter() };
-        Ok(self.permit(Origin::RemoveServer, change, self.reason())?.map_err(|reason| {
-            self.report(EventKind::Refused, &server.id, reason.clone());
-            RemoveServerError::Refused { id: server.id.clone(), reason }
-        }))
+        let permit = self.permit(Origin::RemoveServer, change, self.reason())?;
+        Ok(permit.map_err(|reason| self.refuse_removal(&server.id, reason)))
+    }
+
+    fn refuse_removal(&mut self, id: &ServerId, reason: Reason) -> RemoveServerError {
+        self.report(EventKind::Refused, id, reason.clone());
+        RemoveServerError::Refused { id: id.clone(), reason }
+    }
+
+    /// Must precede the steps that make room, so that its refusal changes nothing.
+    fn check_other_copy(&self, origin: Origin, server: &ServerState) -> Result<(), Reason> {
+        let origin = if self.caller.is_forced { Origin::Forced } else { origin };
+        self.safety().check_other_copy(origin, server)
     }
 
     /// Keeps a server out that is no longer a member. Returns false if there was nothing left to do.
@@ -91,6 +106,11 @@ impl Handler<'_, '_> {
             self.check_known(id)?;
             return Ok(LeaveResponse::Left);
         };
+        if let Err(reason) = self.check_other_copy(Origin::Leave, server) {
+            // The removal of the other server with this state may yet be lost.
+            self.check_committed()?;
+            return Ok(LeaveResponse::Needed { reason, soon: false });
+        }
         self.make_room(id, Departure::Removal)?;
         if let Some(response) = leave::obstacle(inputs, state, &self.safety(), server) {
             if response == LeaveResponse::Last {

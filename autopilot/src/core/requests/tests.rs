@@ -3,7 +3,7 @@
 use raft_types::{Configuration, LogIndex, Server, Term};
 
 use super::*;
-use crate::core::control::tests::{NOW, SECOND, cluster, id, run_in};
+use crate::core::control::tests::{NOW, SECOND, cluster, distinct_state, id, run_in};
 use crate::core::{Conditions, DryRunPlan, Evidence, Inputs, Mode, Probe, Round, Run};
 use crate::model::{Actor, ClusterError, LeaveResponse, Machine, OverrideRequest, Phase, RequestError};
 use crate::promoter::{Requirements, StablePromoter};
@@ -16,6 +16,7 @@ struct Driver {
     /// What the next round will find.
     actual: Inputs,
     inputs: Inputs,
+    evidence: Evidence,
     round: Round,
     run: Run,
     caller: Caller,
@@ -29,7 +30,16 @@ fn on(situation: Situation) -> Driver {
     let (mut run, round) = (run_in(&situation), situation.round(&StablePromoter));
     let (inputs, caller) = (situation.inputs, Caller::new(Actor::REQUESTER));
     run.track(&inputs, &Evidence::default(), &round, &Requirements::default());
-    Driver { actual: inputs.clone(), inputs, round, run, caller, hung: &[], event: None }
+    Driver {
+        actual: inputs.clone(),
+        inputs,
+        evidence: Evidence::default(),
+        round,
+        run,
+        caller,
+        hung: &[],
+        event: None,
+    }
 }
 
 /// Three voters and a standby. n5 was removed for silence, and its tombstone was lost.
@@ -54,10 +64,16 @@ impl Driver {
         self
     }
 
+    /// Only these servers have one of the states.
+    fn with_distinct_state(mut self, holders: &[&str]) -> Self {
+        self.evidence.reports.insert(id("n1"), distinct_state(holders));
+        self
+    }
+
     fn lead<T>(&mut self, decide: impl FnOnce(&mut Leader<'_>) -> T) -> T {
-        let Self { actual, inputs, round: Round { state, plan, .. }, run, .. } = self;
+        let Self { actual, inputs, evidence, round: Round { state, plan, .. }, run, .. } = self;
         let (now, overrides) = (actual.now, &mut actual.hand);
-        let (conditions, evidence) = (&Conditions::default(), &Evidence::default());
+        let conditions = &Conditions::default();
         decide(&mut Leader { now, run, overrides, conditions, inputs, evidence, state, plan })
     }
 
@@ -268,6 +284,19 @@ fn removal_promotes_a_standby_and_stores_its_tombstone_first() {
     on(cluster(3, 1)).check(leave("n4"), "round store remove(n4, requested) round store => ok");
     on(cluster(3, 1)).forced().check(remove("n3"), "round remove(n3, forced) round store => ok");
     on(cluster(1, 1)).check(remove("n1"), "round probe store remove(n1, requested) => invalid-request");
+}
+
+#[test]
+fn last_running_server_with_a_state_departs_only_by_force() {
+    let differing = |situation| on(situation).with_distinct_state(&["n3", "n5"]);
+    let mut driver = differing(cluster(3, 2));
+    driver.check(leave("n5"), "round store remove(n5, requested) round store => ok");
+    driver.check(leave("n3"), "round => last-with-state");
+    driver.check(remove("n3"), "round refused => last-with-state");
+    driver.check(Request::CheckRemoval(id("n3")), "round refused => last-with-state");
+    driver.forced().check(remove("n3"), "round remove(n3, forced) round store => ok");
+    differing(cluster(3, 2).failed("n5")).check(leave("n3"), "round => last-with-state");
+    differing(cluster(3, 1).failed("n3")).check(admit("n9", "n3"), "round => last-with-state");
 }
 
 #[test]

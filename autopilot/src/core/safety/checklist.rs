@@ -69,6 +69,8 @@ pub(crate) enum Check {
     RateLimits,
     /// The server is not joining, witnesses confirm its failure, and its grace period has passed.
     GracePeriod,
+    /// While the replicas differ, another running member has the server's state.
+    OtherCopy,
 }
 
 /// Whether a check applies, or why it does not.
@@ -81,7 +83,7 @@ enum Applies {
     SameSize,
     /// A vote can be given back.
     Undoable,
-    /// The floor limits removals, and this server stays a member.
+    /// The check limits removals, and this server stays a member.
     Stays,
     /// This leader may never be able to read it.
     Unreadable,
@@ -109,32 +111,32 @@ enum Applies {
 
 impl Origin {
     #[rustfmt::skip]
-    const fn row(self) -> [Applies; 7] {
+    const fn row(self) -> [Applies; 8] {
         use Applies::*;
         match self {
-            //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod
-            Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes],
-            Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes],
-            Self::Replaced       => [Yes,        Yes,        Yes,    SameSize,  Yes,     Urgent,    Yes],
-            Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable],
-            Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable],
-            Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain],
-            Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::Apply          => [Yes,        Asked,      Yes,    Yes,       Yes,     Yes,       Yes],
-            Self::Cleanup        => [Yes,        Asked,      Yes,    Yes,       NoWait,  NoWait,    NoWait],
-            Self::AddServer      => [OnlyAdds,   Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::Admit          => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::Eviction       => [Yes,        Asked,      Remedy, Yes,       Certain, Certain,   Certain],
-            Self::SilentEviction => [Yes,        Asked,      Remedy, NoAddress, Certain, Certain,   Certain],
-            Self::RemoveServer   => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain],
-            Self::Leave          => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain],
-            Self::Stop           => [Yes,        Asked,      Yes,    Certain,   Certain, Certain,   Certain],
-            Self::MakesRoom      => [Yes,        Asked,      Remedy, Stopped,   Stopped, Stopped,   Stopped],
-            Self::Transfer       => [Yes,        Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::Handover       => [Unreadable, Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss],
-            Self::Forced         => [Forced,     Forced,     Forced, Forced,    Forced,  Forced,    Forced],
-            Self::Override       => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss],
+            //                       Ledger      Pause       Alarm   MinQuorum  Floor    RateLimits GracePeriod OtherCopy
+            Self::Automatic      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Yes,        Yes],
+            Self::Replacement    => [Yes,        Yes,        Yes,    Yes,       Yes,     Urgent,    Yes,        Yes],
+            Self::Replaced       => [Yes,        Yes,        Yes,    SameSize,  Yes,     Urgent,    Yes,        Yes],
+            Self::DownVoter      => [Yes,        Yes,        Yes,    Yes,       Yes,     Yes,       Undoable,   Stays],
+            Self::HungVoter      => [Yes,        Yes,        Yes,    Yes,       Stays,   Yes,       Undoable,   Stays],
+            Self::FaultyLeader   => [Unreadable, LikeACrash, Yes,    NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::ReportedLeft   => [Yes,        Yes,        Yes,    Yes,       Certain, Yes,       Certain,    Yes],
+            Self::Readmission    => [Yes,        Yes,        NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::Apply          => [Yes,        Asked,      Yes,    Yes,       Yes,     Yes,       Yes,        Yes],
+            Self::Cleanup        => [Yes,        Asked,      Yes,    Yes,       NoWait,  NoWait,    NoWait,     Yes],
+            Self::AddServer      => [OnlyAdds,   Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::Admit          => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::Eviction       => [Yes,        Asked,      Remedy, Yes,       Certain, Certain,   Certain,    Yes],
+            Self::SilentEviction => [Yes,        Asked,      Remedy, NoAddress, Certain, Certain,   Certain,    Yes],
+            Self::RemoveServer   => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes],
+            Self::Leave          => [Yes,        Asked,      Remedy, Certain,   Certain, Certain,   Certain,    Yes],
+            Self::Stop           => [Yes,        Asked,      Yes,    Certain,   Certain, Certain,   Certain,    Stays],
+            Self::MakesRoom      => [Yes,        Asked,      Remedy, Stopped,   Stopped, Stopped,   Stopped,    Stays],
+            Self::Transfer       => [Yes,        Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::Handover       => [Unreadable, Asked,      Remedy, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
+            Self::Forced         => [Forced,     Forced,     Forced, Forced,    Forced,  Forced,    Forced,     Forced],
+            Self::Override       => [Yes,        Asked,      NoLoss, NoLoss,    NoLoss,  NoLoss,    NoLoss,     NoLoss],
         }
     }
 

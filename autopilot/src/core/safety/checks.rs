@@ -138,6 +138,15 @@ impl<'a> Safety<'a> {
         self.check_vote_loss(Origin::of_vote_loss(server, self.config, self.state, self.evidence), server)
     }
 
+    /// Checks that the member takes no state with it that an operator may yet choose. Changes are made one at a time, so of
+    /// two members that depart together, the second finds that it is the last.
+    pub(crate) fn check_other_copy(&self, origin: Origin, server: &ServerState) -> Result<(), Reason> {
+        if origin.requires(Check::OtherCopy) && self.evidence.is_last_with_state(&server.id, self.state) {
+            return Err(Reason::LastWithState);
+        }
+        Ok(())
+    }
+
     /// Checks whether `incoming` may replace the voter `outgoing` in a single step.
     ///
     /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
@@ -181,6 +190,7 @@ impl<'a> Safety<'a> {
 
     /// Checks whether the member may be removed because a new server has its address. Later checks assume that it was.
     pub(crate) fn check_and_apply_eviction(&mut self, server: &ServerState) -> Result<(), Reason> {
+        self.check_other_copy(Origin::of_eviction(server), server)?;
         if !server.is_voter() {
             return self.quorum_before();
         }

@@ -68,13 +68,20 @@ pub(crate) fn build_state(
     summarise(&mut state, evidence);
     let reached = voter_count::reached(inputs, &state);
     state.stable_size = inputs.history().stable_size;
-    state.set_promoter_memory(&evidence.promoter_memory);
+    add_reserved_details(&mut state, evidence);
     let eligible = mark_blocked(inputs, config, &mut state, promoter);
     returning::mark_stable(inputs, evidence, config, promoter, &mut state);
     describe(inputs, evidence, &mut state, promoter, &mut descriptions);
     state.stable_size =
         VoterCount::new(config, &state, promoter.required_voters()).stable_size(&state, reached, eligible);
     (state, histories)
+}
+
+fn add_reserved_details(state: &mut State, evidence: &Evidence) {
+    state.set_promoter_memory(&evidence.promoter_memory);
+    if evidence.distinct_states().next().is_some() {
+        state.details.insert(keys::REPLICAS_DIFFER.to_owned(), true.to_string());
+    }
 }
 
 /// Resets each server's `details` to this round's latency measurements. Returns the entries that the promoter set
@@ -272,7 +279,7 @@ fn describe(
     }
     keys::write_voters_wanted(voters_wanted, &mut details);
     state.details = details;
-    state.set_promoter_memory(&evidence.promoter_memory);
+    add_reserved_details(state, evidence);
     let promotable = state.servers.values().filter(|server| is_standby(server)).count();
     state.domain_tolerance = VoterSet::current(state, evidence).domain_tolerance(promoter);
     state.optimistic_failure_tolerance = match state.failure_tolerance {

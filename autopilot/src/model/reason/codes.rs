@@ -79,6 +79,8 @@ meanings! { Reason {
         remedy: "if it is gone, run `operator raft remove-peer`";
     Self::StillAnswers { .. } => "still-answers", "the server still responds to the leader, so it is kept even if it is reported dead or a new server claims its address",
         remedy: "stop the server, or check the failure detector";
+    Self::LastWithState => "last-with-state", "the replicas differ, and no other running member has this server's state, so it stays a member",
+        remedy: "choose the state to keep: `operator raft verify --keep NAME`, or give this one up with `leave --force` or `operator raft remove-peer --force`";
     Self::Overtaken { .. } => "overtaken", "the cluster changed after the step was planned",
         remedy: "if you ran `apply`, run `plan` again";
     Self::Outdated { .. } => "outdated", "the state behind the step is older than one update interval, because the engine, the application or the promoter was slow",

@@ -68,6 +68,10 @@ impl fmt::Display for Reason {
             Self::StillAnswers { last_contact } => {
                 write!(f, "still responding to the leader (last contact {} ago)", short(*last_contact))
             }
+            Self::LastWithState => f.write_str(
+                "it stays a member, because the replicas differ and no other running member has its state; choose the state \
+                 to keep, or force its removal to give that state up",
+            ),
             Self::Overtaken { index } => {
                 write!(f, "the cluster changed after the step was planned (configuration index {index})")
             }

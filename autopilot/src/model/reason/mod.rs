@@ -366,6 +366,8 @@ pub enum Reason {
     KeptOut,
     /// The request exceeds a limit, or would make the configuration invalid.
     InvalidRequest,
+    /// The replicas differ, and no other running member has this server's state.
+    LastWithState,
     /// A health check fails.
     #[serde(untagged)]
     Health(HealthReason),

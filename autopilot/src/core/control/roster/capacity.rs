@@ -82,6 +82,7 @@ impl RosterEntry {
         let mut alive = inputs.known.servers.values().filter(|it| it.node_status == NodeStatus::Alive);
         self.slot != Slot::Assigned
             && self.unique_writes.is_none()
+            && !round.evidence.is_last_with_state(id, state)
             && !round.votes(self)
             && !inputs.overrides().is_blocked(id, inputs.now)
             // An autoscaler finds the machine by its name or address, and must not find another server's.
@@ -111,6 +112,8 @@ impl RosterEntry {
             && (self.was_missing || round.is_stated_for(self))
             && server.is_stable(round.inputs.now)
             && (server.never_votes() || is_unwanted)
+            // The machines that are listed may all be terminated at once, and so be the last with their state.
+            && round.evidence.distinct_states().all(|holders| !holders.contains(&server.id))
             // A promoter need not announce its upgrade.
             && voters.all(|it| it.version == server.version)
             && round.evidence.report(&server.id).is_none_or(|report| report.findings.is_empty())

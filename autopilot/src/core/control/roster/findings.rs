@@ -17,8 +17,9 @@ impl Roster {
         let mut findings: Vec<_> = unique.take(REPEATS_MAX).chain(undecided.take(REPEATS_MAX)).collect();
         findings.extend(alive_after_leaving(round).take(REPEATS_MAX));
         findings.extend(too_small(round));
-        // An upgrade adds servers on purpose, and its status says when the old ones can go.
-        if !matches!(round.voter_count(), VoterCount::Migrating(_)) {
+        // An upgrade adds servers on purpose, and its status says when the old ones can go. While the replicas differ, the
+        // choice of a state comes before that of a server.
+        if !matches!(round.voter_count(), VoterCount::Migrating(_)) && !round.state.replicas_differ() {
             findings.extend(self.surplus_voters(round).or_else(|| self.surplus_servers(round, capacity)));
         }
         findings

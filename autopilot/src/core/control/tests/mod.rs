@@ -13,7 +13,9 @@ use std::time::Duration;
 use raft_types::{ServerId, Term, Time};
 
 use crate::core::{Evidence, Gathered, Inputs, Run};
-use crate::model::{Action, Actor, Decision, Overrides, Performed, Plan, Reason, ServerStats, Verdict};
+use crate::model::{
+    Action, Actor, Decision, MemberReport, Overrides, Performed, Plan, Reason, ServerStats, Verdict,
+};
 use crate::testing::Situation;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -31,6 +33,14 @@ pub(crate) fn cluster(voters: usize, nonvoters: usize) -> Situation {
         let id = format!("n{number}");
         if number <= voters { it.voter(&id) } else { it.nonvoter(&id) }
     })
+}
+
+/// A report that only these servers have one of the states.
+pub(crate) fn distinct_state(holders: &[&str]) -> MemberReport {
+    MemberReport {
+        distinct_states: vec![holders.iter().copied().map(id).collect()],
+        ..MemberReport::default()
+    }
 }
 
 fn stats<'a>(inputs: &'a mut Inputs, server: &str) -> &'a mut ServerStats {

@@ -293,6 +293,7 @@ fn findings_say_what_no_machine_can_settle() {
         (fleet(4, &[]).size(3), "size 3, surplus-voters n4"),
         (fleet(4, &[]).voters(3), "size 4, surplus-voters n4"),
         (fleet(4, &[]).voters(3).fail("n2"), "size 4"),
+        (fleet(4, &[]).voters(3).report("n1", distinct_state(&["n4"])), "size 4"),
         (fleet(4, &[]).voters(3).with(demoting), "size 4"),
         (marked(), "size 3, unique-writes n3"),
         (marked().report("n3", with_finding(unique_writes(&["n3"]))), "size 3"),
@@ -322,6 +323,7 @@ fn running_server_is_terminable_only_if_nothing_may_need_it() {
         spare().server("n5", |it| it.blocked_by = None),
         spare().server("n5", |it| it.version = "2".into()),
         spare().report("n5", with_finding(MemberReport::default())),
+        spare().report("n1", distinct_state(&["n4", "n5"])),
     ];
     for (row, fleet) in kept.iter().enumerate() {
         assert_eq!(fleet.tracked(|round| fleet.roster.capacity(round)).terminable, [], "row {row}");
@@ -333,6 +335,8 @@ fn dead_server_is_terminable_for_an_hour_after_its_replacement() {
     let late = || three().fail("n3").remove("n3").wait(4_000).join("n4");
     assert_advice(&[
         (replaced(), "size 4, replaced n4"),
+        (replaced().report("n1", distinct_state(&["n4"])), "size 4"),
+        (replaced().report("n1", distinct_state(&["n3", "n4"])), "size 4, replaced n4"),
         (replaced().down("n4", NodeStatus::Alive), "size 4"),
         (replaced().recover("n4").fail("n4"), "size 4"),
         (late().wait(3_719), "size 3, replaced n3"),

@@ -96,9 +96,11 @@ impl FailedVoters<'_> {
 
     /// Returns whether the unhealthy voter should lose its vote without a replacement, if that helps.
     fn is_up_for_demotion(&self, voter: &ServerState, promoter: &mut GuardedPromoter<'_>) -> bool {
-        // One that has left is removed without a grace period, and a drain has its own steps.
+        // One that has left is removed without a grace period, unless its state keeps it. A drain has its own steps.
+        let will_be_removed =
+            voter.has_left() && self.safety.check_other_copy(Origin::ReportedLeft, voter).is_ok();
         let is_drained = self.input.overrides().drained.contains_key(&voter.id);
-        if voter.has_left() || is_drained || self.check_maintenance(voter).is_err() {
+        if will_be_removed || is_drained || self.check_maintenance(voter).is_err() {
             return false;
         }
         // It is expected back, so only the end of its grace period costs it the vote.
