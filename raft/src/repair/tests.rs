@@ -84,6 +84,17 @@ fn operator_decides_only_without_a_majority() {
 }
 
 #[test]
+fn operator_overrules_the_majority_of_another_program() {
+    let configuration = Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, id)).to_vec());
+    let (new, old) = (Digest::new(2, 20), Digest::new(1, 10));
+    let digests = [("a".into(), new), ("b".into(), new), ("c".into(), old)].into();
+    let comparison =
+        Comparison::new(&"a".into(), &configuration, LogIndex(1), &digests, Some(&"c".into())).unwrap();
+    let sources: Vec<_> = comparison.verdicts.into_values().map(|verdict| verdict.sources).collect();
+    assert_eq!(sources, [vec!["c".into()], vec!["c".into()], vec![]]);
+}
+
+#[test]
 fn quarantined_leader_retries_the_transfer_and_is_then_rebuilt() {
     let mut repair = Repair::new(VERIFY_INTERVAL, Record::default(), EntryId::default());
     repair.judged(

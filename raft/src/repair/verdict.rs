@@ -48,8 +48,14 @@ impl Comparison {
         };
         if let Some(keep) = keep {
             let kept = digests.get(keep).ok_or("it has sent no digest")?;
+            // The servers of another program may all be wrong in the same way, however many they are.
+            if result == digest::Verdict::DifferAcrossPrograms {
+                sound = None;
+            }
             if *sound.get_or_insert(kept.state) != kept.state {
-                return Err("a majority agrees on another state; to overrule it, restore a backup");
+                return Err(
+                    "a majority agrees on another state; to overrule it, save a stale backup on that server, and restore it",
+                );
             }
             let others = digests.iter().filter(|(_, digest)| digest.state != kept.state);
             let others: Vec<ServerId> = others.map(|(id, _)| id.clone()).collect();

@@ -56,8 +56,8 @@ pub(crate) const MIGRATION_REJECTED: &str = "migration-rejected";
 /// A server's database is damaged, or its state differs from the majority's, so it is quarantined until it is rebuilt.
 /// Remedy: if it stays quarantined, make `apply` deterministic, or replace the server.
 pub(crate) const STATE_DIVERGED: &str = "state-diverged";
-/// The servers' states differ, and none is rebuilt automatically.
-/// Remedy: run `operator raft verify`, and act on its result.
+/// The servers' states differ, and none is rebuilt automatically. The last server with each state departs only by force.
+/// Remedy: choose the state to keep, as `operator raft verify` describes.
 pub(crate) const REPLICAS_DIFFER: &str = "replicas-differ";
 /// A server cannot compute the digest of its state, or keeps timing out, so it is not compared.
 /// Remedy: fix the reported error.
@@ -97,7 +97,7 @@ pub(crate) const DIVERGED: &str = "diverged";
 /// Remedy: bring that member back, and verify again.
 pub(crate) const DIFFER_INCOMPLETE: &str = "differ-incomplete";
 /// The states differ, but so do the executables.
-/// Remedy: run one build on all servers, and verify again.
+/// Remedy: choose the state to keep. If the build that stays has all the data, upgrade the other servers or force them out; otherwise run `operator raft verify --keep NAME`.
 pub(crate) const DIFFER_ACROSS_VERSIONS: &str = "differ-across-versions";
 /// The states differ, and no majority agrees.
 /// Remedy: make `apply` deterministic, then name the sound replica with `operator raft verify --keep NAME`.

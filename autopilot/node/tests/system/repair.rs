@@ -7,7 +7,7 @@ use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Node, Replicated, StartError, raft};
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, counter, http, start, wait_for_note, wait_until, with_local_ports};
+use crate::{Command, counter, http, make_leader, start, text, wait_for_note, wait_until, with_local_ports};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tags {
@@ -146,6 +146,84 @@ async fn ambiguous_divergence_is_repaired_only_as_the_operator_decides() {
     cluster.shutdown().await;
 }
 
+/// [`Tags`] with a new field, which alone changes the digest.
+#[derive(Default, Serialize, Deserialize)]
+struct NamedTags {
+    tags: HashSet<u32>,
+    order: Vec<u32>,
+    #[serde(default)]
+    name: String,
+}
+
+impl Replicated for NamedTags {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, tag: u32) {
+        self.tags.insert(tag);
+        self.order.push(tag);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_server_with_a_state_departs_only_by_force() {
+    let mut cluster = start(2, tags).await;
+    cluster.node(0).propose(&1).await.expect("a write");
+    for _ in 0..2 {
+        cluster.add_with(|| Node::builder("tags", NamedTags::default()).version("2")).await;
+    }
+    cluster.ready().await;
+    let new = cluster.node_as::<NamedTags>(2).clone();
+    wait_for_verification(&new, "differ-across-versions").await;
+
+    // A test cluster makes no comparison unasked, so the next leader has only what this one has stored.
+    let next = 1 - cluster.leader().await;
+    make_leader(&cluster, next).await;
+    let leave = async |index| {
+        loop {
+            let (status, body) = http(cluster.node(index), "PUT /v1/agent/leave", b"").await;
+            if status == 200 || text(&body).contains("last-with-state") {
+                return (status, index);
+            }
+        }
+    };
+    let mut results = <[_; 2]>::from(tokio::join!(leave(0), leave(1)));
+    results.sort_unstable();
+    let [(200, gone), (409, last)] = results else { panic!("{results:?}") };
+    cluster.stop(gone).await;
+    wait_for_note(&new, "replicas-differ", "leave --force").await;
+    let (status, body) = http(&new, &format!("DELETE /v1/operator/raft/peer?id=n{last}"), b"").await;
+    assert!(status == 409 && text(&body).contains("nothing was changed"), "{}", text(&body));
+
+    assert_eq!(http(cluster.node(last), "PUT /v1/agent/leave?force", b"").await.0, 200);
+    wait_until("the end of the finding", async || {
+        new.health().await.is_ok_and(|it| it.notes.iter().all(|it| it.code != "replicas-differ"))
+    })
+    .await;
+    assert_eq!(new.read(|state| state.order.clone()).await, Ok(vec![1]));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_server_of_a_build_leaves_once_the_others_have_copied_its_state() {
+    let mut cluster = start(3, || tags().version("2")).await;
+    let old = cluster.add_with(|| tags().version("1")).await;
+    cluster.ready().await;
+    let node = cluster.node(0);
+    wait_for_verification(node, "agree").await;
+    diverge(&cluster, &[old], 1).await;
+    let kept = cluster.node(old).read(|state| state.tags.clone()).await;
+    wait_for_verification(node, "differ-across-versions").await;
+
+    let (status, body) = http(node, "POST /v1/operator/raft/verify?keep=n3", b"").await;
+    assert_ne!(status, 409, "{}", text(&body));
+    wait_for_verification(node, "agree").await;
+    assert_eq!(node.read(|state| state.tags.clone()).await, kept);
+    wait_until("the leave", async || http(cluster.node(old), "PUT /v1/agent/leave", b"").await.0 == 200)
+        .await;
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_does_not_outvote_the_sound_replica() {
     let mut cluster = start(3, tags).await;
@@ -235,7 +313,7 @@ async fn keep_fails_if_a_running_member_misses_it() {
     cluster.node(2).read(|state| state.fails_digest.store(true, Ordering::Relaxed)).await.expect("a read");
     let keep = async || http(cluster.node(0), "POST /v1/operator/raft/verify?keep=n0", b"").await;
     let (status, body) = keep().await;
-    assert!(status == 500 && crate::text(&body).contains("n2"), "{status}");
+    assert!(status == 500 && text(&body).contains("n2"), "{status}");
     wait_until("the repeated command", async || keep().await.0 == 200).await;
     cluster.shutdown().await;
 }

@@ -45,7 +45,7 @@ pub(crate) enum RaftCommand {
     },
     /// Compare the states of all servers now; exit with 2 unless they all agree
     Verify {
-        /// If no majority agrees, keep the state of this server (name or id) and rebuild those that differ
+        /// If no majority agrees or the builds differ, keep the state of this server (name or id) and rebuild those that differ
         #[arg(long, value_name = "SERVER")]
         keep: Option<String>,
         #[command(flatten)]

@@ -13,7 +13,7 @@ use super::encoding::{DecodeError, Reader, put_bytes};
 
 /// The largest ledger in bytes, enough for about a thousand servers.
 pub const LEDGER_BYTES_MAX: usize = 512 * 1024;
-pub(super) const ID_BYTES_MAX: usize = 1024;
+pub(crate) const ID_BYTES_MAX: usize = 1024;
 const GROUPS_BYTES_MAX: usize = 16 * 1024;
 
 /// The nested groups of [`AutopilotSettings`]. They are logged as JSON, so that they can gain fields.

@@ -1,5 +1,6 @@
 //! Repairs damaged files and diverged state. `raft::repair` makes the decisions, and `task` drives it.
 
+pub(crate) mod difference;
 pub(crate) mod download;
 pub(crate) mod events;
 pub(crate) mod handle;

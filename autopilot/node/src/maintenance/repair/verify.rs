@@ -15,6 +15,7 @@ use raft::repair::{self, Comparison};
 use raft::{Configuration, DigestError, LogIndex, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 
+use super::difference::Difference;
 use super::handle::{Repairer, Request, VERDICT_PATH};
 use crate::cluster::client::ClusterClient;
 use crate::cluster::peer_client::cluster_of;
@@ -30,6 +31,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default for a verification requested over HTTP, which must end before a forwarding server gives up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A copy does not end a difference that a new field causes, so the advice for different builds has a second way out.
+const CHOOSE_ACROSS_BUILDS: &str = "choose the state to keep, by stale reads against each side, because a new field alone \
+    also changes the digest; if the build that stays has all the data, upgrade the other servers, or remove them, the last one \
+    with `autopilot leave --force` or, if it is down, `operator raft remove-peer --force`; otherwise fix that build or stop the \
+    writes, and run: autopilot operator raft verify --keep NAME";
+const CHOOSE: &str = "choose the state to keep, which after an upgrade is usually that of the server upgraded last; fix apply \
+    if it is not deterministic, and run: autopilot operator raft verify --keep NAME";
 
 pub(crate) struct Verifier {
     replica: Arc<Replica>,
@@ -43,8 +51,6 @@ pub(crate) struct Verifier {
 #[derive(Clone, Default)]
 struct Warnings {
     term: Term,
-    /// A difference that no rebuild resolves.
-    difference: Option<String>,
     /// The members whose digest failed, or timed out twice in a row.
     failures: Vec<String>,
     /// The members whose last digest timed out.
@@ -88,13 +94,37 @@ impl Verifier {
     }
 
     pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
-        let Warnings { difference, failures, .. } = self.current_warnings();
-        let failures = failures.into_iter().map(|text| (notes::DIGEST_FAILS, text));
-        difference.map(|text| (notes::REPLICAS_DIFFER, text)).into_iter().chain(failures).collect()
+        let failures = self.current_warnings().failures.into_iter().map(|text| (notes::DIGEST_FAILS, text));
+        self.describe_difference()
+            .map(|text| (notes::REPLICAS_DIFFER, text))
+            .into_iter()
+            .chain(failures)
+            .collect()
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {
-        self.current_warnings().difference.is_some()
+        self.replica.raft.current_metrics().role == Role::Leader && self.difference().is_open()
+    }
+
+    fn difference(&self) -> Difference {
+        Difference::load(&self.replica.control.state(), &self.replica.raft.configuration().configuration)
+    }
+
+    fn describe_difference(&self) -> Option<String> {
+        if !self.replicas_differ() {
+            return None;
+        }
+        let (cluster, Difference(groups)) = (&self.replica.cluster, self.difference());
+        let names =
+            |group: &BTreeSet<_>| group.iter().map(|id| cluster.name(id)).collect::<Vec<_>>().join(", ");
+        // A member that does not respond may have another build.
+        let builds: BTreeSet<_> =
+            groups.iter().flatten().map(|id| cluster.reports.get(id)?.member.build).collect();
+        Some(format!(
+            "the states differ ({}), so the last server with each departs only by force; {}",
+            groups.iter().map(names).collect::<Vec<_>>().join(" / "),
+            if builds.len() > 1 { CHOOSE_ACROSS_BUILDS } else { CHOOSE }
+        ))
     }
 
     /// Returns whether the verification took place, or `None` if no further one should be scheduled.
@@ -131,7 +161,10 @@ impl Verifier {
         let digests: Digests = join_all(requests).await.into_iter().collect();
         let Comparison { result, verdicts } = self.compare(&configuration, index, &digests, keep).await?;
         let verification = self.describe(index, &digests, &result);
-        self.record_warnings(term, &digests, &result, &verification);
+        self.record_warnings(term, &digests, &verification);
+        // This precedes the verdicts, which may quarantine this leader. A failure does not hold them back, because one may
+        // release it.
+        let stored = self.store_difference(index, &digests, &result, keep.is_some()).await;
         let running = digests
             .keys()
             .filter(|id| self.replica.cluster.live_peer(id).is_some() || verdicts.contains_key(id));
@@ -148,7 +181,36 @@ impl Verifier {
                 missed.join(", ")
             )));
         }
-        Ok(verification)
+        stored.map(|()| verification)
+    }
+
+    async fn store_difference(
+        &self,
+        index: LogIndex,
+        digests: &Digests,
+        result: &Verdict,
+        has_chosen: bool,
+    ) -> Result<(), ApiError> {
+        let mut states = BTreeMap::new();
+        for (id, digest) in digests {
+            if matches!(result, Verdict::Diverged(ids) if ids.contains(id)) {
+                states.insert(id.clone(), None);
+            } else if let Ok(digest) = digest {
+                states.insert(id.clone(), Some(digest.state));
+            }
+        }
+        let before = self.difference();
+        let after =
+            if *result == Verdict::Agree { Difference::default() } else { before.after(&states, has_chosen) };
+        after.store(&self.replica.control, index).await.map_err(|error| {
+            ApiError::OutcomeUnknown(format!(
+                "the result was not stored: {error}; it is safe to repeat the command"
+            ))
+        })?;
+        if let Some(text) = self.describe_difference().filter(|_| !before.is_open()) {
+            tracing::error!("{text}");
+        }
+        Ok(())
     }
 
     async fn compare(
@@ -178,16 +240,8 @@ impl Verifier {
         Ok(comparison.with_unreadable(&cluster.id, configuration, index, &known, &unreadable, &quarantined))
     }
 
-    fn record_warnings(&self, term: Term, digests: &Digests, result: &Verdict, verification: &Verification) {
-        let Warnings { difference: previous, timed_out: timed_out_before, .. } = self.current_warnings();
-        let difference = match result {
-            Verdict::Agree | Verdict::Diverged(_) => None,
-            Verdict::Incomplete => previous.clone(),
-            _ => Some(verification.result.text.clone()),
-        };
-        if let (None, Some(text)) = (previous, &difference) {
-            tracing::error!("{text}");
-        }
+    fn record_warnings(&self, term: Term, digests: &Digests, verification: &Verification) {
+        let timed_out_before = self.current_warnings().timed_out;
         let mut timed_out = BTreeSet::new();
         let mut failures = Vec::new();
         for server in verification.servers.iter().filter(|server| !server.diverged) {
@@ -203,7 +257,7 @@ impl Verifier {
                 failures.push(format!("{} cannot be verified: {}", server.node, server.error));
             }
         }
-        *self.warnings.lock() = Warnings { term, difference, failures, timed_out };
+        *self.warnings.lock() = Warnings { term, failures, timed_out };
     }
 
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, NoDigest> {
@@ -322,14 +376,12 @@ impl Verifier {
             }
             Verdict::DifferAcrossPrograms => (
                 notes::DIFFER_ACROSS_VERSIONS,
-                format!(
-                    "{differ}, because the builds differ too, and a new field also changes the digest; run the same build on all, and verify again"
-                ),
+                format!("{differ}, because the builds differ too; {CHOOSE_ACROSS_BUILDS}"),
             ),
             _ => (
                 notes::NO_MAJORITY,
                 format!(
-                    "{differ}, because no majority agrees, not counting fresh copies or servers that were upgraded under writes; fix apply if it is not deterministic, then name the sound replica, which after an upgrade is usually the one upgraded last: autopilot operator raft verify --keep NAME"
+                    "{differ}, because no majority agrees, not counting fresh copies or servers that were upgraded under writes; {CHOOSE}"
                 ),
             ),
         };

@@ -27,6 +27,7 @@ use super::own_promoter::configured;
 use crate::cluster::reports::store::Reports;
 use crate::machine::control::encoding::Outcome;
 use crate::machine::control::{Control, ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
+use crate::maintenance::repair::difference::Difference;
 use crate::network::gossip::{Liveness, MemberView, Members};
 use crate::system::files;
 
@@ -132,7 +133,14 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn member_reports(&self) -> BTreeMap<ServerId, MemberReport> {
-        self.reports.for_autopilot()
+        let mut reports = self.reports.for_autopilot();
+        // A new leader has polled no member yet, not even itself, but it has applied all earlier entries.
+        let Difference(groups) =
+            Difference::load(&self.control.state(), &self.raft.configuration().configuration);
+        if !groups.is_empty() {
+            reports.entry(self.raft.id().clone()).or_default().distinct_states = groups;
+        }
+        reports
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

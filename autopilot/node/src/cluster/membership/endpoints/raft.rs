@@ -175,6 +175,9 @@ fn removal_error(error: RemoveServerError) -> ApiError {
         RemoveServerError::Refused { reason: Reason::PartlyDone { .. }, .. } => {
             ApiError::Conflict(format!("{error} [partly-done]"))
         }
+        RemoveServerError::Refused { reason: Reason::LastWithState, .. } => ApiError::Conflict(format!(
+            "{error} [last-with-state]; nothing was changed. `autopilot operator raft verify` says how to choose"
+        )),
         RemoveServerError::Refused { ref reason, .. } => ApiError::Conflict(format!(
             "{error} [{}]; nothing was changed. Bring the other voters back or remove the dead ones first, or use force",
             reason.code()
