@@ -201,6 +201,22 @@ fn common_format(replica: &Replica, reports: &Reports) -> Option<u32> {
     })
 }
 
+/// Says which servers lack the highest format that any member supports. The leader may be one of them.
+fn pending_warning(
+    Replica { application, config, progress, .. }: &Replica,
+    others: &Reports,
+) -> Option<String> {
+    let formats = others.iter().filter_map(|(_, report)| Some(report.as_ref()?.format));
+    let (highest, in_force) = (formats.fold(application.format, u32::max), progress.format());
+    if highest <= in_force {
+        return None;
+    }
+    let own = (application.format < highest).then(|| format!("upgrade {}", config.node_name));
+    let others = upgrade_hint(others, |status| status.build.is_some() && status.format >= highest);
+    let hint = own.into_iter().chain(others).reduce(|own, others| format!("{own}; {others}"))?;
+    Some(format!("format {in_force} stays in force until every server supports format {highest}: {hint}"))
+}
+
 /// Returns why a migration could fail on some member, or have another result there.
 async fn migration_obstacle(Replica { application, budget, cluster, .. }: &Replica) -> Option<String> {
     let budget = Arc::clone(budget);
@@ -228,7 +244,7 @@ pub(crate) struct Formats {
     pub(crate) initial_state_proposed: AtomicBool,
     /// The generation of each new server for which this leader has compacted its log.
     compacted_for: Mutex<BTreeMap<ServerId, u64>>,
-    /// Which members do not support this program's format.
+    /// Which members do not support the newest format.
     pending_warning: Mutex<Option<String>>,
     /// A format that all support, and what its migration waits for.
     migration_obstacle: Mutex<Option<(u32, String)>>,
@@ -288,20 +304,14 @@ impl Formats {
             return;
         }
         if !self.initial_state_proposed.load(Ordering::Acquire) {
-            if let Err(error) = self.initialize().await {
-                return tracing::debug!(%error, "the initial state is not stored yet");
+            match self.initialize().await {
+                Ok(is_done) => self.initial_state_proposed.store(is_done, Ordering::Release),
+                Err(error) => return tracing::debug!(%error, "the initial state is not stored yet"),
             }
-            self.initial_state_proposed.store(true, Ordering::Release);
         }
         let is_higher = |format: &u32| *format > progress.format();
         let known = last_reports(&replica.cluster);
-        let own = application.format;
-        let in_force = progress.format();
-        let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
-            .filter(|_| own > in_force);
-        *self.pending_warning.lock() = hint.map(|hint| {
-            format!("format {in_force} stays in force until every server supports format {own}: {hint}")
-        });
+        *self.pending_warning.lock() = pending_warning(replica, &known);
         // A member may have been rolled back since its last report.
         if common_format(replica, &known).is_some_and(|format| is_higher(&format))
             && let Some(format) =
@@ -343,7 +353,7 @@ impl Formats {
         obstacle.is_none() && stage == Some(Stage::Passed)
     }
 
-    /// Why the cluster has not switched to this program's format yet.
+    /// Why the cluster has not switched to the newest format yet.
     pub(crate) fn pending(&self) -> Option<String> {
         let obstacle =
             self.migration_obstacle.lock().clone().filter(|it| it.0 > self.replica.progress.format());
@@ -363,28 +373,52 @@ impl Formats {
         ))
     }
 
-    /// Replicates the first format and the application's initial state, unless the cluster already has a state.
-    async fn initialize(&self) -> Result<(), String> {
+    /// Whether this is a new cluster whose database has not had its first migration, and so has no tables.
+    pub(crate) fn awaits_first_migration(&self) -> bool {
+        let Replica { application, progress, control, .. } = &*self.replica;
+        application.is_durable
+            && application.format > 0
+            && progress.format() == 0
+            && !progress.is_initialized.load(Ordering::Acquire)
+            // A leader with a byte-level state machine stores the configuration, but never a format.
+            && (progress.has_format_entry.load(Ordering::Acquire) || control.state().autopilot.is_none())
+    }
+
+    /// Replicates the first format and the application's initial state, unless the cluster already has a state. Returns
+    /// false while the initial state waits for the first migration: its absence tells every server that there are no tables.
+    async fn initialize(&self) -> Result<bool, String> {
         let replica = &*self.replica;
         let is_initialized = || replica.progress.is_initialized.load(Ordering::Acquire);
         if !is_initialized() {
             // An earlier leader's entries may not be applied yet.
             replica.raft.barrier().await.map_err(|error| error.to_string())?;
         }
-        let Some(initial) = self.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(()) };
+        let Some(initial) = self.initial_state.clone().filter(|_| !is_initialized()) else { return Ok(true) };
+        // Further attempts at the first migration begin with a trial, like those at any other.
+        let was_tried =
+            replica.application.is_durable && replica.progress.has_format_entry.load(Ordering::Acquire);
         let deadline = Instant::now() + INITIAL_VOTERS_TIMEOUT;
         let mut reports = fetch_all_reports(&replica.cluster).await;
-        while reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
+        while !was_tried && reports.iter().any(|(_, status)| status.is_none()) && Instant::now() < deadline {
             tokio::time::sleep(RETRY_INTERVAL).await;
             reports = fetch_all_reports(&replica.cluster).await;
         }
-        let Some(format) = common_format(replica, &reports) else { return Ok(()) };
-        raise(replica, format).await?;
+        let Some(format) = common_format(replica, &reports) else { return Ok(true) };
+        if !was_tried {
+            raise(replica, format).await?;
+        }
+        // A member may need format 0. One that does not respond is waited for only if the tables come from scripts.
+        let has_scripts = !replica.application.scripts.record(1).is_empty();
+        let expects_migration =
+            reports.iter().all(|(_, it)| it.as_ref().map_or(has_scripts, |it| it.format > 0));
+        if expects_migration && self.awaits_first_migration() {
+            return Ok(false);
+        }
         match replica.raft.propose_with(initial, Bytes::from_static(INITIAL_STATE)).await {
             Ok(_) => {}
             Err(ProposeError::TooLarge { .. }) => snapshot_and_compact(&replica.raft).await,
             Err(error) => return Err(error.to_string()),
         }
-        Ok(())
+        Ok(true)
     }
 }

@@ -69,6 +69,20 @@ impl Replica {
         }
     }
 
+    /// Explains why this server applies no commands, if the cause is its own.
+    pub(crate) fn explain_fault(&self) -> Option<String> {
+        if let Some(reason) = &*self.progress.blocked.lock() {
+            return Some(format!("this server {reason}"));
+        }
+        let cause = match self.status() {
+            Status::Serving => *self.progress.obstacle.lock(),
+            status @ (Status::Unsupported | Status::Quarantined | Status::Stalled(_)) => status.cause(),
+            // A halt and a choice have their own explanations.
+            _ => None,
+        };
+        Some(format!("this server cannot serve: {}", cause?))
+    }
+
     /// The error of a call that ends because the server has [halted](Self::halted).
     pub(crate) fn halted_error(&self) -> ApiError {
         ApiError::Unavailable(match self.progress.failure.get() {

@@ -28,6 +28,7 @@ pub(crate) enum Status {
     NotMember,
     NoLeader,
     Behind,
+    Unmigrated,
     Serving,
 }
 
@@ -58,6 +59,7 @@ impl Status {
             Self::NotMember => "not a cluster member",
             Self::NoLeader => "no leader",
             Self::Behind => "not caught up with the leader",
+            Self::Unmigrated => "its cluster has not run its first migration",
             Self::Serving => return None,
         })
     }

@@ -94,25 +94,39 @@ impl<R: Clone> Node<Controlled<R>> {
 /// Operations on the cluster.
 impl<S> Node<S> {
     pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
-        self.proposer.propose(command, self.fence).await.map_err(|error| self.explain_error(error))
+        self.proposer.propose(command, self.fence).await.map_err(|error| self.explain_failed_write(error))
     }
 
-    /// Adds the likely cause to a `NoLeader` error.
+    pub(super) fn explain_failed_write(&self, error: ApiError) -> ApiError {
+        match self.explain_error(error) {
+            ApiError::Unavailable(text) if !text.contains("nothing was changed") => {
+                ApiError::Unavailable(format!("{text}; nothing was changed"))
+            }
+            error => error,
+        }
+    }
+
+    /// Adds the likely cause to the error of a request that has run out of retries.
     pub(super) fn explain_error(&self, error: ApiError) -> ApiError {
-        if error == raft::ReadError::Quarantined.into()
-            && let Some(reason) = &*self.server.replica.progress.blocked.lock()
-        {
-            return ApiError::Unavailable(format!("this server {reason}"));
+        let fault = self.server.replica.explain_fault();
+        if error == ApiError::NoLeader {
+            return ApiError::Unavailable(match (no_leader::cause(&self.server.membership), fault) {
+                (Some(cause), Some(fault)) => format!("{error}: {cause}; {fault}"),
+                (Some(cause), None) => format!("{error}: {cause}"),
+                (None, Some(fault)) => fault,
+                (None, None) => format!(
+                    "{error} responded to this server, although most voters are alive; check its network and disk, or ask another server"
+                ),
+            });
         }
-        if error != ApiError::NoLeader {
-            return error;
+        let Some(fault) = fault else { return error };
+        match error {
+            // Raft quarantines a blocked server too.
+            _ if error == raft::ReadError::Quarantined.into() => ApiError::Unavailable(fault),
+            ApiError::Unavailable(text) => ApiError::Unavailable(format!("{text}; {fault}")),
+            ApiError::OutcomeUnknown(text) => ApiError::OutcomeUnknown(format!("{text}; {fault}")),
+            error => error,
         }
-        ApiError::Unavailable(match no_leader::cause(&self.server.membership) {
-            Some(cause) => format!("{error}: {cause}"),
-            None => format!(
-                "{error} responded to this server, although most voters are alive; check its network and disk, or ask another server"
-            ),
-        })
     }
 
     /// Returns the health of the cluster and of each server, as the leader sees it. It works on any server.
@@ -313,8 +327,8 @@ impl<S> Node<S> {
         self.server.stop().await;
     }
 
-    /// Leaves the cluster and stops. If the quorum still needs this server, the others remove it as soon as that is
-    /// safe.
+    /// Leaves the cluster and stops. If the quorum still needs this server, or the replicas differ and no other server has its
+    /// state, the others remove it as soon as that is safe.
     pub async fn leave(&self) {
         self.leave_until(std::future::pending()).await;
     }

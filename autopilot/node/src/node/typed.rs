@@ -95,6 +95,17 @@ impl<S: TypedState> Node<S> {
     }
 
     fn query<T>(&self, query: impl FnOnce(&S::View) -> T) -> Result<T, ApiError> {
+        let formats = &self.server.membership.formats;
+        // Before the first attempt, a read finds the state empty, as in any cluster that is starting.
+        if formats.awaits_first_migration()
+            && self.server.replica.progress.has_format_entry.load(Ordering::Acquire)
+        {
+            let why =
+                formats.rejection().unwrap_or_else(|| "the health report says what is missing".to_owned());
+            return Err(ApiError::Unavailable(format!(
+                "this cluster has not run its first migration: {why}"
+            )));
+        }
         let result = self.state.read().with_view(query);
         result.map_err(|error| ApiError::Unavailable(format!("cannot read the database: {error}")))
     }
@@ -119,7 +130,14 @@ impl<S: TypedState> Node<S> {
     /// The server has stopped or failed, or has been quarantined or without a leader for 15 s. A retry is safe.
     pub async fn wait_for<T>(&self, mut query: impl FnMut(&S::View) -> Option<T>) -> Result<T, ApiError> {
         self.linearizable_read().await?;
-        self.wait(|| self.query(&mut query).transpose()).await?
+        let check = || {
+            // The first migration may yet create what the caller waits for.
+            if self.server.membership.formats.awaits_first_migration() {
+                return None;
+            }
+            self.query(&mut query).transpose()
+        };
+        self.wait(check).await?
     }
 }
 

@@ -20,11 +20,22 @@ impl<S> Node<S> {
     }
 
     /// Waits, without a time limit, until this server is a member of a cluster that has a leader and has caught up with
-    /// it.
+    /// it. The database of a new cluster has then had its first migration.
     ///
     /// # Errors
     /// The server has stopped or failed.
     pub async fn ready(&self) -> Result<(), ApiError> {
+        self.caught_up().await?;
+        self.unless_halted(async {
+            while self.server.membership.formats.awaits_first_migration() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn caught_up(&self) -> Result<(), ApiError> {
         let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
         // The first leader has replicated autopilot's configuration.
         let is_configured = || self.server.replica.control.state().autopilot.is_some();
@@ -46,11 +57,12 @@ impl<S> Node<S> {
         self.read_index().await.map(drop)
     }
 
-    /// Like [`Node::linearizable_read`]. In a new cluster, it also waits until the first leader has stored the format.
+    /// Like [`Node::linearizable_read`], before a write. In a new cluster, it also waits until the first leader has stored
+    /// the format.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
-        tokio::time::timeout(DEADLINE, self.ready())
+        tokio::time::timeout(DEADLINE, self.caught_up())
             .await
-            .unwrap_or_else(|_| Err(self.explain_error(ApiError::NoLeader)))
+            .unwrap_or_else(|_| Err(self.explain_failed_write(ApiError::NoLeader)))
     }
 
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {

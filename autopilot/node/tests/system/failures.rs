@@ -202,6 +202,23 @@ async fn leader_with_locked_state_transfers_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_of_a_stalled_sole_voter_name_its_status() {
+    let cluster = start(1, counter).await;
+    let node = cluster.node(0);
+    let lock = lock_state(node);
+    let status = "the state machine applies no commands";
+    let read = async {
+        wait_for_status(node, status, "it ends with its cause").await;
+        node.linearizable_read().await
+    };
+    let (write, read) = tokio::join!(node.propose(&Command::Add), read);
+    drop(lock);
+    assert_error(read, status);
+    assert_error(write, status);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_with_locked_state_is_not_counted() {
     let cluster = start(3, counter).await;
     let index = cluster.leader().await;

@@ -1,12 +1,13 @@
 //! Upgrades of an application: changed rules, changed fields and rollbacks.
 
+use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated, RunError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    assert_conflict, assert_error, http, start, start_alone, start_with_elections, text, wait_for_note,
-    wait_until,
+    assert_conflict, assert_error, http, make_leader, start, start_alone, start_with_elections, text,
+    wait_for_note, wait_until,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -250,4 +251,48 @@ async fn older_format_rejects_newer_data_dir_and_backup() {
     assert_eq!(node.read(|formats| formats.0.clone()).await, Ok(vec![1, 2]));
     node.stop().await;
     assert_error(start_format(1).await, "format 2");
+}
+
+/// Like [`Formats`], but every command requires format 2.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct OnlyFormatTwo(Vec<u32>);
+
+impl Replicated for OnlyFormatTwo {
+    type Command = u32;
+    type Response = u32;
+
+    fn apply(&mut self, _: u32) -> u32 {
+        2
+    }
+
+    fn required_format(_: &u32) -> u32 {
+        2
+    }
+}
+
+/// Returns a cluster of two voters, and its leader. Only the follower has format 2.
+async fn with_upgraded_follower() -> (TestCluster<Formats>, usize) {
+    let mut cluster = start(2, formats(1)).await;
+    let leader = cluster.leader().await;
+    cluster.upgrade(1 - leader, || Node::builder("formats", OnlyFormatTwo::default()).format(2)).await;
+    cluster.ready().await;
+    make_leader(&cluster, leader).await;
+    (cluster, leader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_that_no_quorum_can_apply_is_refused_without_retries() {
+    let (cluster, leader) = with_upgraded_follower().await;
+    let error = cluster.node(leader).propose(&1).await.expect_err("a refusal");
+    assert!(error.may_be_retried(), "{error}");
+    // The end of the retries has another text.
+    assert_error(Err::<(), _>(error), "nothing was changed: repeat it after the upgrade");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_of_the_old_build_reports_the_pending_format() {
+    let (cluster, leader) = with_upgraded_follower().await;
+    wait_for_note(cluster.node(leader), "format-pending", &format!("format 2: upgrade n{leader}")).await;
+    cluster.shutdown().await;
 }

@@ -6,6 +6,7 @@ mod shop;
 
 use std::{fs, io};
 
+use autopilot_node::raft::{Configuration, Server};
 use autopilot_node::testing::TestCluster;
 use autopilot_node::testing::support::{bootstrap, keep_leader, tolerate_load, wait_until};
 use autopilot_sqlite::rusqlite::Connection;
@@ -148,6 +149,29 @@ async fn older_backup_is_migrated_or_changes_nothing() {
         }
     }
     cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_is_ready_only_once_it_has_tables() {
+    application!(Mistyped, "CREATE TABEL users (name)");
+    let dir = tempfile::tempdir().unwrap();
+    let node =
+        builder::<Mistyped>("users").data_dir(dir.path()).configure(tolerate_load).start().await.unwrap();
+    node.raft()
+        .bootstrap(Configuration::new(vec![Server::voter(node.id().clone(), node.raft().address().clone())]))
+        .await
+        .unwrap();
+    wait_for_note(&node, "TABEL").await;
+    let status = http(&node, "GET /readyz", b"").await;
+    assert_eq!(status, "503 not ready: its cluster has not run its first migration\n");
+    assert_error(read(&node, |db| query(db, "SELECT * FROM users")).await, "TABEL");
+    node.stop().await;
+
+    let node = builder::<V1>("users").data_dir(dir.path()).configure(tolerate_load).start().await.unwrap();
+    node.ready().await.unwrap();
+    assert_eq!(node.format(), 1);
+    node.propose(&V1("INSERT INTO users VALUES ('a')".into())).await.unwrap().unwrap();
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,9 +10,8 @@ impl Membership {
     /// Returns the error for a missing leader, with the cause and the remedy if they are known.
     pub(crate) fn no_leader(&self) -> ApiError {
         let bare = ApiError::NoLeader;
-        ApiError::Unavailable(
-            cause(self).map_or_else(|| bare.to_string(), |cause| format!("{bare}: {cause}")),
-        )
+        let cause = cause(self).or_else(|| self.replica.explain_fault());
+        ApiError::Unavailable(cause.map_or_else(|| bare.to_string(), |cause| format!("{bare}: {cause}")))
     }
 }
 

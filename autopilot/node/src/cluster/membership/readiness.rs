@@ -35,6 +35,7 @@ impl Membership {
             _ if staleness(raft) > STALENESS_MAX.max(raft.reloadable_config().election_timeout) => {
                 Status::Behind
             }
+            _ if self.formats.awaits_first_migration() => Status::Unmigrated,
             _ => Status::Serving,
         }
     }

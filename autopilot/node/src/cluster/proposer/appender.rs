@@ -129,9 +129,7 @@ impl Appender {
     /// The error may be retried, because another leader or the next format can resolve it.
     fn cannot_apply(&self, reason: &str) -> ApiError {
         let name = &self.replica.config.node_name;
-        ApiError::Unavailable(format!(
-            "server {name} cannot apply the command, so it was not proposed: {reason}"
-        ))
+        ApiError::Unavailable(format!("server {name} {CANNOT_APPLY}: {reason}"))
     }
 
     /// Appends an entry that another server has forwarded.
@@ -207,6 +205,17 @@ impl Appender {
             _ => outcome(raft.propose_with(data, extensions).await),
         }
     }
+}
+
+/// A forwarded error is only a status and a text. Release 0.1.4 sends this one too, followed by the reason that
+/// `Progress::check_format` gives.
+const CANNOT_APPLY: &str = "cannot apply the command, so it was not proposed";
+
+/// Returns the format for whose lack [`Appender::cannot_apply`] has refused a command, on this server or another.
+pub(super) fn required_format(error: &ApiError) -> Option<u32> {
+    let ApiError::Unavailable(text) = error else { return None };
+    let reason = text.split_once(CANNOT_APPLY)?.1;
+    reason.split_once("requires format ")?.1.split(' ').next()?.parse().ok()
 }
 
 async fn append_packed(raft: Raft, body: Bytes, length: usize) -> Vec<Outcome> {

@@ -7,6 +7,7 @@ mod appender;
 mod batch;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Endpoint, Permission, Place, Routes};
@@ -29,9 +30,13 @@ use crate::machine::command_meta::CommandMeta;
 
 /// How long a proposal or a read is retried.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
+/// An attempt gets this long even if the deadline passes meanwhile, because cancelling it would turn a refusal into an unknown
+/// outcome. It exceeds the time that a leader waits for its members to check a command.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Proposals in flight on one server. Further ones wait. The cluster remembers 4,096 sessions.
 const SESSIONS_MAX: usize = 256;
+const TIMED_OUT: &str = "the command was not committed in time";
 
 pub(crate) struct Proposer {
     replica: Arc<Replica>,
@@ -55,11 +60,48 @@ impl Drop for PooledSession<'_> {
 }
 
 /// The progress of one proposal.
-#[derive(Default)]
 struct Attempts {
+    /// No attempt begins after this time.
+    deadline: Instant,
     /// Whether an attempt may have been applied.
     uncertain: bool,
-    last_error: Option<ApiError>,
+}
+
+impl Attempts {
+    const fn until(deadline: Instant) -> Self {
+        Self { deadline, uncertain: false }
+    }
+
+    /// Repeats an attempt until it succeeds, the deadline has passed, or `may_retry` says no. That also gets whether an
+    /// attempt may have been applied.
+    async fn run<F: Future<Output = Outcome>>(
+        &mut self,
+        attempt: impl Fn() -> F,
+        may_retry: impl Fn(&ApiError, bool) -> bool,
+    ) -> Outcome {
+        let mut last_error = ApiError::Unavailable(TIMED_OUT.to_owned());
+        loop {
+            let now = Instant::now();
+            if now >= self.deadline {
+                return Err(last_error);
+            }
+            last_error = match tokio::time::timeout_at(
+                self.deadline.max(now + ATTEMPT_TIMEOUT_MIN),
+                attempt(),
+            )
+            .await
+            {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => error,
+                Err(_) => ApiError::OutcomeUnknown(TIMED_OUT.to_owned()),
+            };
+            self.uncertain |= matches!(last_error, ApiError::OutcomeUnknown(_));
+            if !may_retry(&last_error, self.uncertain) {
+                return Err(last_error);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
 }
 
 impl Proposer {
@@ -102,25 +144,38 @@ impl Proposer {
         } else {
             self.appender.validate(&command)?;
         }
-        let mut attempts = Attempts::default();
-        let attempt = async {
-            match fence {
-                Some(fence) => self.fenced(command, fence, &mut attempts).await,
-                None => self.exactly_once(command, &mut attempts).await,
-            }
+        let mut attempts = Attempts::until(Instant::now() + DEADLINE);
+        let Ok(_permit) = tokio::time::timeout_at(attempts.deadline, self.admit(&command)).await else {
+            return Err(ApiError::Unavailable(TIMED_OUT.to_owned()));
         };
-        let result = tokio::time::timeout_at(Instant::now() + DEADLINE, attempt).await;
-        let timed_out = || {
-            attempts
-                .last_error
-                .unwrap_or_else(|| ApiError::Unavailable("the command was not committed in time".to_owned()))
+        let result = match fence {
+            Some(fence) => self.fenced(command, fence, &mut attempts).await,
+            None => self.exactly_once(command, &mut attempts).await,
         };
-        result.unwrap_or_else(|_| Err(timed_out())).map_err(|error| match error {
+        result.map_err(|error| match error {
             ApiError::OutcomeUnknown(text) if !attempts.uncertain => ApiError::Unavailable(text),
             ApiError::OutcomeUnknown(_) => error,
-            _ if attempts.uncertain => ApiError::OutcomeUnknown(error.to_string()),
+            _ if attempts.uncertain => ApiError::OutcomeUnknown(format!(
+                "an earlier attempt got no response, and its retry failed: {error}"
+            )),
+            _ if self.needs_later_format(&error) => ApiError::Unavailable(format!(
+                "{error}; nothing was changed: repeat it after the upgrade, or roll that server back"
+            )),
             _ => error,
         })
+    }
+
+    /// Returns whether the command was refused for a format that is not in force, which no quick retry changes.
+    fn needs_later_format(&self, error: &ApiError) -> bool {
+        let progress = &self.replica.progress;
+        // A new cluster is about to get its first format, and the server that refused may lag behind a change of format.
+        progress.is_initialized.load(Ordering::Acquire)
+            && appender::required_format(error).is_some_and(|required| required > progress.format())
+    }
+
+    /// Returns whether another leader, or a little time, may resolve a refusal.
+    fn is_transient(&self, error: &ApiError) -> bool {
+        error.may_be_retried() && !self.needs_later_format(error)
     }
 
     /// Waits until the proposals in flight leave a session, and fit in an eighth of the memory budget.
@@ -134,37 +189,30 @@ impl Proposer {
     /// attempt that may have been appended.
     async fn fenced(&self, command: Bytes, fence: Fence, attempts: &mut Attempts) -> Outcome {
         let Replica { raft, halted, .. } = &*self.replica;
-        let _permit = self.admit(&command).await;
-        while !halted.is_cancelled() {
+        let attempt = || async {
+            if halted.is_cancelled() {
+                return Err(self.replica.halted_error());
+            }
             if Fence::of(&raft.current_metrics()) != Some(fence) {
                 let term = fence.term;
                 return Err(ApiError::Conflict(format!(
                     "the command was not applied: it is from the leader task of term {term}, which has ended"
                 )));
             }
-            attempts.uncertain = true;
-            let result = self.appender.append(command.clone(), &[], Origin::LeaderTask(fence)).await;
-            attempts.uncertain = matches!(result, Err(ApiError::OutcomeUnknown(_)));
-            match result {
-                Err(error) if error.may_be_retried() => attempts.last_error = Some(error),
-                result => return result,
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        Err(self.replica.halted_error())
+            self.appender.append(command.clone(), &[], Origin::LeaderTask(fence)).await
+        };
+        attempts.run(attempt, |error, _| !halted.is_cancelled() && self.is_transient(error)).await
     }
 
     async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
-        let _permit = self.admit(&command).await;
         let mut pooled = PooledSession(&self.idle, self.idle.lock().pop());
         loop {
             let session = match &mut pooled.1 {
                 Some(session) => session,
-                none => none.insert(self.open(attempts).await?),
+                none => none.insert(self.open(attempts.deadline).await?),
             };
             let extensions = session.request(Bytes::new()).extensions();
-            let response =
-                self.retry(&command, &extensions, &mut attempts.uncertain, &mut attempts.last_error).await?;
+            let response = self.retry(&command, &extensions, attempts).await?;
             match SessionRequest::decode(&response) {
                 Ok(response) => return Ok(response),
                 Err(SessionError::AnswerNotKept) => {
@@ -187,35 +235,31 @@ impl Proposer {
         }
     }
 
-    async fn open(&self, attempts: &mut Attempts) -> Result<Session, ApiError> {
+    async fn open(&self, deadline: Instant) -> Result<Session, ApiError> {
         let nonce = rand::random();
-        // Opening a second session does no harm.
+        // Opening a second session does no harm, so these attempts leave the command's outcome certain.
         let response =
-            self.retry(&Bytes::new(), &Session::opening(nonce), &mut false, &mut attempts.last_error).await?;
+            self.retry(&Bytes::new(), &Session::opening(nonce), &mut Attempts::until(deadline)).await?;
         Session::opened(nonce, &response).map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 
-    /// Sends an entry until it is applied or finally refused. On success `uncertain` describes the earlier attempts.
-    async fn retry(
-        &self,
-        data: &Bytes,
-        extensions: &Bytes,
-        uncertain: &mut bool,
-        last_error: &mut Option<ApiError>,
-    ) -> Result<Bytes, ApiError> {
-        while !self.replica.halted.is_cancelled() {
-            // The deadline may cancel the attempt.
-            let before = std::mem::replace(uncertain, true);
-            let result = self.send(data.clone(), extensions).await;
-            let unknown = matches!(result, Err(ApiError::OutcomeUnknown(_)));
-            *uncertain = before || unknown;
-            match result {
-                Err(error) if unknown || error.may_be_retried() => *last_error = Some(error),
-                result => return result,
+    /// Sends an entry until it is applied or finally refused. On success `attempts` describes the earlier ones.
+    async fn retry(&self, data: &Bytes, extensions: &Bytes, attempts: &mut Attempts) -> Outcome {
+        let halted = &self.replica.halted;
+        let attempt = || async {
+            if halted.is_cancelled() {
+                return Err(self.replica.halted_error());
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        Err(self.replica.halted_error())
+            self.send(data.clone(), extensions).await
+        };
+        let may_retry = |error: &ApiError, uncertain: bool| match error {
+            _ if halted.is_cancelled() && *error == self.replica.halted_error() => false,
+            ApiError::OutcomeUnknown(_) => true,
+            // Only a retry that is applied can tell what became of an earlier attempt.
+            _ if uncertain => error.may_be_retried(),
+            _ => self.is_transient(error),
+        };
+        attempts.run(attempt, may_retry).await
     }
 
     /// Appends the entry on the leader, or forwards it there. For an application with serde types, a forwarded entry
@@ -250,4 +294,22 @@ async fn forward(
         }
     };
     batch::outcomes(response, length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn attempt_that_spans_the_deadline_is_uncertain_only_without_a_response() {
+        for (response_time, uncertain) in [(Duration::from_secs(2), false), (2 * DEADLINE, true)] {
+            let refuse = || async {
+                tokio::time::sleep(response_time).await;
+                Err(ApiError::NoLeader)
+            };
+            let mut attempts = Attempts::until(Instant::now() + DEADLINE);
+            let result = attempts.run(refuse, |_, _| true).await;
+            assert_eq!((result == Err(ApiError::NoLeader), attempts.uncertain), (!uncertain, uncertain));
+        }
+    }
 }
