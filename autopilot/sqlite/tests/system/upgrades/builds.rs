@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use autopilot_node::testing::Comparable;
-use autopilot_node::{Builder, Context, DatabaseResult, Durable, Node, OnDisk, Replicated, TypedState};
+use autopilot_node::{
+    Builder, Context, DatabaseResult, Durable, Node, OnDisk, Rejection, Replicated, TypedState,
+};
 use autopilot_sqlite::rusqlite::Connection;
-use autopilot_sqlite::{Command, Rejected, Sqlite};
+use autopilot_sqlite::{Command, Error, Rejected, RejectedKind, Sqlite};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,16 @@ pub(super) const CAREFUL: u8 = 1;
 pub(super) const NEW_ONLY: u8 = 2;
 /// Knows only format 2, and does not say so.
 pub(super) const UNDECLARED: u8 = 3;
+/// Stays at format 1, and stores another number than the command has.
+pub(super) const CORRECTED: u8 = 4;
+
+/// Every build rejects it, but the new ones for another reason than the old one.
+pub(super) const INVALID: u32 = 1_000_001;
+/// Every new build requires format 2 for it.
+pub(super) const RARE: u32 = 1_000_002;
+/// From here on, a command takes long, and two thirds of the budget.
+pub(super) const LARGE: u32 = 2_000_000;
+const BUDGET: u32 = 100_000;
 
 pub(super) trait Build:
     TypedState<Command: From<u32> + Send + Sync, Response = Result<(), Rejected>> + Comparable
@@ -27,12 +40,27 @@ pub(super) trait Build:
     fn numbers(view: &Self::View) -> Vec<u32>;
 }
 
-const fn format(build: u8) -> u32 {
-    if build == OLD { 1 } else { 2 }
+pub(super) const fn format(build: u8) -> u32 {
+    if build == OLD || build == CORRECTED { 1 } else { 2 }
 }
 
-const fn required_format(build: u8) -> u32 {
-    if build == NEW_ONLY { 2 } else { 1 }
+const fn required_format(build: u8, number: u32) -> u32 {
+    if build == NEW_ONLY || number == RARE { format(build) } else { 1 }
+}
+
+/// Returns the number to store.
+fn work(build: u8, number: u32) -> Result<u32, Rejected> {
+    if number >= LARGE {
+        std::thread::sleep(Duration::from_millis(700));
+    }
+    let error = match build {
+        CORRECTED => return Ok(number + 500_000),
+        _ if number != INVALID => return Ok(number),
+        OLD => Error::reject("no such number"),
+        _ => autopilot_sqlite::rusqlite::Error::QueryReturnedNoRows.into(),
+    };
+    let Error::Rejected(rejected) = error else { unreachable!() };
+    Err(rejected)
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -43,12 +71,13 @@ impl<const BUILD: u8> Replicated for Memory<BUILD> {
     type Response = Result<(), Rejected>;
 
     fn apply_with(&mut self, number: u32, context: &Context) -> Result<(), Rejected> {
-        self.0.extend((context.format >= required_format(BUILD)).then_some(number));
+        let stored = work(BUILD, number)?;
+        self.0.extend((context.format >= required_format(BUILD, number)).then_some(stored));
         Ok(())
     }
 
-    fn required_format(_: &u32) -> u32 {
-        required_format(BUILD)
+    fn required_format(number: &u32) -> u32 {
+        required_format(BUILD, *number)
     }
 }
 
@@ -83,12 +112,19 @@ impl<const BUILD: u8> Durable for File<BUILD> {
     }
 
     fn apply(contents: &mut Contents, number: u32, context: &Context) -> DatabaseResult<Self::Response> {
-        contents.rows.push((number, context.format.max(required_format(BUILD))));
-        Ok(Ok(()))
+        let format = context.format.max(required_format(BUILD, number));
+        Ok(work(BUILD, number).map(|stored| contents.rows.push((stored, format))))
     }
 
-    fn required_format(_: &u32) -> u32 {
-        required_format(BUILD)
+    fn required_format(number: &u32) -> u32 {
+        required_format(BUILD, *number)
+    }
+
+    fn rejection(response: &Self::Response, _: &Context) -> Option<Rejection> {
+        match response.as_ref().err()? {
+            Rejected { kind: RejectedKind::Application, .. } => Some(Rejection::Application),
+            rejected => Some(Rejection::Data(rejected.to_string())),
+        }
     }
 
     fn migrate(contents: &mut Contents, from: u32, context: &Context) -> DatabaseResult<Result<(), String>> {
@@ -155,18 +191,25 @@ impl<const BUILD: u8> Command for Insert<BUILD> {
         ["CREATE TABLE list (old)", "ALTER TABLE list RENAME old TO new"].split_at(format(BUILD) as usize).0;
 
     fn apply(self, db: &Connection, context: &Context) -> autopilot_sqlite::Result<()> {
-        let column = if context.format == 1 && BUILD <= CAREFUL { "old" } else { "new" };
-        Ok(db.execute(&format!("INSERT INTO list ({column}) VALUES (?)"), [self.0]).map(drop)?)
+        let knows_old = [OLD, CAREFUL, CORRECTED].contains(&BUILD);
+        let column = if context.format == 1 && knows_old { "old" } else { "new" };
+        if self.0 >= LARGE {
+            let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 4000)";
+            db.query_one(&format!("{rows} SELECT count(*) FROM n"), [], |_| Ok(()))?;
+        }
+        Ok(db
+            .execute(&format!("INSERT INTO list ({column}) VALUES (?)"), [work(BUILD, self.0)?])
+            .map(drop)?)
     }
 
     fn required_format(&self) -> u32 {
-        required_format(BUILD)
+        required_format(BUILD, self.0)
     }
 }
 
 impl<const BUILD: u8> Build for OnDisk<Sqlite<Insert<BUILD>>> {
     fn builder() -> Builder<Self> {
-        autopilot_sqlite::builder("list")
+        autopilot_sqlite::builder("list").command_budget(BUDGET)
     }
 
     fn numbers(view: &Self::View) -> Vec<u32> {

@@ -1,7 +1,7 @@
 //! Enumerates rolling upgrades under writes: each event at each stage, for each kind of state and of new build.
 //!
 //! Every server that answers a read must have every acknowledged write. By default each test runs one case, and together
-//! they cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N` the one with that number.
+//! they cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N,M` those with these numbers.
 
 mod builds;
 
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use autopilot_node::testing::TestCluster;
@@ -19,7 +20,9 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use self::builds::{Build, CAREFUL, File, Insert, Memory, NEW_ONLY, OLD, UNDECLARED};
+use self::builds::{
+    Build, CAREFUL, CORRECTED, File, INVALID, Insert, LARGE, Memory, NEW_ONLY, OLD, RARE, UNDECLARED,
+};
 use crate::support::assert_error;
 use crate::{http, save_backup, start};
 
@@ -30,6 +33,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const STAGES: [(usize, usize); 5] = [(1, 0), (1, 2), (2, 1), (2, 2), (3, 0)];
 const EVENTS: [Event; 6] =
     [Event::Join, Event::Crash, Event::LoseState, Event::Lag, Event::RollBack, Event::Restore];
+/// A build that changes only `apply` is deployed while no client writes, and so gets none of these.
+const COMMANDS: [Event; 3] = [Event::Send(INVALID), Event::Send(RARE), Event::StopAllWithQueue];
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -39,6 +44,9 @@ enum Event {
     Lag,
     RollBack,
     Restore,
+    Send(u32),
+    /// All servers stop while large commands wait, and start with the new build.
+    StopAllWithQueue,
 }
 
 /// A node of any build.
@@ -46,8 +54,7 @@ trait Server: Send + Sync {
     fn write(&self, number: u32) -> BoxFuture<'_, bool>;
     fn numbers(&self) -> BoxFuture<'_, Option<Vec<u32>>>;
     fn http(&self) -> SocketAddr;
-    fn is_migrated(&self) -> bool;
-    fn is_quarantined(&self) -> bool;
+    fn format_in_force(&self) -> u32;
 }
 
 impl<B: Build> Server for Node<B> {
@@ -63,12 +70,8 @@ impl<B: Build> Server for Node<B> {
         self.addresses().http
     }
 
-    fn is_migrated(&self) -> bool {
-        self.format() == 2
-    }
-
-    fn is_quarantined(&self) -> bool {
-        self.raft().current_metrics().quarantined
+    fn format_in_force(&self) -> u32 {
+        self.format()
     }
 }
 
@@ -78,6 +81,7 @@ struct Clients {
     acknowledged: Mutex<Vec<u32>>,
     /// Each write holds it, so a restore can tell which ones it may undo.
     writing: tokio::sync::RwLock<()>,
+    have_ended: AtomicBool,
 }
 
 impl Clients {
@@ -89,19 +93,24 @@ impl Clients {
     async fn write(self: Arc<Self>) {
         let mut writes = tokio::task::JoinSet::new();
         for number in 0..u32::MAX {
-            let (clients, servers) = (Arc::clone(&self), self.servers());
-            writes.spawn(async move {
-                if let Ok(_writing) = clients.writing.try_read()
-                    && servers[number as usize % servers.len()].write(number).await
-                {
-                    clients.acknowledged.lock().push(number);
-                }
-            });
+            writes.spawn(Arc::clone(&self).send(number as usize, number));
             sleep(WRITE_INTERVAL).await;
         }
     }
 
+    async fn send(self: Arc<Self>, through: usize, number: u32) {
+        let servers = self.servers();
+        if let Ok(_writing) = self.writing.try_read()
+            && servers[through % servers.len()].write(number).await
+        {
+            self.acknowledged.lock().push(number);
+        }
+    }
+
     async fn wait_for_write(&self) {
+        if self.have_ended.load(Ordering::Relaxed) {
+            return;
+        }
         let before = self.acknowledged.lock().len();
         wait_until("a write", async || self.acknowledged.lock().len() > before).await;
     }
@@ -117,6 +126,11 @@ impl Clients {
             assert!(lost.is_empty(), "n{index} serves without {lost:?}");
         }
         lists.into_iter().collect()
+    }
+
+    async fn wait_for_agreement(&self) {
+        let agree = async || self.check().await.is_some_and(|lists| lists.iter().all(|it| *it == lists[0]));
+        wait_until("the replicas agree", agree).await;
     }
 
     /// Checks the servers for a while. An operator who is not `patient` goes on although one of them does not serve.
@@ -135,6 +149,8 @@ impl Clients {
 struct Upgrade<Old, New> {
     cluster: TestCluster<Old>,
     clients: Arc<Clients>,
+    build: u8,
+    /// Whether the new build can apply every command of the old one.
     is_careful: bool,
     /// From before the upgrade, with the writes that it must have.
     backup: (Vec<u8>, Vec<u32>),
@@ -183,6 +199,20 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
                 let restore = async || http(address, "PUT /v1/snapshot", &self.backup.0).await.0 == 200;
                 return wait_until("the restore", restore).await;
             }
+            Event::Send(number) => return Arc::clone(&self.clients).send(index, number).await,
+            Event::StopAllWithQueue => {
+                for number in LARGE..LARGE + 4 {
+                    tokio::spawn(Arc::clone(&self.clients).send(index, number));
+                    sleep(WRITE_INTERVAL).await;
+                }
+                for server in [index, index + 1, index + 2] {
+                    self.cluster.stop(server % 3).await;
+                }
+                for server in 0..3 {
+                    self.launch::<New>(server).await;
+                }
+                return self.clients.watch(true).await;
+            }
             Event::Crash => self.cluster.crash(index).await,
             Event::LoseState => {
                 self.cluster.stop(index).await;
@@ -194,7 +224,7 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
                     std::fs::remove_dir_all(directory.join("snapshots")).unwrap();
                 }
             }
-            Event::RollBack if upgraded == 3 => {
+            Event::RollBack if upgraded == 3 && self.build != CORRECTED => {
                 self.cluster.stop(index).await;
                 let old = Old::builder().data_dir(self.cluster.data_dir(index)).configure(tolerate_load);
                 assert_error(old.start().await.map(drop), "format 2");
@@ -211,25 +241,14 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
         self.deploy(index, is_new).await;
     }
 
-    /// Follows the advice of `cannot-apply` if no server can apply the log any more.
-    async fn wait_for_format(&mut self) {
-        let clients = Arc::clone(&self.clients);
-        let all = |test: fn(&Arc<dyn Server>) -> bool| clients.servers().iter().all(test);
-        wait_until("the new format", async || all(|it| it.is_migrated()) || all(|it| it.is_quarantined()))
-            .await;
-        if !all(|it| it.is_migrated()) {
-            assert!(!self.is_careful);
-            println!("no server can apply the log");
-            let _paused = clients.writing.write().await;
-            self.deploy(2, false).await;
-            wait_until("the copies", async || clients.check().await.is_some()).await;
-            self.deploy(2, true).await;
-            wait_until("the new format", async || all(|it| it.is_migrated())).await;
-        }
-        clients.watch(true).await;
+    /// No event loses the only server that knows a result, so the old build is not needed again.
+    async fn wait_for_format(&self) {
+        let has_format = |it: &Arc<dyn Server>| it.format_in_force() == builds::format(self.build);
+        wait_until("the new format", async || self.clients.servers().iter().all(has_format)).await;
+        self.clients.watch(true).await;
     }
 
-    async fn run(is_careful: bool, event: Event, stage: (usize, usize)) {
+    async fn run(build: u8, event: Event, stage: (usize, usize)) {
         let (cluster, clients) = (start(3, Old::builder).await, Arc::new(Clients::default()));
         clients
             .servers
@@ -243,7 +262,13 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
         if matches!(event, Event::Restore) {
             backup.0 = save_backup(cluster.node(0).addresses().http).await;
         }
-        let mut this = Self { cluster, clients, is_careful, backup, new: PhantomData };
+        if build == CORRECTED {
+            writer.shutdown().await;
+            clients.have_ended.store(true, Ordering::Relaxed);
+            clients.wait_for_agreement().await;
+        }
+        let is_careful = build == CAREFUL || build == CORRECTED;
+        let mut this = Self { cluster, clients, build, is_careful, backup, new: PhantomData };
         for upgraded in 1..=3 {
             this.deploy(upgraded - 1, true).await;
             if upgraded == 3 {
@@ -255,9 +280,8 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
             }
         }
         writer.shutdown().await;
-        let agree =
-            async || this.clients.check().await.is_some_and(|lists| lists.iter().all(|it| *it == lists[0]));
-        wait_until("the replicas agree", agree).await;
+        wait_until("a last write", async || this.clients.servers()[0].write(0).await).await;
+        this.clients.wait_for_agreement().await;
         for server in this.clients.servers() {
             wait_until("readiness", async || http(server.http(), "GET /readyz", b"").await.0 == 200).await;
         }
@@ -267,16 +291,17 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
 
 /// Each case has its own runtime, so that a failed one leaves no server behind.
 fn run_cases<Old: Build, New: Build>(build: u8, by_default: usize) {
-    let chosen =
-        std::env::var("UPGRADES").map_or(Some(by_default), |it| (it != "all").then(|| it.parse().unwrap()));
-    let cases = EVENTS.into_iter().flat_map(|event| STAGES.map(|stage| (event, stage))).enumerate();
-    let cases: Vec<_> = cases.filter(|(number, _)| chosen.is_none_or(|it| it == *number)).collect();
+    let chosen = std::env::var("UPGRADES").unwrap_or_else(|_| by_default.to_string());
+    let is_chosen = |number: usize| chosen.split(',').any(|it| it == "all" || it == number.to_string());
+    let events = EVENTS.into_iter().chain(COMMANDS.into_iter().filter(|_| build != CORRECTED));
+    let cases = events.flat_map(|event| STAGES.map(|stage| (event, stage))).enumerate();
+    let cases: Vec<_> = cases.filter(|(number, _)| is_chosen(*number)).collect();
     assert!(!cases.is_empty(), "there is no such case");
     let fails = |(number, (event, stage)): &(usize, (Event, (usize, usize)))| {
         println!("case {number}: {event:?} {stage:?}");
         let run = Upgrade::<Old, New>::run;
         std::panic::catch_unwind(|| {
-            tokio::runtime::Runtime::new().unwrap().block_on(run(build == CAREFUL, *event, *stage));
+            tokio::runtime::Runtime::new().unwrap().block_on(run(build, *event, *stage));
         })
         .is_err()
     };
@@ -320,6 +345,16 @@ fn sqlite_state_with_new_only_build() {
 #[test]
 fn sqlite_state_with_undeclared_build() {
     run_cases::<InSqlite<OLD>, InSqlite<UNDECLARED>>(UNDECLARED, 4);
+}
+
+#[test]
+fn durable_state_with_corrected_build() {
+    run_cases::<InFile<OLD>, InFile<CORRECTED>>(CORRECTED, 10);
+}
+
+#[test]
+fn sqlite_state_with_corrected_build() {
+    run_cases::<InSqlite<OLD>, InSqlite<CORRECTED>>(CORRECTED, 14);
 }
 
 /// Waits until `/readyz` has this status, and asserts that the manual gives the advice which the test then follows.
