@@ -8,6 +8,7 @@ mod peers;
 
 // Forms that are kept only for earlier releases of this crate.
 pub(crate) mod deprecated;
+pub(crate) mod resolution;
 mod short_log;
 pub(crate) mod snapshot_schedule;
 

@@ -5,6 +5,7 @@
 #![allow(missing_docs, reason = "the remaining items are self-explanatory")]
 
 mod blocked;
+mod doubt;
 mod machine;
 pub mod plan;
 mod rebuild;
@@ -14,11 +15,14 @@ mod sources;
 mod tests;
 mod verdict;
 
-pub use blocked::{Blocked, MemberResult, Resolution};
+pub use blocked::Blocked;
+pub use doubt::{Decision, Doubt, DoubtKind, Inquiry, MemberResult, Statement};
 pub use machine::{Change, Effect, MemberCondition, Record, Repair, View};
 pub use rebuild::{RebuildPlan, RebuildStep};
 pub use rejoin::{Rejoin, RejoinAttempts, RejoinStep};
 pub use sources::{Failure, PATIENCE_MAX, Sources};
 pub use verdict::{Comparison, Verdict};
 
+#[allow(deprecated, reason = "it remains for programs that name it")]
+pub use crate::compat::resolution::Resolution;
 pub use crate::recovery::remains::Remains;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_types::{ClusterId, Configuration, EntryId, History, LogIndex, Server, Time};
+use raft_types::{ClusterId, Configuration, EntryId, History, LogIndex, Server, Term, Time};
 
 use super::*;
 use crate::core::SnapshotMeta;
@@ -213,40 +213,91 @@ fn blocked_server_keeps_copying_for_a_tenth_of_the_time() {
     assert_eq!((0..45).filter(copies).collect::<Vec<_>>(), [0, 10, 20, 30, 40]);
 }
 
-#[test]
-fn only_a_confirmed_author_is_the_first_to_reject() {
-    use MemberResult::{Behind, InDoubt, Passed, Rejected, Unable};
-    use Resolution::{Block, Reject, Wait};
-    let (author, other) = (InDoubt { is_author: true }, InDoubt { is_author: false });
+/// Decides on the server `a` of three voters, for an entry of term 2. `c` leads in `term`.
+fn decide(doubt: &Doubt, term: u64, others: &[Option<Statement>; 2], is_loss_accepted: bool) -> Decision {
     let ids = ["a", "b", "c"];
-    let configuration = Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec());
-    for (results, expected) in [
-        (&[author, author, author][..], Reject),
-        (&[author, other], Reject),
-        (&[author, Unable, Unable], Reject),
-        (&[author], Wait),
-        (&[author, Unable], Wait),
-        (&[author, author, Behind], Wait),
-        (&[author, author, Passed], Block),
-        (&[other, other, other], Block),
-        (&[other, other, author], Wait),
-        (&[other, Behind], Wait),
-        (&[other, Passed, Rejected], Reject),
+    let mut inquiry = Inquiry {
+        configuration: Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec()),
+        leader: Some(("c".into(), Term(term))),
+        is_loss_accepted,
+        ..Inquiry::default()
+    };
+    let own = Some(Statement::new(doubt.result(), Term(term)));
+    for (id, statement) in ids.into_iter().zip([own, others[0], others[1]]) {
+        inquiry.statements.extend(statement.map(|it| (id.into(), it)));
+    }
+    doubt.decide(&"a".into(), &inquiry)
+}
+
+fn says(result: MemberResult) -> Option<Statement> {
+    Some(Statement::new(result, Term(2)))
+}
+
+#[test]
+fn recorded_result_decides_every_kind_of_doubt() {
+    use Decision::{Block, Stands};
+    use DoubtKind::{Acceptance, Build, Data, Migration, Replay};
+    use MemberResult::{Accepted, Behind, Passed, Rejected};
+    for (others, expected) in [
+        ([says(Rejected), says(Passed)], [Stands, Stands, Stands, Block, Block]),
+        ([says(Rejected), says(Behind)], [Stands, Stands, Stands, Block, Block]),
+        ([says(Passed), None], [Block, Block, Block, Stands, Block]),
+        ([says(Accepted), says(Behind)], [Block, Block, Block, Stands, Block]),
     ] {
-        let by_id = ids.into_iter().map(Into::into).zip(results.iter().copied()).collect();
-        assert_eq!(Resolution::of(&"a".into(), &configuration, &by_id), expected, "{results:?}");
+        for is_loss_accepted in [false, true] {
+            let of = |kind| decide(&Doubt::new(kind, Term(2), true), 2, &others, is_loss_accepted);
+            assert_eq!([Build, Data, Migration, Acceptance, Replay].map(of), expected, "{others:?}");
+        }
     }
 }
 
 #[test]
-fn common_rejection_blocks_only_if_a_member_has_accepted() {
-    use MemberResult::{Accepted, Behind, Passed, Rejected};
-    let resolve =
-        |[a, b]: [MemberResult; 2]| Resolution::of_common(&[("a".into(), a), ("b".into(), b)].into());
-    assert_eq!(
-        [[Rejected, Accepted], [Passed, Behind], [Rejected, Behind], [Passed, Passed]].map(resolve),
-        [Resolution::Block, Resolution::Wait, Resolution::Reject, Resolution::Reject]
-    );
+fn without_a_result_every_server_that_may_have_acknowledged_must_respond() {
+    use Decision::{Stands, Wait};
+    use DoubtKind::{Acceptance, Build, Data, Migration, Replay};
+    let missing = |ids: &[&str]| Decision::Missing(ids.iter().map(|id| (*id).into()).collect());
+    let agrees = says(MemberResult::InDoubt { is_author: false });
+    let (behind, unable) = (says(MemberResult::Behind), says(MemberResult::Unable));
+    let forgetful = agrees.map(|it| Statement { may_have_forgotten: true, ..it });
+    let in_later_term = agrees.map(|it| Statement { term: Term(3), ..it });
+    let behind_with_same_build = behind.map(|it| Statement { is_same_build: true, ..it });
+    let behind_with_meter = behind.map(|it| Statement { has_entry_meter: true, ..it });
+    for (kind, is_author, term, others, expected) in [
+        (Build, false, 2, [None, agrees], Stands),
+        (Build, false, 2, [agrees, None], missing(&["c"])),
+        (Build, false, 2, [None, in_later_term], missing(&["b"])),
+        (Build, false, 3, [None, agrees], missing(&["b"])),
+        (Build, true, 3, [None, agrees], Stands),
+        (Build, true, 4, [None, agrees], missing(&["b"])),
+        (Build, false, 4, [unable, agrees], Stands),
+        (Build, false, 4, [forgetful, agrees], missing(&["b"])),
+        (Build, true, 2, [None, None], missing(&["b", "c"])),
+        (Build, true, 2, [behind_with_same_build, agrees], Wait),
+        (Data, false, 4, [forgetful, agrees], Stands),
+        (Data, false, 4, [None, agrees], missing(&["b"])),
+        (Data, true, 2, [behind_with_same_build, agrees], Stands),
+        (Data, true, 2, [behind, agrees], Wait),
+        (Migration, true, 4, [None, agrees], Stands),
+        (Migration, true, 2, [None, unable], missing(&["b"])),
+        (Migration, true, 2, [unable, unable], Stands),
+        (Migration, false, 4, [None, agrees], missing(&["b"])),
+        (Acceptance, false, 2, [behind, behind_with_meter], Wait),
+        (Acceptance, false, 2, [behind, None], Stands),
+        (Replay, false, 2, [unable, unable], missing(&["a"])),
+    ] {
+        let doubt = Doubt::new(kind, Term(2), is_author);
+        assert_eq!(decide(&doubt, term, &others, false), expected, "{doubt:?} in term {term}: {others:?}");
+        let after_acceptance = if expected == Wait { Wait } else { Stands };
+        assert_eq!(decide(&doubt, term, &others, true), after_acceptance, "{doubt:?}: {others:?}");
+    }
+}
+
+#[test]
+fn voter_that_was_removed_since_the_entry_must_respond_too() {
+    let mut doubt = Doubt::new(DoubtKind::Build, Term(2), false);
+    doubt.voters.insert("old".into());
+    let agrees = says(MemberResult::InDoubt { is_author: false });
+    assert_eq!(decide(&doubt, 3, &[agrees; 2], false), Decision::Missing(["old".into()].into()));
 }
 
 #[test]

@@ -1,15 +1,16 @@
-//! Asks the members about a rejection that is [in doubt](MemberResult), and responds to their questions.
+//! Asks the members about a result that is [in doubt](raft::repair::Doubt), and responds to their questions.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::{Method, StatusCode};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use raft::ServerId;
-use raft::repair::{MemberResult, Resolution};
+use raft::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
+use raft::{ServerId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::client::ClusterClient;
@@ -20,12 +21,14 @@ use crate::cluster::reports::fetch::fetch;
 use crate::cluster::reports::report::TIMEOUT;
 use crate::cluster::status::Status;
 use crate::machine::CommandIndex;
-use crate::machine::doubts::Doubt;
+use crate::machine::doubts::{Answer, Question};
 use crate::machine::migration::Stage;
 
 const PATH: &str = "/v1/agent/result";
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const COMMON_RETRY_PAUSE: Duration = Duration::from_millis(2);
+const ACCEPT_LOSS: &str = "/v1/operator/raft/accept-loss";
+/// The pauses between the questions about one entry double, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Nobody waits for a member that lacks the entry, and trails the leader by more than this.
 const STALENESS_MAX: Duration = Duration::from_secs(5);
 
@@ -33,49 +36,119 @@ const STALENESS_MAX: Duration = Duration::from_secs(5);
 struct Response {
     id: ServerId,
     result: MemberResult,
-    /// The highest format of the member's build.
+    /// The highest format of the member's build, which release 0.1.4 reads.
     format: Option<u32>,
+    /// `None` from release 0.1.4.
+    details: Option<Details>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Details {
+    term: Term,
+    build: u32,
+    meter: Option<u32>,
+    may_have_forgotten: bool,
+    /// It has recorded no rejection from the entry up to this command, which it has applied.
+    unrejected_through: CommandIndex,
+}
+
+impl Response {
+    fn statement(&self, question: &Question, own_build: u32) -> Statement {
+        let Some(details) = &self.details else {
+            // That release says `Accepted` for a rejection by the application too.
+            let result =
+                if self.result == MemberResult::Accepted { MemberResult::Passed } else { self.result };
+            let mut statement = Statement::new(result, Term::default());
+            statement.may_have_forgotten = result == MemberResult::Unable;
+            return statement;
+        };
+        let mut statement = Statement::new(self.result, details.term);
+        statement.may_have_forgotten = details.may_have_forgotten;
+        statement.is_same_build = details.build == own_build;
+        statement.has_entry_meter = details.meter == question.meter;
+        statement
+    }
 }
 
 /// Runs until the server stops.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let Replica { cluster, progress, .. } = &*replica;
+    let progress = &replica.progress;
     // Until gossip has found the members after a start, none of them would respond.
     let _ = replica.raft.status_changes().wait_for(|metrics| metrics.leader.is_some()).await;
-    // A common rejection must not cost a round trip while no member runs a build for the format in force.
-    let mut without_proof = BTreeMap::new();
-    let process =
-        |id: &ServerId| (cluster.members.member(id.as_str()).map(|it| it.generation()), progress.format());
+    let mut pause = PAUSE_MIN;
     loop {
-        let (index, doubt) = progress.doubts.next().await;
-        let is_common = doubt == Doubt::Common;
-        let configuration = replica.raft.configuration().configuration;
-        without_proof.retain(|id, asked| process(id) == *asked);
-        let may_know =
-            |id| !is_common || (!without_proof.contains_key(id) && cluster.live_peer(id).is_some());
-        let others = configuration.all_servers().filter(|it| it.id != cluster.id && may_know(&it.id));
-        let mut responses: FuturesUnordered<_> = others.map(|it| ask(cluster, &it.id, index)).collect();
-        let mut results = BTreeMap::from([(cluster.id.clone(), doubt.result())]);
-        while !results.values().any(|it| matches!(it, MemberResult::Rejected | MemberResult::Accepted))
-            && let Some(response) = responses.next().await
-        {
-            match response {
-                Some(Response { id, format, .. }) if is_common && format != Some(progress.format()) => {
-                    without_proof.insert(id.clone(), process(&id));
-                }
-                response => results.extend(response.map(|it| (it.id, it.result))),
+        let question = progress.doubts.next().await;
+        let (inquiry, through) = inquire(&replica, &question).await;
+        let answer = match question.doubt.decide(&replica.cluster.id, &inquiry) {
+            Decision::Stands => Answer::Stands { through },
+            Decision::Block => Answer::Block {
+                is_accepted: inquiry.statements.values().any(|it| it.result == MemberResult::Accepted),
+            },
+            decision => {
+                report_wait(&replica, &question, &decision);
+                tokio::time::sleep(pause).await;
+                pause = PAUSE_MAX.min(pause * 2);
+                continue;
             }
+        };
+        progress.doubts.answer(question.index, answer);
+        pause = PAUSE_MIN;
+    }
+}
+
+/// Asks the members once. Also returns the command up to which none of them has recorded a rejection.
+async fn inquire(replica: &Replica, question: &Question) -> (Inquiry, CommandIndex) {
+    let Replica { application, cluster, progress, raft, .. } = replica;
+    let Question { index, doubt, .. } = question;
+    let metrics = raft.current_metrics();
+    let mut inquiry = Inquiry::default();
+    inquiry.configuration = raft.configuration().configuration;
+    inquiry.leader = metrics.leader.as_ref().map(|leader| (leader.id.clone(), metrics.term));
+    inquiry.is_loss_accepted = index.log_index().0 <= progress.loss_accepted_through.load(Ordering::Acquire);
+    let mut own = Statement::new(doubt.result(), metrics.term);
+    own.may_have_forgotten = progress.runs.may_be_foreign(index.log_index());
+    inquiry.statements.insert(cluster.id.clone(), own);
+
+    // A server that is down must not cost each entry a timeout, unless the decision needs it.
+    let is_needed = doubt.kind != DoubtKind::Acceptance && !inquiry.is_loss_accepted;
+    let mut others = if is_needed { doubt.witnesses(&inquiry) } else { BTreeSet::new() };
+    let members = inquiry.configuration.all_servers().map(|it| it.id.clone());
+    others.extend(members.filter(|id| cluster.live_peer(id).is_some()));
+    others.remove(&cluster.id);
+    let mut responses: FuturesUnordered<_> = others.iter().map(|id| ask(cluster, id, *index)).collect();
+    let mut ends = Vec::new();
+    while let Some(response) = responses.next().await {
+        let Some(response) = response else { continue };
+        let statement = response.statement(question, application.build_id);
+        ends.extend(response.details.map(|it| it.unrejected_through).filter(|end| end >= index));
+        inquiry.statements.insert(response.id, statement);
+        if doubt.is_settled_by(&statement) {
+            break;
         }
-        match if is_common {
-            Resolution::of_common(&results)
-        } else {
-            Resolution::of(&cluster.id, &configuration, &results)
-        } {
-            Resolution::Wait => {
-                tokio::time::sleep(if is_common { COMMON_RETRY_PAUSE } else { RETRY_PAUSE }).await;
-            }
-            resolution => progress.doubts.resolve(index, resolution == Resolution::Reject),
-        }
+    }
+    (inquiry, ends.into_iter().min().unwrap_or(*index))
+}
+
+/// Tells the operator if the wait may not end by itself.
+fn report_wait(Replica { cluster, progress, .. }: &Replica, question: &Question, decision: &Decision) {
+    let Decision::Missing(ids) = decision else {
+        *progress.awaited.lock() = None;
+        return;
+    };
+    let names = ids.iter().map(|id| cluster.name(id)).collect::<Vec<_>>().join(", ");
+    let index = question.index.log_index();
+    let text = format!(
+        "cannot apply log index {index}: {}; clients may have got another result, which only the previous version on \
+         {names} can tell; nothing is lost: start it there, or, to give that result up, run `autopilot operator raft \
+         accept-loss --index {index}` against this server",
+        question.reason
+    );
+    let mut awaited = progress.awaited.lock();
+    // A recovery may have answered meanwhile.
+    if awaited.as_ref() != Some(&text) && progress.doubts.open().is_some_and(|it| it.index == question.index)
+    {
+        tracing::warn!("this server {text}");
+        *awaited = Some(text);
     }
 }
 
@@ -90,32 +163,61 @@ async fn ask(cluster: &ClusterClient, id: &ServerId, index: CommandIndex) -> Opt
             _ if fetch(cluster, id).await?.applied_index? >= index.log_index().0 => MemberResult::Passed,
             _ => MemberResult::Behind,
         };
-    Some(Response { id: id.clone(), result, format: None })
+    Some(Response { id: id.clone(), result, format: None, details: None })
 }
 
-fn own_result(Replica { raft, progress, .. }: &Replica, index: CommandIndex) -> MemberResult {
+fn respond(Replica { application, cluster, raft, progress, .. }: &Replica, index: CommandIndex) -> Response {
     // A rejection is recorded before the applied index moves, so that is read first.
     let metrics = raft.current_metrics();
-    if Status::of_data(&metrics) != Status::Serving || metrics.storage_failed {
-        return MemberResult::Unable;
-    }
+    let is_applied = metrics.applied_index >= index.log_index();
+    let is_able = Status::of_data(&metrics) == Status::Serving && !metrics.storage_failed;
     let is_migrating = progress.migrations.latest().is_some_and(|it| it.stage == Stage::Running);
     let is_near = metrics.last.index >= index.log_index() || staleness(raft) <= STALENESS_MAX;
-    match progress.doubts.result(index) {
+    let is_stalled = progress.stall_reason.lock().is_some() || progress.awaited.lock().is_some();
+    let result = match progress.doubts.result(index) {
+        _ if !is_able => MemberResult::Unable,
         Some(result) => result,
-        None if metrics.applied_index >= index.log_index() => MemberResult::Passed,
-        None if is_migrating || (is_near && progress.stall_reason.lock().is_none()) => MemberResult::Behind,
+        None if is_applied => MemberResult::Passed,
+        None if is_migrating || (is_near && !is_stalled) => MemberResult::Behind,
         None => MemberResult::Unable,
+    };
+    let unapplied = CommandIndex::first_in(metrics.applied_index.next());
+    let end = progress.doubts.next_rejection(index).map_or(unapplied, |next| next.min(unapplied));
+    let details = Details {
+        term: metrics.term,
+        build: application.build_id,
+        meter: application.meter,
+        may_have_forgotten: is_applied || progress.runs.may_be_foreign(index.log_index()),
+        unrejected_through: if is_able { end.get().saturating_sub(1) } else { 0 }.into(),
+    };
+    Response { id: cluster.id.clone(), result, format: Some(application.format), details: Some(details) }
+}
+
+/// Lets this server decide the doubts about the entries that it has now. A member's recorded result still counts.
+fn accept_loss(Replica { config, progress, raft, .. }: &Replica, call: &Call) -> Result<Reply, ApiError> {
+    let index =
+        call.params.number("index")?.ok_or_else(|| ApiError::BadRequest("Missing index".to_owned()))?;
+    let by = call.actor()?.to_string();
+    let is_waiting = progress.awaited.lock().is_some();
+    let awaited = progress.doubts.open().filter(|_| is_waiting).map(|it| it.index.log_index().0);
+    if awaited != Some(index) {
+        let state = awaited.map_or("for no missing result".to_owned(), |at| format!("at log index {at}"));
+        return Err(ApiError::Conflict(format!("{} waits {state}; nothing was changed", config.node_name)));
     }
+    let through = raft.current_metrics().last.index.0;
+    tracing::warn!(by, "accepting the loss of the missing results for log indexes {index} to {through}");
+    progress.loss_accepted_through.store(through, Ordering::Release);
+    Ok(Reply::json(call, &serde_json::json!({ "Through": through })))
 }
 
 pub(crate) fn endpoints(replica: &Arc<Replica>) -> Vec<Endpoint> {
     let result = async |replica: Arc<Replica>, call: Arc<Call>| {
         let index = call.params.number("at")?.ok_or_else(|| ApiError::BadRequest("Missing at".to_owned()))?;
-        let (id, format) = (replica.cluster.id.clone(), Some(replica.application.format));
-        Ok(Reply::json(&call, &Response { id, result: own_result(&replica, index.into()), format }))
+        Ok(Reply::json(&call, &respond(&replica, index.into())))
     };
+    let accept = async |replica: Arc<Replica>, call: Arc<Call>| accept_loss(&replica, &call);
     Routes::new(Arc::clone(replica))
         .route(Method::GET, PATH, Place::Local, Permission::Server, result)
+        .route(Method::POST, ACCEPT_LOSS, Place::Local, Permission::Operate, accept)
         .finish()
 }

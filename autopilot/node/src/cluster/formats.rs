@@ -29,8 +29,9 @@ use crate::system::tasks::spawn_blocking;
 /// How long the first commands of a cluster wait for an initial voter that does not respond.
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Spaces out the attempts at a snapshot that fails.
-const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses between attempts at a snapshot that fails double, within these limits.
+const COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(5);
+const COMPACTION_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The other members by name, each with its report if it responds.
 type Reports = Vec<(String, Option<MemberReport>)>;
@@ -146,21 +147,26 @@ pub(crate) async fn script_mismatch(
     application.scripts.check(ran).err().or(fetch_all(cluster).await.into_iter().flatten().find_map(mismatch))
 }
 
-/// Compacts the log past each change of format, so that no server applies the earlier commands again. Runs until the
-/// server stops.
+/// Compacts the log past each change of format, and a database's past each change of build, so that no server applies the
+/// earlier commands again. Runs until the server stops.
 pub(crate) async fn compact_old_entries(replica: Arc<Replica>) {
     let Replica { application, raft, progress, .. } = &*replica;
     let is_due = || {
         let metrics = raft.current_metrics();
         let replayed = metrics.snapshot_index.max(metrics.checkpoint_index).0 + 1..=metrics.applied_index.0;
         replayed.contains(&progress.format_index.load(Ordering::Acquire))
+            || (application.is_durable && replayed.contains(&progress.runs.last_foreign().0))
     };
+    let mut pause = COMPACTION_PAUSE_MIN;
     while application.is_typed() {
         if is_due() {
             if raft.compact_to_checkpoint().await.is_err() {
                 snapshot_and_compact(raft).await;
             }
-            tokio::time::sleep(COMPACTION_PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = COMPACTION_PAUSE_MAX.min(pause * 2);
+        } else {
+            pause = COMPACTION_PAUSE_MIN;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -181,7 +187,8 @@ async fn raise(
             let builds =
                 reports.iter().filter_map(|it| it.member.build).chain([application.build_id]).collect();
             let scripts = application.scripts.record(format);
-            entry = FormatChange { format, unix_ms: Some(unix_ms()), builds, scripts }.encode();
+            let revision = reports.iter().map(|it| it.revision).fold(application.revision, u32::min);
+            entry = FormatChange { format, unix_ms: Some(unix_ms()), builds, scripts, revision }.encode();
         }
     }
     control.propose_encoded(entry).await.map(drop).map_err(|error| error.to_string())

@@ -134,13 +134,13 @@ mod tests {
     use raft::{Config, Configuration, Executor, Server};
 
     use super::*;
-    use crate::machine::{in_memory::MemoryStore, typed::TypedMachine};
+    use crate::machine::{applier::Build, in_memory::MemoryStore, typed::TypedMachine};
     use crate::tests::Counter;
 
     async fn leader(lease_reads: bool) -> Raft {
         let store =
             MemoryStore::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), "".as_ref());
-        let machine = TypedMachine::new(store, std::sync::Arc::default(), 1, 0);
+        let machine = TypedMachine::new(store, std::sync::Arc::default(), Build::default());
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)
             .config(Config { lease_reads, ..Config::default() })

@@ -52,7 +52,7 @@ impl Replica {
             status if status.awaits_choice() => status,
             _ if metrics.leader.is_none() && self.other_side.lock().is_some() => Status::Disputed,
             _ if progress.unsupported().is_some() => Status::Unsupported,
-            _ if progress.blocked.lock().is_some() => Status::Blocked,
+            _ if progress.cannot_apply().is_some() => Status::Blocked,
             Status::Serving if metrics.log_read_stalled => {
                 Status::Stalled("a read of its log does not finish")
             }
@@ -71,7 +71,7 @@ impl Replica {
 
     /// Explains why this server applies no commands, if the cause is its own.
     pub(crate) fn explain_fault(&self) -> Option<String> {
-        if let Some(reason) = &*self.progress.blocked.lock() {
+        if let Some(reason) = self.progress.cannot_apply() {
             return Some(format!("this server {reason}"));
         }
         let cause = match self.status() {

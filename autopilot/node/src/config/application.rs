@@ -90,11 +90,6 @@ impl Application {
         self.state_type.is_some()
     }
 
-    /// See [`Durable::meter`](crate::Durable::meter).
-    pub(crate) fn meter(&self) -> u32 {
-        self.meter.unwrap_or(self.build_id)
-    }
-
     /// Sets the build id. It is derived from the executable, because a program need not set a version. Blocks.
     pub(crate) fn init_build_id(&mut self) {
         if self.checks_commands {

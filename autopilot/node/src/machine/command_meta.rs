@@ -2,7 +2,8 @@
 //! a typed state.
 //!
 //! ```text
-//! leader_build:u32le budget:u32le "APl1"     only for a database; a budget of 0 is none
+//! meter:u32le revision:u32le has_other_builds:u8 "APl2"    only for a database; a meter of 0 is none
+//! leader_build:u32le budget:u32le "APl1"                   only for a database; a budget of 0 is none
 //! build_id:u32le unix_ms:u64le "APt1"
 //! ```
 
@@ -10,6 +11,7 @@ use bytes::Bytes;
 
 const MAGIC: &[u8; 4] = b"APt1";
 const LEADER_MAGIC: &[u8; 4] = b"APl1";
+const RULES_MAGIC: &[u8; 4] = b"APl2";
 const BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,18 +50,47 @@ impl CommandMeta {
 pub(crate) struct LeaderMeta {
     pub(crate) build_id: u32,
     pub(crate) budget: Option<u32>,
+    /// See [`Durable::meter`](crate::Durable::meter).
+    pub(crate) meter: Option<u32>,
+    /// See [`Context::revision`](crate::Context::revision).
+    pub(crate) revision: u32,
+    /// Whether the leader's build had a pending migration, and a member may have run another build.
+    pub(crate) has_other_builds: bool,
 }
 
 impl LeaderMeta {
-    /// Takes the extensions between those of the session and the [`CommandMeta`].
-    pub(super) fn decode(extensions: &[u8]) -> Option<Self> {
-        let (rest, budget) = extensions.strip_suffix(LEADER_MAGIC)?.split_last_chunk()?;
-        let budget = Some(u32::from_le_bytes(*budget)).filter(|budget| *budget > 0);
-        Some(Self { build_id: u32::from_le_bytes(*rest.last_chunk()?), budget })
+    /// Takes the extensions between those of the session and the [`CommandMeta`]. Older releases wrote fewer fields.
+    pub(super) fn decode(extensions: &[u8]) -> Self {
+        let mut meta = Self::default();
+        let Some((rest, build_id, budget)) = extensions.strip_suffix(LEADER_MAGIC).and_then(split_numbers)
+        else {
+            return meta;
+        };
+        meta.build_id = build_id;
+        meta.budget = (budget > 0).then_some(budget);
+        if let Some([rest @ .., has_other_builds]) = rest.strip_suffix(RULES_MAGIC)
+            && let Some((_, meter, revision)) = split_numbers(rest)
+        {
+            meta.meter = (meter > 0).then_some(meter);
+            meta.revision = revision;
+            meta.has_other_builds = *has_other_builds != 0;
+        }
+        meta
     }
 
     pub(crate) fn append_to(self, session: &[u8]) -> Vec<u8> {
-        [session, &self.build_id.to_le_bytes(), &self.budget.unwrap_or(0).to_le_bytes(), LEADER_MAGIC]
+        let [meter, revision, build_id, budget] =
+            [self.meter.unwrap_or(0), self.revision, self.build_id, self.budget.unwrap_or(0)]
+                .map(u32::to_le_bytes);
+        let has_other_builds = [self.has_other_builds.into()];
+        [session, &meter, &revision, &has_other_builds, RULES_MAGIC, &build_id, &budget, LEADER_MAGIC]
             .concat()
     }
+}
+
+/// Splits off the last two numbers.
+fn split_numbers(bytes: &[u8]) -> Option<(&[u8], u32, u32)> {
+    let (rest, second) = bytes.split_last_chunk()?;
+    let (rest, first) = rest.split_last_chunk()?;
+    Some((rest, u32::from_le_bytes(*first), u32::from_le_bytes(*second)))
 }

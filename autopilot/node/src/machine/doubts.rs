@@ -1,32 +1,41 @@
-//! Holds the apply thread at a rejection that is [in doubt](MemberResult), until the other members have been asked.
+//! Records this server's results, and holds the apply thread at one that is [in doubt](Doubt) until the other members
+//! have been asked.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use parking_lot::{Condvar, Mutex};
-use raft::repair::MemberResult;
+use raft::repair::{Doubt, MemberResult};
+use raft::{Checkpoint, Configuration, ServerId};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::replicated::CommandIndex;
 
-/// Enough for a member that was down for its upgrade.
-const REMEMBERED_MAX: usize = 16_384;
+/// The key of a rejection in the checkpoint, before its index.
+const REJECTION: &[u8] = b"APr1";
+/// A member that asks about an older rejection copies the state.
+const REJECTIONS_MAX: usize = 16_384;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// The rejection counts unless a member has accepted the command.
-    Common,
-    /// The rejection counts only if the members confirm it.
-    Rare { is_author: bool },
+#[derive(Clone, Debug)]
+pub(crate) struct Question {
+    pub(crate) index: CommandIndex,
+    pub(crate) doubt: Doubt,
+    /// The meter of the entry's leader.
+    pub(crate) meter: Option<u32>,
+    /// What this server's result is, for messages.
+    pub(crate) reason: String,
 }
 
-impl Doubt {
-    pub(crate) const fn result(self) -> MemberResult {
-        MemberResult::InDoubt { is_author: matches!(self, Self::Rare { is_author: true }) }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// This server's result counts. If that is an acceptance, no member has rejected a command from there to `through`.
+    Stands { through: CommandIndex },
+    /// `is_accepted` says that a member is known to have accepted the command.
+    Block { is_accepted: bool },
 }
 
 #[derive(Debug, Default)]
@@ -35,89 +44,160 @@ pub(crate) struct Doubts {
     recovery: Arc<()>,
     state: Mutex<State>,
     opened: Notify,
-    resolved: Condvar,
+    answered: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The recent rejections that another member may doubt.
-    rejected: VecDeque<CommandIndex>,
-    /// The first and the last command for which those are complete.
-    known: Option<(CommandIndex, CommandIndex)>,
+    rejected: BTreeSet<CommandIndex>,
+    /// The rejections that were added or dropped since the last checkpoint.
+    changed: BTreeSet<CommandIndex>,
+    /// The first and the last command that this process has applied, and for which `rejected` is complete.
+    applied: Option<(CommandIndex, CommandIndex)>,
+    /// As of the last applied entry.
+    voters: BTreeSet<ServerId>,
     /// Where the apply thread waits.
-    open: Option<(CommandIndex, Doubt)>,
+    open: Option<Question>,
+    answer: Option<Answer>,
 }
 
 impl Doubts {
     /// No member is asked until the result is dropped. A recovery makes this server's results the cluster's.
     pub(crate) fn decide_alone(&self) -> Arc<()> {
         let guard = Arc::clone(&self.recovery);
-        self.resolved.notify_one();
+        self.answered.notify_one();
         guard
     }
 
+    pub(super) fn set_voters(&self, configuration: &Configuration) {
+        self.state.lock().voters = configuration.voters().map(|it| it.id.clone()).collect();
+    }
+
     pub(super) fn record_rejection(&self, index: CommandIndex) {
-        let State { rejected, known, .. } = &mut *self.state.lock();
-        if rejected.len() == REMEMBERED_MAX {
-            rejected.pop_front();
-            *known = known.map(|(_, last)| (rejected[0], last));
-        }
-        rejected.push_back(index);
+        self.state.lock().reject(index);
     }
 
-    pub(super) fn record_applied(&self, index: CommandIndex) {
-        self.state.lock().known.get_or_insert((index, index)).1 = index;
+    pub(super) fn record_acceptance(&self, index: CommandIndex) {
+        self.state.lock().applied.get_or_insert((index, index)).1 = index;
     }
 
-    /// Call it when the state is replaced, because another history may reuse the indexes.
-    pub(super) fn forget(&self) {
-        *self.state.lock() = State::default();
-    }
-
-    /// Blocks, and returns whether the rejection is the cluster's result.
-    pub(super) fn confirm(&self, index: CommandIndex, doubt: Doubt, stopping: &CancellationToken) -> bool {
+    /// Takes the recorded rejections out of a stored checkpoint.
+    pub(super) fn load(&self, checkpoint: &mut Checkpoint) {
+        self.forget();
         let mut state = self.state.lock();
-        state.open = Some((index, doubt));
+        checkpoint.records.retain(|key, _| {
+            let Some(mut index) = key.strip_prefix(REJECTION) else { return true };
+            state.rejected.extend(index.try_get_u64_le().map(CommandIndex::from));
+            false
+        });
+    }
+
+    /// Adds the records that have changed since the last checkpoint.
+    pub(super) fn save(&self, checkpoint: &mut Checkpoint) {
+        let mut state = self.state.lock();
+        while let Some(index) = state.changed.pop_first() {
+            let key = [REJECTION, &index.get().to_le_bytes()].concat();
+            let value = state.rejected.contains(&index).then(|| Bytes::from_static(&[1]));
+            checkpoint.records.insert(key.into(), value);
+        }
+    }
+
+    /// Call it when the state is replaced, because another history may reuse the indexes. A restore deletes the records.
+    pub(super) fn forget(&self) {
+        let mut state = self.state.lock();
+        *state = State { voters: std::mem::take(&mut state.voters), ..State::default() };
+    }
+
+    /// Blocks until there is an answer. Returns `None` if the server stops first.
+    pub(super) fn ask(&self, mut question: Question, stopping: &CancellationToken) -> Option<Answer> {
+        let mut state = self.state.lock();
+        question.doubt.voters.clone_from(&state.voters);
+        let alone = match question.doubt.stands_alone() {
+            true => Answer::Stands { through: question.index },
+            false => Answer::Block { is_accepted: false },
+        };
+        state.open = Some(question);
         self.opened.notify_one();
         while state.open.is_some() && !stopping.is_cancelled() {
             if Arc::strong_count(&self.recovery) > 1 {
-                state.open = None;
-                return doubt != Doubt::Rare { is_author: false };
+                state.close(alone);
+            } else {
+                self.answered.wait_for(&mut state, STOP_POLL_INTERVAL);
             }
-            self.resolved.wait_for(&mut state, STOP_POLL_INTERVAL);
         }
-        state.rejected.back() == Some(&index)
+        state.answer.take()
     }
 
-    /// Waits until a rejection is in doubt.
-    pub(crate) async fn next(&self) -> (CommandIndex, Doubt) {
+    pub(crate) fn open(&self) -> Option<Question> {
+        self.state.lock().open.clone()
+    }
+
+    /// Waits until a result is in doubt.
+    pub(crate) async fn next(&self) -> Question {
         loop {
-            if let Some(open) = self.state.lock().open {
-                return open;
+            if let Some(question) = self.open() {
+                return question;
             }
             self.opened.notified().await;
         }
     }
 
-    pub(crate) fn resolve(&self, index: CommandIndex, is_rejected: bool) {
-        if is_rejected {
-            self.record_rejection(index);
+    pub(crate) fn answer(&self, index: CommandIndex, answer: Answer) {
+        let mut state = self.state.lock();
+        if state.open.as_ref().is_some_and(|it| it.index == index) {
+            state.close(answer);
         }
-        self.state.lock().open.take_if(|open| open.0 == index);
-        self.resolved.notify_one();
+        self.answered.notify_one();
     }
 
     /// Returns `None` if only the applied index can tell.
     pub(crate) fn result(&self, index: CommandIndex) -> Option<MemberResult> {
         let state = self.state.lock();
-        match state.open {
-            _ if state.rejected.contains(&index) => Some(MemberResult::Rejected),
-            _ if state.known.is_some_and(|(first, last)| (first..=last).contains(&index)) => {
-                Some(MemberResult::Accepted)
-            }
-            Some((open, doubt)) if open == index => Some(doubt.result()),
-            Some((open, _)) if open > index => Some(MemberResult::Passed),
-            _ => None,
+        if state.rejected.contains(&index) {
+            return Some(MemberResult::Rejected);
         }
+        if state.applied.is_some_and(|(first, last)| (first..=last).contains(&index)) {
+            return Some(MemberResult::Accepted);
+        }
+        let open = state.open.as_ref()?;
+        match open.index.cmp(&index) {
+            std::cmp::Ordering::Less => None,
+            std::cmp::Ordering::Equal => Some(open.doubt.result()),
+            std::cmp::Ordering::Greater => Some(MemberResult::Passed),
+        }
+    }
+
+    /// The first recorded rejection from this command on.
+    pub(crate) fn next_rejection(&self, from: CommandIndex) -> Option<CommandIndex> {
+        self.state.lock().rejected.range(from..).next().copied()
+    }
+}
+
+impl State {
+    fn reject(&mut self, index: CommandIndex) {
+        self.rejected.insert(index);
+        self.changed.insert(index);
+        if self.rejected.len() > REJECTIONS_MAX
+            && let Some(oldest) = self.rejected.pop_first()
+        {
+            self.changed.insert(oldest);
+            if let Some((first, _)) = &mut self.applied {
+                *first = (oldest.get() + 1).max(first.get()).into();
+            }
+        }
+        // A state in memory saves no checkpoints.
+        if self.changed.len() > 4 * REJECTIONS_MAX {
+            self.changed.pop_first();
+        }
+    }
+
+    /// A rejection is recorded in the same step, so that no member sees this server without a result in between.
+    fn close(&mut self, answer: Answer) {
+        let Some(Question { index, doubt, .. }) = self.open.take() else { return };
+        let is_rejection = matches!(doubt.result(), MemberResult::InDoubt { .. });
+        if is_rejection && matches!(answer, Answer::Stands { .. }) {
+            self.reject(index);
+        }
+        self.answer = Some(answer);
     }
 }

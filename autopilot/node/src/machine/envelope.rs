@@ -3,7 +3,8 @@
 //! ```text
 //! log entry    extensions "APc1": a control command; "APb1": packed commands; anything else goes to the sessions
 //! snapshot     "APNSNAP1" length:u32le control; then the sessions; then the application's state
-//! checkpoint   the record "APc1": control; "APf1": index:u64le of the last change of format
+//! checkpoint   the record "APc1": control; "APf1": index:u64le of the last change of format; "APv1": revision:u32le of the
+//!              last command; "APr1" index:u64le: a rejected command
 //! control      its records, each behind its length:u32le
 //! ```
 
@@ -17,11 +18,12 @@ use autopilot_operator::clock::unix_ms;
 use bytes::{Buf, Bytes};
 use parking_lot::RwLock;
 use raft::core::Entry;
+use raft::repair::{Doubt, DoubtKind};
 use raft::sessions::SessionStateMachine;
 use raft::{Checkpoint, Configuration, Digester, EntryId, LogIndex, SnapshotWriter, StateMachine};
 
 use super::SnapshotCheck;
-use super::doubts::Doubt;
+use super::doubts::Question;
 use super::format_change::FormatChange;
 use super::migration::{Migrate, Migration};
 use super::packed::{self, PACKED};
@@ -36,6 +38,7 @@ use crate::system::disk::volume::SpaceCheckedWriter;
 use crate::system::scripts::Scripts;
 
 const FORMAT_INDEX: &[u8] = b"APf1";
+const REVISION: &[u8] = b"APv1";
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
@@ -47,6 +50,8 @@ pub(crate) struct Envelope<M> {
     control: Arc<RwLock<ControlState>>,
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
+    /// The revision in the checkpoint.
+    stored_revision: u32,
     /// If so, readers see a command only once its checkpoint is committed.
     has_checkpoints: bool,
     progress: Arc<Progress>,
@@ -77,6 +82,7 @@ impl<M: Migrate> Envelope<M> {
                 control,
                 uncommitted: None,
                 changed: false,
+                stored_revision: 0,
                 has_checkpoints: false,
                 progress,
                 application,
@@ -161,14 +167,15 @@ impl<M: Migrate> Envelope<M> {
         {
             let reason =
                 format!("this build came after format {from}, and may lack the code for its commands");
-            return Err(self.progress.block(at.index, &reason));
+            self.confirm(at, DoubtKind::Replay, false, reason)?;
         }
         if let Some(previous) = self.uncommitted.filter(|_| self.has_checkpoints) {
             self.commit_checkpoint(&Checkpoint::new(previous))?;
         }
         let trial = self.progress.migrations.requested_trial.lock().take();
         if let Some(to) = trial.filter(|to| !is_higher && *to > from) {
-            let trial = Migration { at, from, to, unix_ms: Some(unix_ms()), is_trial: true };
+            let trial =
+                Migration { at, from, to, unix_ms: Some(unix_ms()), revision: u32::MAX, is_trial: true };
             self.progress.migrations.run(self.inner.get_mut(), trial)?;
         }
         let is_raised = is_higher && (!self.has_checkpoints || self.migrate(at, &change)?);
@@ -178,6 +185,7 @@ impl<M: Migrate> Envelope<M> {
         }
         let mut control = ControlState { format: Some(from), ..self.control.read().clone() };
         if is_raised {
+            self.progress.revision.store(change.revision, Ordering::Relaxed);
             control.format = Some(change.format);
             control.scripts = change.scripts.into();
         }
@@ -193,7 +201,8 @@ impl<M: Migrate> Envelope<M> {
     /// Returns false if the cluster rejects the migration.
     fn migrate(&mut self, at: EntryId, change: &FormatChange) -> io::Result<bool> {
         let (from, to) = (self.progress.format(), change.format);
-        let migration = Migration { at, from, to, unix_ms: change.unix_ms, is_trial: false };
+        let migration =
+            Migration { at, from, to, unix_ms: change.unix_ms, revision: change.revision, is_trial: false };
         let (reason, is_author) = match self.application.scripts.check(&change.scripts) {
             Err(reason) => (reason, false),
             Ok(()) => match self.progress.migrations.run(self.inner.get_mut(), migration)? {
@@ -201,9 +210,12 @@ impl<M: Migrate> Envelope<M> {
                 None => return Ok(true),
             },
         };
-        self.progress
-            .confirm_rejection(CommandIndex::first_in(at.index), Doubt::Rare { is_author }, &reason)
-            .map(|()| false)
+        self.confirm(at, DoubtKind::Migration, is_author, reason).map(|()| false)
+    }
+
+    fn confirm(&self, at: EntryId, kind: DoubtKind, is_author: bool, reason: String) -> io::Result<()> {
+        let (index, doubt) = (CommandIndex::first_in(at.index), Doubt::new(kind, at.term, is_author));
+        self.progress.confirm(&Question { index, doubt, meter: None, reason })
     }
 }
 
@@ -213,6 +225,7 @@ impl<M: Migrate> StateMachine for Envelope<M> {
     }
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
+        self.progress.runs.begin();
         let mut responses = Vec::with_capacity(commands.len());
         let is_plain = |entry: &Entry| entry.extensions != CONTROL_MARKER && entry.extensions != PACKED;
         for run in commands.chunk_by(|one, next| is_plain(one) && is_plain(next)) {
@@ -244,6 +257,10 @@ impl<M: Migrate> StateMachine for Envelope<M> {
         let unknown = if self.progress.format() > 0 { checkpoint.applied.index.0 } else { 0 };
         let format_index = record.and_then(|mut record| record.try_get_u64_le().ok()).unwrap_or(unknown);
         self.progress.format_index.store(format_index, Ordering::Release);
+        let record = checkpoint.records.remove(REVISION).flatten();
+        self.stored_revision = record.and_then(|mut record| record.try_get_u32_le().ok()).unwrap_or(0);
+        self.progress.revision.store(self.stored_revision, Ordering::Relaxed);
+        self.progress.doubts.load(&mut checkpoint);
         self.has_checkpoints = true;
         Ok(Some(checkpoint))
     }
@@ -260,6 +277,13 @@ impl<M: Migrate> StateMachine for Envelope<M> {
                 checkpoint.records.insert(Bytes::from_static(FORMAT_INDEX), Some(index.to_vec().into()));
             }
         }
+        let revision = self.progress.revision.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.stored_revision, revision) != revision {
+            checkpoint
+                .records
+                .insert(Bytes::from_static(REVISION), Some(revision.to_le_bytes().to_vec().into()));
+        }
+        self.progress.doubts.save(&mut checkpoint);
         self.inner.commit_checkpoint(&checkpoint)?;
         // Readers must find the migrated data once they see its format.
         self.publish_format();
@@ -290,6 +314,8 @@ impl<M: Migrate> StateMachine for Envelope<M> {
         self.progress.format_index.store(0, Ordering::Release);
         self.progress.has_other_build.store(false, Ordering::Release);
         self.progress.doubts.forget();
+        self.progress.loss_accepted_through.store(0, Ordering::Release);
+        self.stored_revision = 0;
         *self.progress.blocked.lock() = None;
         self.progress.changed.notify_waiters();
         Ok(())
@@ -309,7 +335,14 @@ impl<M: Migrate> StateMachine for Envelope<M> {
     }
 
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
+        self.progress.doubts.set_voters(configuration);
         self.inner.configuration_committed(index, configuration);
+    }
+}
+
+impl<M> Drop for Envelope<M> {
+    fn drop(&mut self) {
+        self.progress.runs.end(LogIndex(self.progress.index.load(Ordering::Acquire)));
     }
 }
 

@@ -14,6 +14,9 @@ pub(crate) struct FormatChange {
     pub(crate) builds: Vec<u32>,
     /// The checksums of all scripts up to this format.
     pub(crate) scripts: Vec<u32>,
+    /// See [`Context::revision`](crate::Context::revision).
+    #[serde(default)]
+    pub(crate) revision: u32,
 }
 
 impl FormatChange {

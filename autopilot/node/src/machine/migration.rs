@@ -1,7 +1,7 @@
 //! A migration changes the data of a database when a format comes into force.
 //!
 //! One server first runs it as a *trial*, which changes nothing. So the log rarely holds a migration that the data
-//! rejects. If it does, that rejection is [in doubt](raft::repair::MemberResult) on each server.
+//! rejects. If it does, that rejection is [in doubt](raft::repair::Doubt) on each server.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ pub(crate) struct Migration {
     pub(crate) from: u32,
     pub(crate) to: u32,
     pub(crate) unix_ms: Option<u64>,
+    pub(crate) revision: u32,
     pub(crate) is_trial: bool,
 }
 

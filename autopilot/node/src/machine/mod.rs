@@ -5,6 +5,7 @@
 
 pub mod control;
 
+pub(crate) mod applier;
 pub(crate) mod codec;
 pub(crate) mod command_meta;
 pub(crate) mod doubts;
@@ -22,6 +23,7 @@ pub(crate) mod work;
 mod durable;
 mod pauses;
 mod replicated;
+mod runs;
 
 use std::io::{self, Read};
 use std::sync::Arc;

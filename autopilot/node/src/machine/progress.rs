@@ -13,10 +13,11 @@ use raft::repair::Blocked;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::doubts::{Doubt, Doubts};
+use super::doubts::{Answer, Doubts, Question};
 use super::migration::Migrations;
 use super::pauses::Pauses;
-use super::replicated::{CommandIndex, Context, MissingApply};
+use super::replicated::{Context, MissingApply};
+use super::runs::Runs;
 use crate::machine::work::Work;
 use crate::system::notes;
 
@@ -45,10 +46,13 @@ pub(crate) struct Progress {
     pub(crate) unreadable: Mutex<Option<String>>,
     /// Why the state machine is [`Blocked`].
     pub(crate) blocked: Mutex<Option<String>>,
-    /// A format in which this build has met a command that it cannot apply, and why. The next such command would block
-    /// the server, so it is not ready while that format is in force.
-    pub(crate) unsupported: Mutex<Option<(u32, String)>>,
+    /// Why the state machine waits for a server or a build that is missing.
+    pub(crate) awaited: Mutex<Option<String>>,
+    /// Up to this log index, an operator has given up such results.
+    pub(crate) loss_accepted_through: AtomicU64,
+    pub(crate) unsupported: Mutex<Option<Unsupported>>,
     pub(crate) doubts: Doubts,
+    pub(crate) runs: Runs,
     /// The last entry that changed the format, or tried to. The entries up to it must not be applied again.
     pub(crate) format_index: AtomicU64,
     /// Whether a command of another build was applied since the state was loaded.
@@ -57,6 +61,8 @@ pub(crate) struct Progress {
     pub(crate) has_early_commands: AtomicBool,
     /// Whether the last command had no budget.
     pub(crate) lacks_budget: AtomicBool,
+    /// The [revision](Context::revision) of the last command or migration.
+    pub(crate) revision: AtomicU32,
     pub(crate) stopping: CancellationToken,
     pub(crate) pauses: Pauses,
     pub(crate) work: Work,
@@ -65,6 +71,16 @@ pub(crate) struct Progress {
     pub(crate) changes: AtomicU64,
     /// The applied commands; recorded only in a test cluster.
     pub(crate) recording: Option<Mutex<Recording>>,
+}
+
+/// This build could not apply a command that another has applied. The next such command would block the server again, so
+/// it is not ready while that format is in force.
+#[derive(Clone, Debug)]
+pub(crate) struct Unsupported {
+    pub(super) format: u32,
+    pub(crate) reason: String,
+    /// Whether the build says which commands it cannot apply, so that those alone can be refused.
+    pub(crate) is_declared: bool,
 }
 
 impl Progress {
@@ -88,17 +104,26 @@ impl Progress {
         io::Error::other(Blocked(format!("this server {text}")))
     }
 
-    /// Waits for the other members' results. Fails unless they reject the command or migration too.
-    pub(super) fn confirm_rejection(
-        &self,
-        index: CommandIndex,
-        doubt: Doubt,
-        reason: &str,
-    ) -> io::Result<()> {
-        let previous = self.obstacle.lock().replace("it waits for the other servers to confirm a rejection");
-        let is_confirmed = self.doubts.confirm(index, doubt, &self.stopping);
+    /// Waits for the other members' results. Fails if the server stops first.
+    pub(super) fn ask(&self, question: &Question) -> io::Result<Answer> {
+        let previous = self.obstacle.lock().replace("it waits for the other servers' results for an entry");
+        let answer = self.doubts.ask(question.clone(), &self.stopping);
         *self.obstacle.lock() = previous;
-        if is_confirmed { Ok(()) } else { Err(self.block(index.log_index(), reason)) }
+        *self.awaited.lock() = None;
+        answer.ok_or_else(|| io::Error::other(Blocked("this server stops".to_owned())))
+    }
+
+    /// Fails unless this server's result is the cluster's.
+    pub(super) fn confirm(&self, question: &Question) -> io::Result<()> {
+        match self.ask(question)? {
+            Answer::Stands { .. } => Ok(()),
+            Answer::Block { .. } => Err(self.block(question.index.log_index(), &question.reason)),
+        }
+    }
+
+    /// Why this server applies no entries, if it is blocked or awaits a result that may never come.
+    pub(crate) fn cannot_apply(&self) -> Option<String> {
+        self.blocked.lock().clone().or_else(|| self.awaited.lock().clone())
     }
 
     /// Fails for a command that requires a later format than the one in force.
@@ -107,28 +132,22 @@ impl Progress {
         if required <= in_force {
             return Ok(());
         }
-        let reason = format!("this build requires format {required} for a command of format {in_force}");
-        *self.unsupported.lock() = Some((in_force, reason.clone()));
-        Err(reason)
+        Err(format!("this build requires format {required} for a command of format {in_force}"))
     }
 
     /// Returns why this build cannot serve the format in force.
-    pub(crate) fn unsupported(&self) -> Option<String> {
-        self.unsupported
-            .lock()
-            .clone()
-            .filter(|(format, _)| *format == self.format())
-            .map(|(_, reason)| reason)
+    pub(crate) fn unsupported(&self) -> Option<Unsupported> {
+        self.unsupported.lock().clone().filter(|it| it.format == self.format())
     }
 
     pub(crate) fn findings(&self, name: &str) -> Vec<Finding> {
-        let unsupported = self.unsupported().map(|reason| {
+        let unsupported = self.unsupported().map(|Unsupported { reason, .. }| {
             format!(
                 "cannot serve the format in force: {reason}; roll it back, then deploy a build that handles both \
                  formats, or stop these commands for the upgrade"
             )
         });
-        let texts = [self.blocked.lock().clone(), unsupported].into_iter().flatten();
+        let texts = [self.cannot_apply(), unsupported].into_iter().flatten();
         texts.map(|text| Finding::new(notes::CANNOT_APPLY, format!("{name} {text}"))).collect()
     }
 

@@ -59,6 +59,9 @@ pub(crate) trait Store: Send + 'static {
         None
     }
 
+    /// Drops what was applied since the last commit.
+    fn discard(&mut self) {}
+
     /// Handles the error of a batch that ended at this command.
     fn apply_failed(&mut self, _command: &str, error: io::Error) -> io::Error {
         error

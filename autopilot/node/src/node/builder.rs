@@ -113,7 +113,7 @@ impl<D: Durable> Node<OnDisk<D>> {
         builder.spec.application.is_durable = true;
         builder.spec.application.migrations_id = D::migrations_id();
         builder.spec.application.revision = D::revision();
-        builder.spec.application.meter = D::meter();
+        builder.spec.application.meter = D::meter().map(|meter| meter.max(1));
         builder.spec.application.scripts = Scripts::new(D::scripts());
         builder.command_budget(Context::DEFAULT_BUDGET)
     }
@@ -143,8 +143,8 @@ impl<S: TypedState> Builder<S> {
             let data_dir = context.data_dir.to_owned();
             context.check_snapshot = Arc::new(move |snapshot| T::check(snapshot, &data_dir));
             let (store, state) = open(context.data_dir, Arc::clone(&context.progress))?;
-            let Application { build_id, format, .. } = *context.application;
-            let typed = TypedMachine::new(store, Arc::clone(&context.progress), build_id, format);
+            context.progress.runs.open(context.data_dir, context.application.build_id);
+            let typed = TypedMachine::new(store, Arc::clone(&context.progress), context.application.into());
             let initial_state = Some(typed.initial_state()?);
             Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
         };

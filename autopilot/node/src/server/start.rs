@@ -267,6 +267,9 @@ async fn start_replica(
         address_provider.set_has_state();
     }
     if application.is_typed() {
+        let (metrics, progress) = (raft.current_metrics(), Arc::clone(progress));
+        let (compacted, last) = (metrics.snapshot_index.max(metrics.checkpoint_index), metrics.start_index);
+        let _ = spawn_blocking(move || progress.runs.observe_log(compacted, last)).await;
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
         raft.compact_log().await;
     }

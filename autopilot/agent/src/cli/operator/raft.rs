@@ -59,6 +59,17 @@ pub(crate) enum RaftCommand {
     Keep(KeepArgs),
     /// Set the data of this fenced or conflicting server aside, and join the other side
     Rejoin(SideArgs),
+    /// Let this server apply an entry whose result only a lost server or version knows
+    AcceptLoss {
+        /// Log index that the finding cannot-apply names
+        #[arg(long)]
+        index: u64,
+        /// Name to record in the server's log
+        #[arg(long, value_name = "NAME", default_value = "operator")]
+        by: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 /// Selects one peer.
@@ -84,6 +95,9 @@ pub(crate) fn run(command: &RaftCommand, palette: Palette) -> Result<Outcome, Co
         RaftCommand::Recover(args) => recover::run(args, palette),
         RaftCommand::Keep(args) => sides::keep(args),
         RaftCommand::Rejoin(args) => sides::rejoin(args),
+        RaftCommand::AcceptLoss { index, by, common } => {
+            accept_loss(&common.client()?, *index, by, common.format())
+        }
         RaftCommand::TransferLeader { id, common } => {
             transfer(&common.client()?, id.as_deref(), common.format())
         }
@@ -196,6 +210,15 @@ fn transfer(client: &Client, id: Option<&str>, format: Format) -> Result<Outcome
     let request = Request::new(Method::Post, "/operator/raft/transfer-leader").parameter("id", id);
     let body = client.fetch(&request)?;
     Ok(Outcome::from_response(format, &body, "Success"))
+}
+
+fn accept_loss(client: &Client, index: u64, by: &str, format: Format) -> Result<Outcome, CommandError> {
+    let request = Request::new(Method::Post, "/operator/raft/accept-loss")
+        .parameter("index", Some(&index.to_string()))
+        .parameter("by", Some(by));
+    let body = client.fetch(&request)?;
+    let text = "This server now applies the entries in its log with its own version, and the others follow.";
+    Ok(Outcome::from_response(format, &body, text))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::cluster::replica::Replica;
 use crate::cluster::reports::builds;
 use crate::cluster::reports::report;
 use crate::machine::CommandCheck;
-use crate::machine::command_meta::{CommandMeta, LeaderMeta};
+use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
 use crate::system::runtime::Runtimes;
 
@@ -122,8 +122,7 @@ impl Appender {
 
     /// Responds to [`check_on_members`].
     pub(super) fn check_for_leader(&self, command: &[u8]) -> Outcome {
-        self.validate(command)?;
-        self.replica.progress.unsupported().map_or(Ok(Bytes::new()), |reason| Err(self.cannot_apply(&reason)))
+        self.validate(command).map(|()| Bytes::new())
     }
 
     /// The error may be retried, because another leader or the next format can resolve it.
@@ -161,9 +160,11 @@ impl Appender {
             return Err(ApiError::Unavailable("the leader has not stored the initial state yet".to_owned()));
         }
         // This server would reject what an earlier build accepts, and that may be too far into its stop to say so.
-        if let Some(reason) = progress.unsupported().filter(|_| !builds::all_report_own_build(&self.replica))
+        if let Some(unsupported) = progress.unsupported()
+            && !unsupported.is_declared
+            && !builds::all_report_own_build(&self.replica)
         {
-            return Err(self.cannot_apply(&reason));
+            return Err(self.cannot_apply(&unsupported.reason));
         }
         if application.checks_commands
             && !reports.all_same_build.load(Ordering::Acquire)
@@ -178,10 +179,7 @@ impl Appender {
         };
         let extensions = match application.is_typed() {
             true if application.is_durable => {
-                let leader = LeaderMeta {
-                    build_id: application.build_id,
-                    budget: builds::command_budget(&self.replica),
-                };
+                let leader = builds::leader_meta(&self.replica);
                 CommandMeta { build_id, unix_ms: unix_ms() }.append_to(&leader.append_to(session))
             }
             true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),

@@ -6,6 +6,7 @@ use raft::{Role, ServerId};
 
 use crate::cluster::client::ClusterClient;
 use crate::cluster::replica::Replica;
+use crate::machine::command_meta::LeaderMeta;
 use crate::network::gossip::{Liveness, MemberView};
 
 /// Returns the members that run another build, or have not been polled since their start. One that did not respond to
@@ -39,12 +40,26 @@ pub(crate) fn update_all_same_build(replica: &Replica) {
     let is_complete = leads && known.len() == metrics.configuration.all_servers().count();
     *reports.all_have_budgets.lock() =
         if known.contains(&false) { Some(false) } else { is_complete.then_some(true) };
+    let lowest = reports.select(|report| Some(report.revision)).into_iter().min();
+    *reports.lowest_revision.lock() = lowest.map(|revision| (revision, is_complete));
 }
 
-/// Returns the budget of a new command. While a member's release is unknown, it has one if the last command had.
-pub(crate) fn command_budget(Replica { application, cluster, progress, .. }: &Replica) -> Option<u32> {
-    let known = *cluster.reports.all_have_budgets.lock();
-    application
-        .command_budget
-        .filter(|_| known.unwrap_or_else(|| !progress.lacks_budget.load(Ordering::Relaxed)))
+/// Returns the rules for a new command. While a member's release is unknown, those of the last command hold.
+pub(crate) fn leader_meta(replica: &Replica) -> LeaderMeta {
+    let Replica { application, cluster, progress, .. } = replica;
+    let all_have_budgets = *cluster.reports.all_have_budgets.lock();
+    let has_budget = all_have_budgets.unwrap_or_else(|| !progress.lacks_budget.load(Ordering::Relaxed));
+    let last_revision = progress.revision.load(Ordering::Relaxed);
+    let revision = match *cluster.reports.lowest_revision.lock() {
+        Some((lowest, true)) => lowest,
+        Some((lowest, false)) => lowest.min(last_revision),
+        None => last_revision,
+    };
+    LeaderMeta {
+        build_id: application.build_id,
+        budget: application.command_budget.filter(|_| has_budget),
+        meter: application.meter,
+        revision: revision.min(application.revision),
+        has_other_builds: progress.format() < application.format && !all_report_own_build(replica),
+    }
 }

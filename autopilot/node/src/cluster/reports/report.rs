@@ -46,6 +46,9 @@ pub(crate) struct Report {
     /// `None` before release 0.1.4, which also brought budgets and `FormatChange`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scripts: Option<Scripts>,
+    /// See [`Durable::revision`](crate::Durable::revision).
+    #[serde(default)]
+    pub(crate) revision: u32,
     /// The free space beside its database, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) free_bytes: Option<u64>,
@@ -136,6 +139,7 @@ impl Report {
             migration: None,
             migrations_id: None,
             scripts: None,
+            revision: 0,
             free_bytes: None,
         }
     }

@@ -30,6 +30,8 @@ pub(crate) struct Reports {
     pub(crate) all_same_build: AtomicBool,
     /// Whether all members enforce the budget of a command; `None` if that is unknown.
     pub(crate) all_have_budgets: Mutex<Option<bool>>,
+    /// The lowest revision among the reports, and whether all members have reported.
+    pub(crate) lowest_revision: Mutex<Option<(u32, bool)>>,
     pub(crate) pushed: Pushed,
 }
 

@@ -53,6 +53,11 @@ impl Shape {
         Self { complete_at: scanned.ok().map(|()| applied.index.0), ..shape }
     }
 
+    /// Whether it was stored at an orderly stop.
+    pub(super) const fn is_sampled(&self) -> bool {
+        !self.samples.is_empty() || self.complete_at.is_some()
+    }
+
     /// Fails if `D` may lose values of a database that has this shape at the entry `applied`.
     pub(super) fn check<D: Durable>(&self, applied: EntryId) -> io::Result<()> {
         let mut is_proven = self.complete_at == Some(applied.index.0);

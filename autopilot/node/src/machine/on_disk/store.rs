@@ -250,6 +250,12 @@ impl<D: Durable> Store for DiskStore<D> {
         D::rejection(response, context)
     }
 
+    fn discard(&mut self) {
+        if let Some(transaction) = self.transaction.take() {
+            discard(transaction);
+        }
+    }
+
     fn apply_failed(&mut self, command: &str, error: io::Error) -> io::Error {
         self.fail(&format!("apply {command}"), error)
     }
@@ -285,10 +291,14 @@ impl<D: Durable> Store for DiskStore<D> {
                  server's database back, or move this one away to have it rebuilt"
             )));
         }
+        let mut is_orderly = false;
         if let Some(shape) = checkpoint.records.remove(SHAPE).flatten() {
-            let checked = codec::decode::<Shape>(&shape).and_then(|it| it.check::<D>(checkpoint.applied));
-            checked.map_err(|error| self.progress.cannot_decode(&error))?;
+            let cannot_decode = |error| self.progress.cannot_decode(&error);
+            let shape = codec::decode::<Shape>(&shape).map_err(cannot_decode)?;
+            shape.check::<D>(checkpoint.applied).map_err(cannot_decode)?;
+            is_orderly = shape.is_sampled();
         }
+        self.progress.runs.observe_state(checkpoint.applied.index, is_orderly);
         self.applied = checkpoint.applied;
         self.progress.restart_recording(|| self.encode());
         Ok(Some((checkpoint, header)))

@@ -23,11 +23,16 @@ pub(super) const NEW_ONLY: u8 = 2;
 pub(super) const UNDECLARED: u8 = 3;
 /// Stays at format 1, and stores another number than the command has.
 pub(super) const CORRECTED: u8 = 4;
+/// Stays at format 1, and has another meter.
+pub(super) const THRIFTY: u8 = 5;
 
 /// Every build rejects it, but the new ones for another reason than the old one.
 pub(super) const INVALID: u32 = 1_000_001;
 /// Every new build requires format 2 for it.
 pub(super) const RARE: u32 = 1_000_002;
+/// It is within the budget only of the thrifty build.
+pub(super) const EXPENSIVE: u32 = 1_000_003;
+const OVER_BUDGET: &str = "over the budget";
 /// From here on, a command takes long, and two thirds of the budget.
 pub(super) const LARGE: u32 = 2_000_000;
 const BUDGET: u32 = 100_000;
@@ -41,7 +46,7 @@ pub(super) trait Build:
 }
 
 pub(super) const fn format(build: u8) -> u32 {
-    if build == OLD || build == CORRECTED { 1 } else { 2 }
+    if build == OLD || build == CORRECTED || build == THRIFTY { 1 } else { 2 }
 }
 
 const fn required_format(build: u8, number: u32) -> u32 {
@@ -55,9 +60,10 @@ fn work(build: u8, number: u32) -> Result<u32, Rejected> {
     }
     let error = match build {
         CORRECTED => return Ok(number + 500_000),
+        OLD if number == EXPENSIVE => Error::reject(OVER_BUDGET),
         _ if number != INVALID => return Ok(number),
         OLD => Error::reject("no such number"),
-        _ => autopilot_sqlite::rusqlite::Error::QueryReturnedNoRows.into(),
+        _ => rusqlite::Error::QueryReturnedNoRows.into(),
     };
     let Error::Rejected(rejected) = error else { unreachable!() };
     Err(rejected)
@@ -120,8 +126,13 @@ impl<const BUILD: u8> Durable for File<BUILD> {
         required_format(BUILD, *number)
     }
 
+    fn meter() -> Option<u32> {
+        Some(if BUILD == THRIFTY { 2 } else { 1 })
+    }
+
     fn rejection(response: &Self::Response, _: &Context) -> Option<Rejection> {
         match response.as_ref().err()? {
+            rejected if rejected.message == OVER_BUDGET => Some(Rejection::Budget),
             Rejected { kind: RejectedKind::Application, .. } => Some(Rejection::Application),
             rejected => Some(Rejection::Data(rejected.to_string())),
         }

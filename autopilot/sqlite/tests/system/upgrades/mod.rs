@@ -1,9 +1,10 @@
 //! Enumerates rolling upgrades under writes: each event at each stage, for each kind of state and of new build.
 //!
-//! Every server that answers a read must have every acknowledged write. By default each test runs one case, and together
-//! they cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N,M` those with these numbers.
+//! Every server that answers a read must have every acknowledged write. By default the tests run a few cases, which
+//! together cover every event. `UPGRADES=all` runs all cases, and `UPGRADES=N,M` those with these numbers.
 
 mod builds;
+mod results;
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -290,8 +291,8 @@ impl<Old: Build, New: Build> Upgrade<Old, New> {
 }
 
 /// Each case has its own runtime, so that a failed one leaves no server behind.
-fn run_cases<Old: Build, New: Build>(build: u8, by_default: usize) {
-    let chosen = std::env::var("UPGRADES").unwrap_or_else(|_| by_default.to_string());
+fn run_cases<Old: Build, New: Build>(build: u8, by_default: &str) {
+    let chosen = std::env::var("UPGRADES").unwrap_or_else(|_| by_default.to_owned());
     let is_chosen = |number: usize| chosen.split(',').any(|it| it == "all" || it == number.to_string());
     let events = EVENTS.into_iter().chain(COMMANDS.into_iter().filter(|_| build != CORRECTED));
     let cases = events.flat_map(|event| STAGES.map(|stage| (event, stage))).enumerate();
@@ -314,47 +315,47 @@ type InSqlite<const BUILD: u8> = OnDisk<Sqlite<Insert<BUILD>>>;
 
 #[test]
 fn replicated_state_with_careful_build() {
-    run_cases::<Memory<OLD>, Memory<CAREFUL>>(CAREFUL, 17);
+    run_cases::<Memory<OLD>, Memory<CAREFUL>>(CAREFUL, "17,38");
 }
 
 #[test]
 fn replicated_state_with_new_only_build() {
-    run_cases::<Memory<OLD>, Memory<NEW_ONLY>>(NEW_ONLY, 7);
+    run_cases::<Memory<OLD>, Memory<NEW_ONLY>>(NEW_ONLY, "7");
 }
 
 #[test]
 fn durable_state_with_careful_build() {
-    run_cases::<InFile<OLD>, InFile<CAREFUL>>(CAREFUL, 27);
+    run_cases::<InFile<OLD>, InFile<CAREFUL>>(CAREFUL, "27");
 }
 
 #[test]
 fn durable_state_with_new_only_build() {
-    run_cases::<InFile<OLD>, InFile<NEW_ONLY>>(NEW_ONLY, 20);
+    run_cases::<InFile<OLD>, InFile<NEW_ONLY>>(NEW_ONLY, "20");
 }
 
 #[test]
 fn sqlite_state_with_careful_build() {
-    run_cases::<InSqlite<OLD>, InSqlite<CAREFUL>>(CAREFUL, 29);
+    run_cases::<InSqlite<OLD>, InSqlite<CAREFUL>>(CAREFUL, "29,33");
 }
 
 #[test]
 fn sqlite_state_with_new_only_build() {
-    run_cases::<InSqlite<OLD>, InSqlite<NEW_ONLY>>(NEW_ONLY, 14);
+    run_cases::<InSqlite<OLD>, InSqlite<NEW_ONLY>>(NEW_ONLY, "14,43");
 }
 
 #[test]
 fn sqlite_state_with_undeclared_build() {
-    run_cases::<InSqlite<OLD>, InSqlite<UNDECLARED>>(UNDECLARED, 4);
+    run_cases::<InSqlite<OLD>, InSqlite<UNDECLARED>>(UNDECLARED, "4");
 }
 
 #[test]
 fn durable_state_with_corrected_build() {
-    run_cases::<InFile<OLD>, InFile<CORRECTED>>(CORRECTED, 10);
+    run_cases::<InFile<OLD>, InFile<CORRECTED>>(CORRECTED, "10");
 }
 
 #[test]
 fn sqlite_state_with_corrected_build() {
-    run_cases::<InSqlite<OLD>, InSqlite<CORRECTED>>(CORRECTED, 14);
+    run_cases::<InSqlite<OLD>, InSqlite<CORRECTED>>(CORRECTED, "14");
 }
 
 /// Waits until `/readyz` has this status, and asserts that the manual gives the advice which the test then follows.
