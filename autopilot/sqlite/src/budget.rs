@@ -1,14 +1,18 @@
-//! Counts the work of a command, with the same result on every server of one build.
+//! Counts the work of a command, with the same result on every server that has the same [meter](meter_id).
 //!
 //! Only SQLite's counters of the command's own statements decide, and those can be read only once a statement has ended.
 //! The progress handler ends it. That handler also sees parsing and the inner work of FTS5, which depend on caches and on
 //! the layout of an index. So a command that it has ended within the budget runs again, and is given longer.
 
-use rusqlite::StatementStatus;
+use autopilot_node::Context;
 use rusqlite::trace::StmtRef;
+use rusqlite::{Connection, StatementStatus};
 
-use crate::schema::mentions;
+use crate::growth::Growth;
+use crate::{compat, schema};
 
+/// Raise it with every change of what is counted, unless that change depends on the [revision](compat::REVISION).
+const COUNTING_VERSION: u32 = 1;
 /// The interval of the progress handler.
 pub(crate) const STEPS_PER_TICK: u16 = 1000;
 /// What running a statement costs besides its steps.
@@ -18,10 +22,26 @@ const STEPS_PER_STATEMENT: u64 = 100;
 const GROWTH_DIVISOR: u32 = 2500;
 const VALUE_BYTES_MIN: u32 = 100_000;
 
+/// Returns a checksum of all that decides how many steps a statement takes.
+pub(crate) fn meter_id() -> rusqlite::Result<u32> {
+    // These say nothing of the programs that SQLite compiles, and would give each toolchain and platform its own meter.
+    const IGNORED: [&str; 4] = ["ATOMIC_INTRINSICS", "COMPILER", "MAX_MMAP_SIZE", "MUTEX_"];
+    let db = Connection::open_in_memory()?;
+    let source: String = db.query_row("SELECT sqlite_source_id()", [], |row| row.get(0))?;
+    let mut identity = format!("{COUNTING_VERSION} {} {source}", rusqlite::version());
+    for (option,) in schema::select::<(String,)>(&db, "PRAGMA compile_options", [])? {
+        if !IGNORED.iter().any(|prefix| option.starts_with(prefix)) {
+            identity = format!("{identity} {option}");
+        }
+    }
+    Ok(crc32fast::hash(identity.as_bytes()))
+}
+
 /// The limits of one run of a command.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     budget: Option<u32>,
+    follows_0_1_4: bool,
     /// How often the progress handler's limits have been doubled.
     doublings: u32,
     pub(crate) value_bytes: Option<i32>,
@@ -30,8 +50,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(budget: Option<u32>) -> Self {
-        Self { budget, ..Self::default() }
+    pub(crate) fn new(context: &Context) -> Self {
+        Self { budget: context.budget, follows_0_1_4: compat::follows_0_1_4(context), ..Self::default() }
     }
 
     /// Returns the limits for a command that has been accepted with these.
@@ -70,6 +90,8 @@ pub(crate) struct Meter {
     /// Of the statements that may extend a value recursively.
     growing: Count,
     pub(crate) has_stopped: bool,
+    /// Why this server could not count a statement.
+    pub(crate) failure: Option<rusqlite::Error>,
 }
 
 impl Meter {
@@ -78,14 +100,28 @@ impl Meter {
     }
 
     /// `traced` is the statement's own text, unless a trigger or a nested statement begins.
-    pub(crate) fn begin(&mut self, statement: &StmtRef<'_>, traced: &str) {
+    pub(crate) fn begin(&mut self, statement: &StmtRef<'_>, traced: &str, growth: &mut Growth) {
         let id = statement.sql().as_ptr().addr();
         let is_new = id == traced.as_ptr().addr() && self.running.iter().all(|it| it.id != id);
         if is_new && !self.has_stopped && !is_from_full_text(traced) {
             let steps_before = statement.get_status(StatementStatus::VmStep);
-            let may_grow = self.limits.value_bytes.is_none() && may_grow(traced);
+            let may_grow = self.may_grow(traced, growth);
             self.running.push(Running { id, steps_before, may_grow });
         }
+    }
+
+    fn may_grow(&mut self, sql: &str, growth: &mut Growth) -> bool {
+        if self.limits.budget.is_none() || self.limits.value_bytes.is_some() {
+            return false;
+        }
+        if self.limits.follows_0_1_4 {
+            return compat::may_grow(sql);
+        }
+        growth.may_grow(sql).unwrap_or_else(|error| {
+            self.failure = Some(error);
+            self.has_stopped = true;
+            false
+        })
     }
 
     pub(crate) fn end(&mut self, statement: &StmtRef<'_>) {
@@ -119,27 +155,24 @@ impl Meter {
     /// Returns the limits for another run, if the command was stopped within its budget.
     pub(crate) fn next_run(&self) -> Option<Limits> {
         let limits = self.limits;
-        match limits.budget {
-            Some(budget) if self.all.steps > budget.into() => None,
-            Some(budget) if self.growing.steps > (budget / GROWTH_DIVISOR).into() => {
-                let value_bytes = Some((budget / GROWTH_DIVISOR).max(VALUE_BYTES_MIN).cast_signed());
-                Some(Limits { value_bytes, ..limits })
-            }
-            _ if self.has_stopped => Some(Limits { doublings: limits.doublings + 1, ..limits }),
-            _ => None,
+        let budget = limits.budget?;
+        let over_budget = self.all.steps.saturating_sub(budget.into());
+        let over_growth = self.growing.steps.saturating_sub((budget / GROWTH_DIVISOR).into());
+        // Servers stop a statement at different steps. They agree only on which limit it passed first.
+        if over_budget > 0 && (over_budget >= over_growth || limits.follows_0_1_4) {
+            return None;
         }
+        if over_growth > 0 {
+            let value_bytes = Some((budget / GROWTH_DIVISOR).max(VALUE_BYTES_MIN).cast_signed());
+            return Some(Limits { value_bytes, ..limits });
+        }
+        self.has_stopped.then_some(Limits { doublings: limits.doublings + 1, ..limits })
     }
 
     /// Returns limits that let the command get a little further than in this run.
     pub(crate) fn limits_to_repeat(&self) -> Limits {
         Limits { ticks: Some(self.all.ticks + self.all.ticks / 8 + 300), ..self.limits.for_replay() }
     }
-}
-
-fn may_grow(sql: &str) -> bool {
-    mentions(sql, "union")
-        && mentions(sql, "with")
-        && ["||", "concat", "format", "printf", "replace", "json"].iter().any(|word| mentions(sql, word))
 }
 
 /// FTS5 runs some statements outside those of the command, for example when a connection first uses a table.

@@ -19,7 +19,7 @@ use crate::temp_dir::TempDir;
 use crate::view::{Pool, View};
 use crate::wal::{self, Wal};
 use crate::writer::Writer;
-use crate::{pending, script, snapshot, vacuum};
+use crate::{budget, compat, pending, script, snapshot, vacuum};
 
 const CREATE: &str = "
     PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; BEGIN;
@@ -161,6 +161,14 @@ impl<C: Command> Durable for Sqlite<C> {
 
     fn scripts() -> &'static [&'static str] {
         C::MIGRATIONS
+    }
+
+    fn revision() -> u32 {
+        compat::REVISION
+    }
+
+    fn meter() -> Option<u32> {
+        budget::meter_id().ok()
     }
 
     fn rejection(response: &Self::Response, context: &Context) -> Option<Rejection> {

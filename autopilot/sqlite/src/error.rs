@@ -34,8 +34,16 @@ pub struct Rejected {
 pub(crate) const OVER_BUDGET: &str = "the command needs more work than its budget allows; check for a query that never \
     ends, split the command, or raise `command_budget`";
 
+/// Precedes a number of bytes.
+const VALUES_LIMITED: &str =
+    "the command has a long recursive query that builds text, so its values and rows are limited to";
+
 /// The stored form of a rejection has no result code, so these go by its text.
 impl Rejected {
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.message == OVER_BUDGET || self.message.starts_with(VALUES_LIMITED)
+    }
+
     pub(crate) fn is_too_big(&self) -> bool {
         self.message == "string or blob too big"
     }
@@ -68,6 +76,12 @@ impl Error {
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::rejected(RejectedKind::Invalid, message)
+    }
+
+    pub(crate) fn over_value_limit(bytes: i32) -> Self {
+        Self::invalid(format!(
+            "{VALUES_LIMITED} {bytes} bytes; check that query for a cycle, split the command, or raise `command_budget`"
+        ))
     }
 
     pub(crate) fn rejected(kind: RejectedKind, message: impl Into<String>) -> Self {

@@ -14,6 +14,7 @@ use rusqlite::{Connection, ffi};
 
 use crate::budget::{Meter, STEPS_PER_TICK};
 use crate::error::{Error, OVER_BUDGET, RejectedKind, Result};
+use crate::growth::Growth;
 use crate::schema::{CHECKPOINT, mentions};
 
 const QUOTING_MAX: usize = 256;
@@ -71,7 +72,7 @@ pub(crate) struct Written {
 }
 
 impl Run {
-    fn trace(&mut self, event: TraceEvent<'_>) {
+    fn trace(&mut self, event: TraceEvent<'_>, growth: &mut Growth) {
         match event {
             TraceEvent::Stmt(statement, sql) => {
                 self.has_continued = self.is_rolled_back;
@@ -84,7 +85,7 @@ impl Run {
                 {
                     all.insert(sql.to_owned());
                 }
-                self.meter.begin(&statement, sql);
+                self.meter.begin(&statement, sql, growth);
             }
             TraceEvent::Profile(statement, _) => self.meter.end(&statement),
             _ => {}
@@ -111,7 +112,7 @@ impl Run {
 }
 
 impl Guard {
-    pub(crate) fn install(db: &mut Connection) -> rusqlite::Result<Self> {
+    pub(crate) fn install(db: &mut Connection, mut growth: Growth) -> rusqlite::Result<Self> {
         let this = Self::default();
         let guard = this.clone();
         db.authorizer(Some(move |request: AuthContext<'_>| guard.authorize(&request)))?;
@@ -130,7 +131,7 @@ impl Guard {
             }
         }))?;
         let guard = this.clone();
-        let trace = move |event: TraceEvent<'_>| guard.update(|run| run.trace(event));
+        let trace = move |event: TraceEvent<'_>| guard.update(|run| run.trace(event, &mut growth));
         db.trace_v2(TraceEventCodes::SQLITE_TRACE_STMT | TraceEventCodes::SQLITE_TRACE_PROFILE, Some(trace))?;
         let guard = this.clone();
         let tick = move || guard.0.lock().as_mut().is_some_and(|run| run.meter.tick());
@@ -148,7 +149,10 @@ impl Guard {
     pub(crate) fn run<T>(&self, run: Run, sql: impl FnOnce() -> Result<T>) -> (Result<T>, Run) {
         *self.0.lock() = Some(run);
         let result = catch_unwind(AssertUnwindSafe(sql));
-        let run = self.0.lock().take().expect("runs are not nested");
+        let mut run = self.0.lock().take().expect("runs are not nested");
+        if let Some(failure) = run.meter.failure.take() {
+            return (Err(Error::Failed(failure)), run);
+        }
         let result = match result {
             // The application may have unwrapped the error that stopped it.
             _ if run.meter.has_stopped => Err(Error::invalid(OVER_BUDGET)),

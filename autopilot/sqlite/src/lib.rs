@@ -6,10 +6,12 @@
 mod budget;
 mod clock;
 mod command;
+mod compat;
 mod convert;
 mod database;
 mod deferred;
 mod error;
+mod growth;
 mod guard;
 mod index_check;
 mod indexed_time;

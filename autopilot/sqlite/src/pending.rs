@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::command::Command;
-use crate::error::{Error, OVER_BUDGET, Rejected, RejectedKind, Result};
+use crate::error::{Error, Rejected, RejectedKind, Result};
 use crate::{schema, script};
 
 /// The messages that a missing name follows.
@@ -27,9 +27,10 @@ pub(crate) fn scripts<C: Command>(context: &Context) -> &'static [&'static str] 
     C::MIGRATIONS.get(context.format as usize..).unwrap_or_default()
 }
 
-pub(crate) fn classify(Rejected { kind, message }: &Rejected, pending: &[&str]) -> Option<Rejection> {
+pub(crate) fn classify(rejected: &Rejected, pending: &[&str]) -> Option<Rejection> {
+    let Rejected { kind, message } = rejected;
     let reason = || message.chars().take(200).collect();
-    if message == OVER_BUDGET {
+    if rejected.is_over_budget() {
         Some(Rejection::Budget)
     } else if misses_pending_name(message, pending) || MISMATCHES.iter().any(|it| message.contains(it)) {
         Some(Rejection::Schema(reason()))

@@ -18,6 +18,7 @@ use crate::clock::Clock;
 use crate::command::Command;
 use crate::deferred::DeferredKeys;
 use crate::error::{Error, OVER_BUDGET, Rejected, Result, split};
+use crate::growth::Growth;
 use crate::guard::{Guard, Run, Scope, Written};
 use crate::indexed_time::IndexedTime;
 use crate::pending::{self, QuotedNames};
@@ -25,7 +26,7 @@ use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
 use crate::wal::{self, Wal};
-use crate::{script, vacuum};
+use crate::{compat, script, vacuum};
 
 // A cached statement is not authorized again. The comments keep the application's SQL from matching these.
 const BEGIN: &str = "BEGIN /* autopilot */ IMMEDIATE";
@@ -56,11 +57,6 @@ type Applied<C> = (Result<<C as Command>::Response>, Meter);
 /// SQLite ended the transaction.
 fn is_ambiguous(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_extended_error_code(), Some(ffi::SQLITE_FULL | ffi::SQLITE_ABORT_ROLLBACK))
-}
-
-/// Whether release 0.1.3 may apply this entry too, or has done so.
-const fn has_old_rules(context: &Context) -> bool {
-    context.budget.is_none()
 }
 
 fn count_used_up_sequences(db: &Connection) -> rusqlite::Result<u32> {
@@ -95,9 +91,9 @@ impl Writer {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         db.set_prepared_statement_cache_capacity(256);
         wal.watch(&mut db)?;
-        let guard = Guard::install(&mut db)?;
-        let clock = Clock::install(&db, guard.clone())?;
         let schema = schema::statements(&db)?;
+        let guard = Guard::install(&mut db, Growth::new(&schema))?;
+        let clock = Clock::install(&db, guard.clone())?;
         let indexed_time = IndexedTime::load(&db)?;
         let has = |word| schema.iter().any(|sql| mentions(sql, word));
         let deferred_keys = has("deferred").then(|| DeferredKeys::attach(&db)).transpose()?;
@@ -135,7 +131,7 @@ impl Writer {
             return Err("a command cannot share the transaction of an import or a migration".into());
         }
         let encoded = rmp_serde::to_vec_named(&command)?;
-        let mut limits = Limits::new(context.budget);
+        let mut limits = Limits::new(context);
         let (mut result, mut meter) = self.apply_alone(command, context, limits)?;
         while let Some(next) = meter.next_run() {
             limits = next;
@@ -143,10 +139,13 @@ impl Writer {
         }
         match result {
             Ok(_) => self.accepted.push((encoded, *context, limits.for_replay())),
-            Err(Error::Rejected(it)) if it.is_too_big() && limits.value_bytes.is_some() => {
-                result = Err(Error::invalid(OVER_BUDGET));
+            Err(Error::Rejected(ref rejected)) => {
+                match limits.value_bytes.filter(|_| rejected.is_too_big()) {
+                    Some(_) if compat::follows_0_1_4(context) => result = Err(Error::invalid(OVER_BUDGET)),
+                    Some(bytes) => result = Err(Error::over_value_limit(bytes)),
+                    None => {}
+                }
             }
-            Err(Error::Rejected(_)) => {}
             Err(Error::Failed(error)) => {
                 let command = rmp_serde::from_slice::<C>(&encoded)?;
                 result = Err(self.find_cause(error, command, context, meter.limits_to_repeat())?);
@@ -258,7 +257,7 @@ impl Writer {
         // An upsert moves a sequence without writing a row with that id.
         if let Some(before) = &self.used_up_sequences {
             let after = count_used_up_sequences(&self.db)?;
-            if after > before.get() && !has_old_rules(context) {
+            if after > before.get() && !compat::follows_0_1_3(context) {
                 return Err(Error::invalid(format!("the row id {} would use up a sequence", i64::MAX)));
             }
             before.set(after);
@@ -268,7 +267,7 @@ impl Writer {
 
     fn check_time(&self, tables: &IndexedTime, context: &Context, written: &[Written]) -> Result<()> {
         let used = self.clock.used();
-        if has_old_rules(context) {
+        if compat::follows_0_1_3(context) {
             tables.check_by_function(&used)
         } else {
             tables.check(&self.db, &used, written)
@@ -344,7 +343,7 @@ impl Writer {
     }
 
     fn run_script(&self, script: &str, context: &Context) -> Result<()> {
-        match has_old_rules(context) {
+        match compat::follows_0_1_3(context) {
             true => self.change_schema(Scope::Schema, script),
             false => self.change_schema(Scope::Script, &script::prepare(script)),
         }?;

@@ -21,7 +21,7 @@ fn what_would_stop_every_server_rejects_only_its_command() {
         (&format!("try {ENDLESS} INSERT INTO log SELECT i FROM n; SELECT 1"), "budget"),
         (
             "WITH up(path) AS (SELECT '' UNION SELECT path || format('/%200s', 'a') FROM up) SELECT max(path) FROM up",
-            "budget",
+            "limited to 100000 bytes",
         ),
         ("loop", "budget"),
         (LARGEST_ID, "use up a sequence"),

@@ -7,6 +7,7 @@ mod budget;
 mod commands;
 mod copies;
 mod files;
+mod growth;
 mod migrations;
 mod plain;
 mod support;

@@ -99,6 +99,7 @@ pub(crate) struct Replica<C> {
     pub(crate) db: Sqlite<C>,
     pub(crate) dir: TempDir,
     pub(crate) budget: Option<u32>,
+    pub(crate) revision: u32,
 }
 
 impl<C: Command<Response = String> + From<String>> Replica<C> {
@@ -110,7 +111,7 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
     }
 
     pub(crate) fn open(dir: TempDir) -> Self {
-        Self { db: Sqlite::open(dir.path()).unwrap(), dir, budget: Some(1_000_000) }
+        Self { db: Sqlite::open(dir.path()).unwrap(), dir, budget: Some(1_000_000), revision: 1 }
     }
 
     pub(crate) fn close(self) -> TempDir {
@@ -120,7 +121,9 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
     /// Runs only the migration with this number.
     pub(crate) fn migrate(&self, number: u32) -> Result<(), String> {
         let mut transaction = self.db.begin().unwrap();
-        let result = Sqlite::<C>::migrate(&mut transaction, number - 1, &context(number)).unwrap();
+        let mut context = context(number);
+        context.revision = self.revision;
+        let result = Sqlite::<C>::migrate(&mut transaction, number - 1, &context).unwrap();
         result.map(|()| self.db.commit(transaction, &[]).unwrap())
     }
 
@@ -128,6 +131,7 @@ impl<C: Command<Response = String> + From<String>> Replica<C> {
         let mut transaction = self.db.begin().unwrap();
         let mut context = context(1);
         context.budget = self.budget;
+        context.revision = self.revision;
         let apply = |script| Sqlite::apply(&mut transaction, C::from(script), &context).unwrap();
         let responses = scripts.iter().map(ToString::to_string).map(apply).collect();
         self.db.commit(transaction, &[(b"key", Some(b"value"))]).unwrap();
