@@ -3,6 +3,10 @@
 //! Only SQLite's counters of the command's own statements decide, and those can be read only once a statement has ended.
 //! The progress handler ends it. That handler also sees parsing and the inner work of FTS5, which depend on caches and on
 //! the layout of an index. So a command that it has ended within the budget runs again, and is given longer.
+//!
+//! Ending a write ends SQLite's transaction, and all its commands must then be applied again. A *probe* avoids that at the
+//! limit on values: it runs the command with that limit, and is undone. For as long as the probe ran, values are known
+//! to stay small, so the real run need not be ended. That changes when a run ends, but no result.
 
 use autopilot_node::Context;
 use rusqlite::trace::StmtRef;
@@ -45,6 +49,9 @@ pub(crate) struct Limits {
     /// How often the progress handler's limits have been doubled.
     doublings: u32,
     pub(crate) value_bytes: Option<i32>,
+    is_probe: bool,
+    /// How many ticks of growing statements a probe has shown to be harmless.
+    harmless_ticks: u64,
     /// Ends the run whatever its budget.
     ticks: Option<u64>,
 }
@@ -52,6 +59,21 @@ pub(crate) struct Limits {
 impl Limits {
     pub(crate) fn new(context: &Context) -> Self {
         Self { budget: context.budget, follows_0_1_4: compat::follows_0_1_4(context), ..Self::default() }
+    }
+
+    pub(crate) fn for_probe(self) -> Self {
+        Self { is_probe: true, ..self.with_limited_values() }
+    }
+
+    /// Returns the limits for the run that follows this probe.
+    pub(crate) const fn after_probe(self, probe: &Meter) -> Self {
+        let ticks = probe.growing.ticks;
+        Self { harmless_ticks: if probe.has_stopped { 0 } else { ticks + ticks / 8 + 4 }, ..self }
+    }
+
+    fn with_limited_values(self) -> Self {
+        let bytes = self.budget.map(|budget| (budget / GROWTH_DIVISOR).max(VALUE_BYTES_MIN).cast_signed());
+        Self { value_bytes: bytes, harmless_ticks: 0, ..self }
     }
 
     /// Returns the limits for a command that has been accepted with these.
@@ -111,10 +133,11 @@ impl Meter {
     }
 
     fn may_grow(&mut self, sql: &str, growth: &mut Growth) -> bool {
-        if self.limits.budget.is_none() || self.limits.value_bytes.is_some() {
+        let Limits { budget, value_bytes, is_probe, follows_0_1_4, .. } = self.limits;
+        if budget.is_none() || (value_bytes.is_some() && !is_probe) {
             return false;
         }
-        if self.limits.follows_0_1_4 {
+        if follows_0_1_4 {
             return compat::may_grow(sql);
         }
         growth.may_grow(sql).unwrap_or_else(|error| {
@@ -144,27 +167,36 @@ impl Meter {
     }
 
     fn check(&mut self) {
-        let Limits { budget, doublings, ticks, .. } = self.limits;
+        let Limits { budget, doublings, ticks, is_probe, harmless_ticks, .. } = self.limits;
+        let is_harmless = is_probe || self.growing.ticks < harmless_ticks;
         self.has_stopped |= ticks.is_some_and(|limit| self.all.ticks > limit)
             || budget.is_some_and(|budget| {
                 self.all.seems_above(budget, doublings)
-                    || self.growing.seems_above(budget / GROWTH_DIVISOR, doublings)
+                    || (!is_harmless && self.growing.seems_above(budget / GROWTH_DIVISOR, doublings))
             });
     }
 
-    /// Returns the limits for another run, if the command was stopped within its budget.
+    /// Whether the result of the run means nothing.
+    pub(crate) fn is_void(&self) -> bool {
+        self.has_stopped || self.limits.is_probe || self.next_run().is_some()
+    }
+
+    /// Returns the limits for another run, if this one does not decide.
     pub(crate) fn next_run(&self) -> Option<Limits> {
         let limits = self.limits;
         let budget = limits.budget?;
         let over_budget = self.all.steps.saturating_sub(budget.into());
         let over_growth = self.growing.steps.saturating_sub((budget / GROWTH_DIVISOR).into());
+        // A server without a probe would have stopped earlier, perhaps within the budget.
+        if over_budget > 0 && over_growth > 0 && limits.harmless_ticks > 0 {
+            return Some(Limits { harmless_ticks: 0, ..limits });
+        }
         // Servers stop a statement at different steps. They agree only on which limit it passed first.
         if over_budget > 0 && (over_budget >= over_growth || limits.follows_0_1_4) {
             return None;
         }
         if over_growth > 0 {
-            let value_bytes = Some((budget / GROWTH_DIVISOR).max(VALUE_BYTES_MIN).cast_signed());
-            return Some(Limits { value_bytes, ..limits });
+            return Some(limits.with_limited_values());
         }
         self.has_stopped.then_some(Limits { doublings: limits.doublings + 1, ..limits })
     }

@@ -145,7 +145,7 @@ impl Guard {
         Ok(this)
     }
 
-    /// Runs the application's SQL. If the meter has stopped it, the result means nothing.
+    /// Runs the application's SQL. A [void](Meter::is_void) run is rejected.
     pub(crate) fn run<T>(&self, run: Run, sql: impl FnOnce() -> Result<T>) -> (Result<T>, Run) {
         *self.0.lock() = Some(run);
         let result = catch_unwind(AssertUnwindSafe(sql));
@@ -155,7 +155,7 @@ impl Guard {
         }
         let result = match result {
             // The application may have unwrapped the error that stopped it.
-            _ if run.meter.has_stopped => Err(Error::invalid(OVER_BUDGET)),
+            _ if run.meter.is_void() => Err(Error::invalid(OVER_BUDGET)),
             Ok(result) => run.judge(result),
             Err(panic) => resume_unwind(panic),
         };

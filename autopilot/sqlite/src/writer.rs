@@ -80,6 +80,8 @@ pub(crate) struct Writer {
     may_roll_back: bool,
     /// It has an import or a migration that is not committed.
     is_spent: bool,
+    /// The values of a command of this transaction were limited, so the later ones get a [probe](crate::budget).
+    has_limited_values: bool,
     /// The commands that the transaction has accepted. Some errors undo them all, so they are applied again.
     accepted: Vec<(Vec<u8>, Context, Limits)>,
 }
@@ -112,6 +114,7 @@ impl Writer {
             has_full_text,
             may_roll_back,
             is_spent: false,
+            has_limited_values: false,
             accepted: Vec::new(),
         })
     }
@@ -132,11 +135,17 @@ impl Writer {
         }
         let encoded = rmp_serde::to_vec_named(&command)?;
         let mut limits = Limits::new(context);
+        if self.has_limited_values && !self.accepted.is_empty() {
+            let (_, probe) =
+                self.apply_alone(rmp_serde::from_slice::<C>(&encoded)?, context, limits.for_probe())?;
+            limits = limits.after_probe(&probe);
+        }
         let (mut result, mut meter) = self.apply_alone(command, context, limits)?;
         while let Some(next) = meter.next_run() {
             limits = next;
             (result, meter) = self.apply_alone(rmp_serde::from_slice::<C>(&encoded)?, context, limits)?;
         }
+        self.has_limited_values |= limits.value_bytes.is_some();
         match result {
             Ok(_) => self.accepted.push((encoded, *context, limits.for_replay())),
             Err(Error::Rejected(ref rejected)) => {
@@ -298,6 +307,7 @@ impl Writer {
         self.deferred_keys.iter().try_for_each(DeferredKeys::allow_commit)?;
         self.execute(COMMIT)?;
         self.accepted.clear();
+        self.has_limited_values = false;
         Ok((!std::mem::take(&mut self.is_spent)).then_some(self))
     }
 

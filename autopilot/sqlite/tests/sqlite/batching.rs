@@ -30,6 +30,8 @@ const STATEMENTS: &[&str] = &[
     "SELECT rowid, rank FROM bare('all')",
     "INSERT INTO external (external, rowid, name) VALUES ('delete', #, 'w#')",
     "SELECT rowid, name FROM external('w#')",
+    "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT #00) INSERT INTO days SELECT i || '' FROM n WHERE i = #",
+    "INSERT INTO log SELECT length(hex(zeroblob(#0000 * 2)))",
     "counters",
     "reject",
 ];

@@ -3,7 +3,7 @@
 use autopilot_node::{Durable, Rejection};
 use autopilot_sqlite::Sqlite;
 
-use crate::support::{Replica, application, assert_error, context};
+use crate::support::{RUNS, Replica, application, assert_error, context};
 
 application!(
     Paths,
@@ -51,5 +51,19 @@ fn rejection_names_the_limit_on_values() {
         let response = replica.run(&script);
         assert_eq!(Sqlite::<Paths>::rejection(&response, &context(1)), Some(Rejection::Budget));
         assert_error(response, reason);
+    }
+}
+
+#[test]
+fn commands_that_reach_the_limit_do_not_repeat_their_batch() {
+    let limited = format!("{NUMBERS} INSERT INTO log SELECT i || '' FROM n");
+    for revision in [0, 1] {
+        let mut replica = Replica::<Paths>::new();
+        replica.revision = revision;
+        RUNS.set(0);
+        let responses = replica.batch(&[&*limited, "INSERT INTO log VALUES (0)", LARGE_VALUE].repeat(30));
+        assert!(RUNS.get() <= 3 * responses.len(), "{} runs", RUNS.get());
+        assert!(responses.iter().all(Result::is_ok));
+        assert_eq!(replica.read("SELECT count(*) FROM log"), "15030");
     }
 }

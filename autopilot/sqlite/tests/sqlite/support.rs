@@ -1,5 +1,6 @@
 //! Test applications, and a database without a node.
 
+use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 
 use autopilot_node::Durable;
@@ -59,8 +60,14 @@ application!(
      CREATE TRIGGER veto BEFORE UPDATE ON child WHEN new.n = 2 BEGIN SELECT raise(ROLLBACK, 'vetoed'); END;"
 );
 
+thread_local! {
+    /// How often this thread has called [`run_script`].
+    pub(crate) static RUNS: Cell<usize> = const { Cell::new(0) };
+}
+
 /// Runs each statement, and returns their rows. `try` ignores an error, `reject` rejects the command, and `loop` never ends.
 pub(crate) fn run_script(db: &Connection, script: &str) -> Result<String> {
+    RUNS.set(RUNS.get() + 1);
     let run = |sql: &str| match sql.strip_prefix("try ") {
         Some(sql) => Ok(query(db, sql).unwrap_or_else(|_| "ignored".to_owned())),
         None if sql == "reject" => Err(Error::reject("no")),
