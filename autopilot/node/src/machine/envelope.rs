@@ -106,7 +106,7 @@ impl<M: Migrate> Envelope<M> {
     fn adopt(&self, mut control: ControlState) -> io::Result<ControlState> {
         let format = control.format.unwrap_or(0);
         self.check_support(format)?;
-        let checked = self.application.scripts.check(&control.scripts);
+        let checked = self.application.scripts.check_and_remember(&control.scripts, &self.data_dir);
         checked.map_err(|reason| self.progress.fail(format!("{reason}; the data is intact")))?;
         if control.scripts.is_empty() {
             control.scripts = self.application.scripts.record(format).into();

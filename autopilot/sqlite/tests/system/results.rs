@@ -46,6 +46,23 @@ async fn moved_script_is_refused_at_a_start_a_join_and_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn second_edit_of_a_script_is_refused_also_with_the_line_of_release_0_1_4() {
+    application!(Original, "CREATE TABLE t (a)");
+    application!(Edited, "-- autopilot: replaces 8a9465ae\nCREATE TABLE t(a)");
+    application!(Again, "-- autopilot: replaces 8a9465ae\nCREATE TABLE t(a, b)");
+    application!(Confirmed, "-- autopilot: replaces 8a9465ae with 86e30ea8\nCREATE TABLE t(a, b)");
+    let mut cluster = start(1, || builder::<Original>("shop")).await;
+    cluster.upgrade(0, || builder::<Edited>("shop")).await;
+    cluster.ready().await;
+    cluster.stop(0).await;
+    let again = builder::<Again>("shop").configure(tolerate_load).data_dir(cluster.data_dir(0));
+    assert_error(again.start().await.map(drop), "`-- autopilot: replaces 8a9465ae with 86e30ea8`");
+    cluster.upgrade(0, || builder::<Confirmed>("shop")).await;
+    cluster.upgrade(0, || builder::<Edited>("shop")).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn servers_whose_files_reject_a_migration_copy_the_one_that_ran_it() {
     application!(Second, PRICES, "CREATE TABLE migrated AS SELECT unixepoch('subsec') AS time");
     let mut cluster = start(3, || builder::<First>("shop")).await;
