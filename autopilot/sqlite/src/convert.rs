@@ -10,7 +10,7 @@ use autopilot_node::{Context, DatabaseResult, Durable, backup};
 use crate::command::Command;
 use crate::database::Sqlite;
 use crate::view::View;
-use crate::{schema, snapshot};
+use crate::{math, schema, snapshot};
 
 /// Writes the SQLite file `from` as the backup `to`, which `autopilot snapshot restore` loads into a cluster of the
 /// application `name`. The file has had the first `migrations` of `C`, and the restore runs the others.
@@ -42,7 +42,7 @@ fn load<C: Command>(copy: &Sqlite<C>, migrations: u32, from: &Path) -> DatabaseR
     transaction.0.import(|add| snapshot::export(&source, add))?;
     copy.commit(transaction, &[])?;
     let view = copy.view()?;
-    schema::verify(&view)?;
+    schema::verify(&view, &math::open_in_memory()?)?;
     Ok(view)
 }
 

@@ -13,7 +13,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use crate::error::{Result, split};
 use crate::schema::mentions;
-use crate::script;
+use crate::{math, script};
 
 /// The functions whose result can be an argument and a little more. Each of JSON also has a form with `jsonb_`.
 const BUILDERS: [&str; 12] = [
@@ -100,7 +100,7 @@ impl Growth {
     }
 
     fn copy_schema(&self) -> rusqlite::Result<Connection> {
-        let mut copy = Connection::open_in_memory()?;
+        let mut copy = math::open_in_memory()?;
         // A cascade can run a trigger.
         copy.execute_batch("PRAGMA foreign_keys = ON")?;
         for sql in &self.schema {

@@ -112,16 +112,15 @@ impl Run {
 }
 
 impl Guard {
-    pub(crate) fn install(db: &mut Connection, mut growth: Growth) -> rusqlite::Result<Self> {
-        let this = Self::default();
-        let guard = this.clone();
+    pub(crate) fn install(&self, db: &mut Connection, mut growth: Growth) -> rusqlite::Result<()> {
+        let guard = self.clone();
         db.authorizer(Some(move |request: AuthContext<'_>| guard.authorize(&request)))?;
-        let guard = this.clone();
+        let guard = self.clone();
         // After a rollback, each further statement would commit by itself.
         db.commit_hook(Some(move || guard.0.lock().is_some()))?;
-        let guard = this.clone();
+        let guard = self.clone();
         db.rollback_hook(Some(move || guard.update(|run| run.is_rolled_back = true)))?;
-        let guard = this.clone();
+        let guard = self.clone();
         db.update_hook(Some(move |_, _: &str, table: &str, rowid| {
             guard.update(|run| {
                 run.written.iter_mut().filter(|it| it.table == table).for_each(|it| it.rowids.push(rowid));
@@ -130,19 +129,19 @@ impl Guard {
                 guard.refuse(&format!("the row id {rowid} in {table}, after which ids are random,"));
             }
         }))?;
-        let guard = this.clone();
+        let guard = self.clone();
         let trace = move |event: TraceEvent<'_>| guard.update(|run| run.trace(event, &mut growth));
         db.trace_v2(TraceEventCodes::SQLITE_TRACE_STMT | TraceEventCodes::SQLITE_TRACE_PROFILE, Some(trace))?;
-        let guard = this.clone();
+        let guard = self.clone();
         let tick = move || guard.0.lock().as_mut().is_some_and(|run| run.meter.tick());
         db.progress_handler(STEPS_PER_TICK.into(), Some(tick))?;
         for (name, arguments) in LOCAL_FUNCTIONS {
-            let guard = this.clone();
+            let guard = self.clone();
             db.create_scalar_function(name, arguments, FunctionFlags::SQLITE_UTF8, move |_| {
                 Err::<i64, _>(guard.refuse(&format!("{name}()")))
             })?;
         }
-        Ok(this)
+        Ok(())
     }
 
     /// Runs the application's SQL. A [void](Meter::is_void) run is rejected.

@@ -11,6 +11,7 @@ use rusqlite::{Connection, params_from_iter};
 use crate::clock::FUNCTIONS;
 use crate::error::{Error, Result, split};
 use crate::guard::Written;
+use crate::math;
 use crate::schema::{self, Table, mentions, quote, select};
 
 #[derive(Debug)]
@@ -30,7 +31,7 @@ struct Indexed {
 
 impl IndexedTime {
     pub(crate) fn load(db: &Connection) -> Result<Self> {
-        let copy = Connection::open_in_memory()?;
+        let copy = math::open_in_memory()?;
         copy.execute_batch("PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON")?;
         let mut tables = Vec::new();
         for table in schema::tables(db)? {
@@ -42,7 +43,7 @@ impl IndexedTime {
             let mut functions = BTreeSet::new();
             for name in FUNCTIONS.into_iter().filter(|name| has(name)) {
                 // In those places, SQLite refuses a function that is not declared deterministic.
-                let trial = Connection::open_in_memory()?;
+                let trial = math::open_in_memory()?;
                 trial.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, |_| Ok(0))?;
                 functions.extend(split(create(&trial))?.is_err().then_some(name));
             }

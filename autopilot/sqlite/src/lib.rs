@@ -15,6 +15,7 @@ mod growth;
 mod guard;
 mod index_check;
 mod indexed_time;
+mod math;
 mod pending;
 mod row;
 mod schema;

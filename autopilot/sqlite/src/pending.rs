@@ -6,7 +6,7 @@ use rusqlite::config::DbConfig;
 
 use crate::command::Command;
 use crate::error::{Error, Rejected, RejectedKind, Result};
-use crate::{schema, script};
+use crate::{math, schema, script};
 
 /// The messages that a missing name follows.
 const MISSING: [&str; 5] = [
@@ -58,7 +58,7 @@ pub(crate) struct QuotedNames(Connection);
 
 impl QuotedNames {
     pub(crate) fn load(db: &Connection) -> rusqlite::Result<Self> {
-        let copy = Connection::open_in_memory()?;
+        let copy = math::open_in_memory()?;
         schema::statements(db)?.iter().try_for_each(|sql| copy.execute_batch(sql))?;
         copy.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         copy.set_prepared_statement_cache_capacity(256);

@@ -117,10 +117,10 @@ impl Table {
 }
 
 /// Rejects a database that could not be rebuilt from its export, or that is in a state which commands cannot reach.
-pub(crate) fn verify(db: &Connection) -> Result<()> {
-    let copy = Connection::open_in_memory()?;
+/// `copy` is an empty database with the functions that the schema may use.
+pub(crate) fn verify(db: &Connection, copy: &Connection) -> Result<()> {
     statements(db)?.iter().try_for_each(|sql| copy.execute_batch(sql))?;
-    let copied = tables(&copy)?;
+    let copied = tables(copy)?;
     for table in tables(db)? {
         let name = &table.name;
         let from = quote(&table.name);

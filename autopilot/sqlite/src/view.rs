@@ -10,6 +10,7 @@ use rusqlite::hooks::{AuthContext, Authorization};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::budget::STEPS_PER_TICK;
+use crate::math;
 
 /// As many as the node runs reads off the runtime. A further view closes its connection.
 const IDLE_MAX: usize = 16;
@@ -55,6 +56,7 @@ fn connect(path: &Path) -> rusqlite::Result<Reader> {
         path,
         OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
     )?;
+    math::install(&db)?;
     // Every commit empties a reader's cache, so a large one would not help.
     db.execute_batch("PRAGMA query_only = ON; PRAGMA cache_size = -2048; PRAGMA cell_size_check = ON")?;
     db.set_prepared_statement_cache_capacity(64);

@@ -26,7 +26,7 @@ use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
 use crate::wal::{self, Wal};
-use crate::{compat, script, vacuum};
+use crate::{compat, math, script, vacuum};
 
 // A cached statement is not authorized again. The comments keep the application's SQL from matching these.
 const BEGIN: &str = "BEGIN /* autopilot */ IMMEDIATE";
@@ -71,6 +71,8 @@ pub(crate) struct Writer {
     guard: Guard,
     clock: Clock,
     indexed_time: IndexedTime,
+    /// Whether the connection is [set up](Self::follow_rules) for the entries of that release.
+    follows_0_1_4: Cell<bool>,
     /// Loaded only while a migration is pending.
     quoted_names: RefCell<Option<QuotedNames>>,
     /// How many are at their maximum; `None` without `AUTOINCREMENT`.
@@ -89,12 +91,15 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn open(path: &Path, wal: &Wal) -> Result<Self> {
         let mut db = Connection::open_with_flags(path, OpenFlags::default() - OpenFlags::SQLITE_OPEN_CREATE)?;
+        let guard = Guard::default();
+        // SQLite looks up the functions of indexes and generated columns when it first reads the schema.
+        math::install_guarded(&db, &guard)?;
         db.execute_batch(SETUP)?;
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         db.set_prepared_statement_cache_capacity(256);
         wal.watch(&mut db)?;
         let schema = schema::statements(&db)?;
-        let guard = Guard::install(&mut db, Growth::new(&schema))?;
+        guard.install(&mut db, Growth::new(&schema))?;
         let clock = Clock::install(&db, guard.clone())?;
         let indexed_time = IndexedTime::load(&db)?;
         let has = |word| schema.iter().any(|sql| mentions(sql, word));
@@ -108,6 +113,7 @@ impl Writer {
             guard,
             clock,
             indexed_time,
+            follows_0_1_4: Cell::new(false),
             quoted_names: RefCell::default(),
             used_up_sequences,
             deferred_keys,
@@ -220,6 +226,7 @@ impl Writer {
         context: &Context,
         limits: Limits,
     ) -> rusqlite::Result<Applied<C>> {
+        self.follow_rules(context)?;
         self.clock.set(context.time);
         self.reset_counters()?;
         self.execute(SAVEPOINT)?;
@@ -247,6 +254,23 @@ impl Writer {
             self.execute(RESET_CHANGES)?;
         }
         Ok((result, run.meter))
+    }
+
+    /// Release 0.1.4 has no math functions. For its entries, a statement that names one must not even compile.
+    fn follow_rules(&self, context: &Context) -> rusqlite::Result<()> {
+        let follows_0_1_4 = compat::follows_0_1_4(context);
+        if follows_0_1_4 == self.follows_0_1_4.get() {
+            return Ok(());
+        }
+        // The cached statements were compiled and authorized by the other rules.
+        self.db.flush_prepared_statement_cache();
+        if follows_0_1_4 {
+            math::remove(&self.db)?;
+        } else {
+            math::install_guarded(&self.db, &self.guard)?;
+        }
+        self.follows_0_1_4.set(follows_0_1_4);
+        Ok(())
     }
 
     fn check_quotes(&self, run: &Run, pending: &[&str]) -> Result<()> {
@@ -324,6 +348,7 @@ impl Writer {
     ) -> DatabaseResult<()> {
         // A check may depend on the time at which its row was written.
         self.begin_last("PRAGMA ignore_check_constraints = ON")?;
+        self.follow_rules(&Context::default())?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
         let create = |sql: &str| self.change_schema(Scope::Schema, sql);
@@ -342,6 +367,7 @@ impl Writer {
     ) -> DatabaseResult<Result<(), String>> {
         // Sorting a table for a new index may not fit in memory.
         self.begin_last("PRAGMA temp_store = FILE")?;
+        self.follow_rules(context)?;
         for (script, number) in scripts.iter().zip(from + 1..) {
             self.clock.set(context.time);
             self.reset_counters()?;
@@ -364,7 +390,13 @@ impl Writer {
             self.db.execute_batch(&format!("DROP {kind} IF EXISTS temp.{}", schema::quote(&name)))?;
         }
         self.execute(FLUSH_FULL_TEXT)?;
-        schema::verify(&self.db)?;
+        // `ADD COLUMN` accepts an unknown function, so only the copy rejects it.
+        let copy = if compat::follows_0_1_4(context) {
+            Connection::open_in_memory()
+        } else {
+            math::open_in_memory()
+        }?;
+        schema::verify(&self.db, &copy)?;
         if !self.clock.used().is_empty() {
             self.check_time(&IndexedTime::load(&self.db)?, context, &[])?;
         }

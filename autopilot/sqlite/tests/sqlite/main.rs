@@ -8,6 +8,7 @@ mod commands;
 mod copies;
 mod files;
 mod growth;
+mod math;
 mod migrations;
 mod plain;
 mod support;
