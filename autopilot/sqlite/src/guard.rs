@@ -50,6 +50,7 @@ pub(crate) struct Guard(Arc<Mutex<Option<Run>>>);
 #[derive(Debug, Default)]
 pub(crate) struct Run {
     pub(crate) scope: Scope,
+    pub(crate) denied_functions: &'static [&'static str],
     /// The schema or a statement has a `ROLLBACK` clause.
     pub(crate) may_roll_back: bool,
     pub(crate) meter: Meter,
@@ -179,12 +180,18 @@ impl Guard {
     }
 
     fn authorize(&self, request: &AuthContext<'_>) -> Authorization {
-        let scope = match &*self.0.lock() {
+        let (scope, denied_functions) = match &*self.0.lock() {
             None => return Authorization::Allow,
             // A loop of short statements never reaches the progress handler.
             Some(run) if run.meter.has_stopped => return Authorization::Deny,
-            Some(run) => run.scope,
+            Some(run) => (run.scope, run.denied_functions),
         };
+        if let AuthAction::Function { function_name } = request.action
+            && denied_functions.contains(&function_name)
+        {
+            self.refuse(&format!("{function_name}()"));
+            return Authorization::Deny;
+        }
         if scope == Scope::Script
             && let Some(authorization) = authorize_in_script(request.action)
         {

@@ -17,6 +17,7 @@ mod index_check;
 mod indexed_time;
 mod math;
 mod pending;
+mod random;
 mod row;
 mod schema;
 mod script;

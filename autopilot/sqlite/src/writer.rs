@@ -26,7 +26,7 @@ use crate::row::Rows;
 use crate::schema::{self, mentions};
 use crate::snapshot::Import;
 use crate::wal::{self, Wal};
-use crate::{compat, math, script, vacuum};
+use crate::{compat, math, random, script, vacuum};
 
 // A cached statement is not authorized again. The comments keep the application's SQL from matching these.
 const BEGIN: &str = "BEGIN /* autopilot */ IMMEDIATE";
@@ -79,6 +79,7 @@ pub(crate) struct Writer {
     used_up_sequences: Option<Cell<u32>>,
     deferred_keys: Option<DeferredKeys>,
     has_full_text: bool,
+    has_locales: bool,
     may_roll_back: bool,
     /// It has an import or a migration that is not committed.
     is_spent: bool,
@@ -118,6 +119,7 @@ impl Writer {
             used_up_sequences,
             deferred_keys,
             has_full_text,
+            has_locales: schema.iter().any(|sql| random::has_locales(sql)),
             may_roll_back,
             is_spent: false,
             has_limited_values: false,
@@ -235,7 +237,10 @@ impl Writer {
         let (meter, may_roll_back) = (Meter::new(limits), self.may_roll_back);
         let pending = pending::scripts::<C>(context);
         let quoting = (!pending.is_empty()).then(BTreeSet::new);
-        let run = Run { meter, may_roll_back, quoting, written: written.collect(), ..Run::default() };
+        let mut run = Run { meter, may_roll_back, quoting, written: written.collect(), ..Run::default() };
+        if !compat::follows_0_1_4(context) {
+            run.denied_functions = random::denied_functions(self.has_locales);
+        }
         let limit_values = |bytes| self.db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes);
         let usual_limit = limits.value_bytes.map(limit_values).transpose()?;
         let (result, run) = self.guard.run(run, || command.apply(&self.db, context));
@@ -351,7 +356,7 @@ impl Writer {
         self.follow_rules(&Context::default())?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
-        let create = |sql: &str| self.change_schema(Scope::Schema, sql);
+        let create = |sql: &str| self.change_schema(Scope::Schema, &[], sql);
         let mut import = Import::begin(&self.db, &create)?;
         source(&mut |rows| import.add(rows))?;
         import.finish()?;
@@ -379,10 +384,21 @@ impl Writer {
     }
 
     fn run_script(&self, script: &str, context: &Context) -> Result<()> {
-        match compat::follows_0_1_3(context) {
-            true => self.change_schema(Scope::Schema, script),
-            false => self.change_schema(Scope::Script, &script::prepare(script)),
-        }?;
+        if compat::follows_0_1_3(context) {
+            self.change_schema(Scope::Schema, &[], script)?;
+        } else if compat::follows_0_1_4(context) {
+            self.change_schema(Scope::Script, &[], &script::prepare(script))?;
+        } else {
+            let before = schema::statements(&self.db)?;
+            let has_locales =
+                random::has_locales(script) || before.iter().any(|sql| random::has_locales(sql));
+            self.change_schema(
+                Scope::Script,
+                random::denied_functions(has_locales),
+                &script::prepare(script),
+            )?;
+            random::check_columns(&self.db, script, &before)?;
+        }
         // The next script must not depend on whether it runs on the same connection.
         self.db.execute_batch("PRAGMA legacy_alter_table = OFF")?;
         let temporary = "SELECT type, name FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*'";
@@ -403,10 +419,9 @@ impl Writer {
         vacuum::pin_rowids(&self.db)
     }
 
-    fn change_schema(&self, scope: Scope, sql: &str) -> Result<()> {
-        self.guard
-            .run(Run { scope, may_roll_back: true, ..Run::default() }, || Ok(self.db.execute_batch(sql)?))
-            .0
+    fn change_schema(&self, scope: Scope, denied_functions: &'static [&str], sql: &str) -> Result<()> {
+        let run = Run { scope, denied_functions, may_roll_back: true, ..Run::default() };
+        self.guard.run(run, || Ok(self.db.execute_batch(sql)?)).0
     }
 
     /// Begins again without foreign keys, which cannot be turned off inside a transaction.

@@ -1,5 +1,8 @@
 //! No command stops or hangs a server.
 
+use autopilot_node::Durable;
+use autopilot_sqlite::Sqlite;
+
 use crate::support::{Everything, Replica, application, assert_error};
 
 application!(
@@ -71,4 +74,10 @@ fn entries_of_release_0_1_3_keep_their_results() {
     assert_error(replica.run("INSERT INTO parent DEFAULT VALUES"), "largest row id");
     replica.budget = Some(1000);
     replica.run("INSERT INTO log VALUES (julianday('now'))").unwrap();
+}
+
+#[test]
+fn applications_share_the_revision_and_the_meter() {
+    assert_eq!(Sqlite::<Users>::revision(), 1);
+    assert_eq!(Sqlite::<Users>::meter().unwrap(), Sqlite::<Everything>::meter().unwrap());
 }

@@ -110,3 +110,30 @@ fn index_on_a_date_forbids_the_time_only_in_that_index() {
     assert_error(replica.run("UPDATE users SET created = 'NOW'"), "in an index");
     assert_error(replica.run("INSERT INTO log VALUES ('now')"), "in an index");
 }
+
+#[test]
+fn functions_with_a_value_of_the_process_are_refused_from_revision_1() {
+    let mut replica = Replica::<Everything>::new();
+    // The statements of revision 0 stay in the cache.
+    for revision in [0, 1, 0] {
+        replica.revision = revision;
+        for function in ["fts3_tokenizer('simple')", "FTS5_LOCALE('de', 'Wort')"] {
+            let result = replica.run(&format!("try INSERT INTO log VALUES ({function})"));
+            match revision {
+                0 => assert_eq!(result.unwrap(), ""),
+                _ => assert_error(result, "() cannot be replicated"),
+            }
+        }
+    }
+}
+
+#[test]
+fn full_text_table_can_have_locales() {
+    application!(
+        Localized,
+        "CREATE VIRTUAL TABLE words USING fts5(body, locale = 1); INSERT INTO words VALUES (fts5_locale('de', 'Wort'))"
+    );
+    let replica = Replica::<Localized>::new();
+    replica.run("INSERT INTO words VALUES (fts5_locale('fr', 'mot'))").unwrap();
+    assert_eq!(replica.read("SELECT fts5_get_locale(words, 0) FROM words('Wort OR mot')"), "de fr");
+}

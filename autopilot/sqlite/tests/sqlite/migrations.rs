@@ -56,3 +56,28 @@ fn rejected_migration_changes_nothing() {
     }
     assert_error(replica.run("INSERT INTO child VALUES (9)"), "FOREIGN KEY");
 }
+
+#[test]
+fn random_values_in_a_table_are_rejected_from_revision_1() {
+    application!(
+        Joined,
+        "CREATE TABLE five AS SELECT 1 a, 2 a, 3 a, 4 a, 5 a; CREATE TABLE slots (`a:4`, `a:5`, `12:30`)",
+        "CREATE TABLE six AS SELECT 1 a, 2 a, 3 a, 4 a, 5 a, 6 a",
+        "CREATE TABLE texts (body DEFAULT (fts5_locale('de', 'Wort')))",
+        "CREATE TABLE stored AS SELECT fts5_locale('de', 'Wort')",
+        "ALTER TABLE six RENAME TO earlier"
+    );
+    let mut replica = Replica::<Joined>::new();
+    for (number, reason) in
+        [(2, "six has too many columns named a;"), (3, "fts5_locale()"), (4, "fts5_locale()")]
+    {
+        replica.revision = 1;
+        assert_error(replica.migrate(number), reason);
+        replica.revision = 0;
+        replica.migrate(number).unwrap();
+    }
+    // What an earlier release has stored remains usable.
+    replica.revision = 1;
+    replica.migrate(5).unwrap();
+    replica.import(replica.export());
+}
