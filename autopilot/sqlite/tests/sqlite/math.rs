@@ -1,6 +1,9 @@
 //! The math functions, which the bundled SQLite lacks.
 
-use crate::support::{Replica, application, assert_error};
+use autopilot_node::Durable;
+use autopilot_sqlite::Sqlite;
+
+use crate::support::{Everything, Replica, application, assert_error, context};
 
 application!(
     Shapes,
@@ -100,4 +103,22 @@ fn revision_0_has_no_math_functions() {
     assert_error(replica.migrate(2), "no such function");
     assert_error(replica.migrate(3), "no such function: trunc");
     assert_eq!(replica.read("SELECT floor(1)"), "1");
+}
+
+#[test]
+fn revision_can_change_within_a_transaction() {
+    let replica = Replica::<Everything>::new();
+    let script =
+        "INSERT INTO own VALUES ('all'); SELECT rank FROM own('all'); try INSERT INTO log VALUES (floor(1))";
+    // The last one ends the transaction, so that the others are applied again.
+    let rollback = "INSERT OR ROLLBACK INTO child VALUES (NULL, 3)";
+    let mut transaction = replica.db.begin().unwrap();
+    for (revision, sql) in [(0, script), (1, script), (0, script), (1, script), (0, rollback)] {
+        let mut context = context(1);
+        context.revision = revision;
+        let response = Sqlite::apply(&mut transaction, Everything(sql.to_owned()), &context).unwrap();
+        assert_eq!(response.is_ok(), sql == script);
+    }
+    replica.db.commit(transaction, &[]).unwrap();
+    assert_eq!(replica.read("SELECT count(*), (SELECT count(*) FROM log) FROM own"), "4 2");
 }
