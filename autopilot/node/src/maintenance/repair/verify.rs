@@ -260,12 +260,15 @@ impl Verifier {
         *self.warnings.lock() = Warnings { term, failures, timed_out };
     }
 
+    /// A quarantined member counts like a copy. Otherwise a majority that an operator has overruled would confirm itself at the
+    /// next comparison, and end its own quarantine.
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, NoDigest> {
         let raft = &self.replica.raft;
         let ClusterClient { peers, id: own, .. } = &*self.replica.cluster;
         if id == own {
             let (build_id, state) = self.own_digest(index).await?;
-            return Ok(Digest::new(build_id, state).copied(self.repairer.is_copy()));
+            let is_quarantined = raft.current_metrics().quarantined;
+            return Ok(Digest::new(build_id, state).copied(is_quarantined || self.repairer.is_copy()));
         }
         let unavailable = |text: &str| NoDigest::Unavailable(text.to_owned());
         let peer = self.replica.cluster.live_peer(id).ok_or_else(|| unavailable("it is down"))?;
@@ -281,8 +284,8 @@ impl Verifier {
             Err(text) => return Err(NoDigest::Unavailable(text)),
         };
         // The report must be newer than the digest, because the state may just have been copied.
-        let is_independent =
-            fetch(&self.replica.cluster, id).await.is_some_and(|report| report.is_independent);
+        let report = fetch(&self.replica.cluster, id).await;
+        let is_independent = report.is_some_and(|it| it.is_independent && !it.is_quarantined);
         Ok(Digest::new(build_id, state).copied(!is_independent))
     }
 
