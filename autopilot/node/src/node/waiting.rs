@@ -35,7 +35,7 @@ impl<S> Node<S> {
         .await
     }
 
-    async fn caught_up(&self) -> Result<(), ApiError> {
+    pub(crate) async fn caught_up(&self) -> Result<(), ApiError> {
         let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
         // The first leader has replicated autopilot's configuration.
         let is_configured = || self.server.replica.control.state().autopilot.is_some();

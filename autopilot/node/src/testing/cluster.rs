@@ -193,7 +193,8 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     /// Waits until every running node is ready: a member that has caught up with a leader.
     pub async fn ready(&self) {
         for (index, RunningNode { node, .. }) in self.all() {
-            let ready = tokio::time::timeout(TIMEOUT, node.ready()).await;
+            // Unlike `Node::ready`, this returns if the first migration was rejected, so that a test can examine that.
+            let ready = tokio::time::timeout(TIMEOUT, node.caught_up()).await;
             assert!(matches!(ready, Ok(Ok(()))), "n{index} is not ready: {ready:?}");
         }
     }
