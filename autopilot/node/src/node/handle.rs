@@ -112,8 +112,7 @@ impl<S> Node<S> {
         if error == ApiError::NoLeader {
             return ApiError::Unavailable(match (no_leader::cause(&self.server.membership), fault) {
                 (Some(cause), Some(fault)) => format!("{error}: {cause}; {fault}"),
-                (Some(cause), None) => format!("{error}: {cause}"),
-                (None, Some(fault)) => fault,
+                (Some(cause), None) | (None, Some(cause)) => format!("{error}: {cause}"),
                 (None, None) => format!(
                     "{error} responded to this server, although most voters are alive; check its network and disk, or ask another server"
                 ),
