@@ -340,7 +340,7 @@ fn sqlite_state_with_careful_build() {
 
 #[test]
 fn sqlite_state_with_new_only_build() {
-    run_cases::<InSqlite<OLD>, InSqlite<NEW_ONLY>>(NEW_ONLY, "14,43");
+    run_cases::<InSqlite<OLD>, InSqlite<NEW_ONLY>>(NEW_ONLY, "14,40");
 }
 
 #[test]
