@@ -76,8 +76,10 @@ impl Statement {
 #[non_exhaustive]
 pub struct Inquiry {
     pub configuration: Configuration,
-    /// The leader that this server follows, with its term.
-    pub leader: Option<(ServerId, Term)>,
+    /// The leader of each term, as far as this server has seen it.
+    pub leaders: BTreeMap<Term, ServerId>,
+    /// The terms that are known to have committed nothing.
+    pub idle_terms: BTreeSet<Term>,
     /// Of the members that have responded, and of this server.
     pub statements: BTreeMap<ServerId, Statement>,
     /// Whether an operator has given up the results that only missing servers or builds know.
@@ -138,20 +140,23 @@ impl Doubt {
     /// The servers that may have acknowledged the entry with another result than this server's.
     #[must_use]
     pub fn witnesses(&self, inquiry: &Inquiry) -> BTreeSet<ServerId> {
-        // Only a leader acknowledges, so its term says who can have.
-        if let Some((leader, term)) = &inquiry.leader
-            && inquiry.statements.values().all(|it| it.term <= *term)
-        {
-            let is_first_leader = *term == self.term;
-            // The first leader ran this server's build, and so had its result.
-            let is_second_leader = self.is_author && term.0 == self.term.0 + 1;
-            if is_first_leader || is_second_leader {
-                return BTreeSet::from([leader.clone()]);
+        // Only a leader acknowledges, but a later one may have done so for a retry.
+        let newest = inquiry.statements.values().map(|it| it.term).fold(self.term, Term::max);
+        let mut witnesses = BTreeSet::new();
+        for term in (self.term.0..=newest.0).map(Term) {
+            // The first leader ran the build of an author, and so had its result.
+            let has_same_result = self.is_author && term == self.term && term < newest;
+            if has_same_result || inquiry.idle_terms.contains(&term) {
+                continue;
             }
+            let Some(leader) = inquiry.leaders.get(&term) else {
+                witnesses.extend(self.voters.iter().cloned());
+                witnesses.extend(inquiry.configuration.voters().map(|it| it.id.clone()));
+                break;
+            };
+            witnesses.insert(leader.clone());
         }
-        let mut voters = self.voters.clone();
-        voters.extend(inquiry.configuration.voters().map(|it| it.id.clone()));
-        voters
+        witnesses
     }
 
     /// Decides the doubt of the server `own`.

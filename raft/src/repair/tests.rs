@@ -213,12 +213,12 @@ fn blocked_server_keeps_copying_for_a_tenth_of_the_time() {
     assert_eq!((0..45).filter(copies).collect::<Vec<_>>(), [0, 10, 20, 30, 40]);
 }
 
-/// Decides on the server `a` of three voters, for an entry of term 2. `c` leads in `term`.
+/// Decides on the server `a` of three voters, for an entry of term 2. `c` leads in `term`, and no other leader is known.
 fn decide(doubt: &Doubt, term: u64, others: &[Option<Statement>; 2], is_loss_accepted: bool) -> Decision {
     let ids = ["a", "b", "c"];
     let mut inquiry = Inquiry {
         configuration: Configuration::new(ids.map(|id| Server::voter(id, id)).to_vec()),
-        leader: Some(("c".into(), Term(term))),
+        leaders: [(Term(term), "c".into())].into(),
         is_loss_accepted,
         ..Inquiry::default()
     };
@@ -290,6 +290,20 @@ fn without_a_result_every_server_that_may_have_acknowledged_must_respond() {
         let after_acceptance = if expected == Wait { Wait } else { Stands };
         assert_eq!(decide(&doubt, term, &others, true), after_acceptance, "{doubt:?}: {others:?}");
     }
+}
+
+#[test]
+fn only_the_leaders_since_the_entry_may_have_acknowledged_it() {
+    let doubt = Doubt::new(DoubtKind::Data, Term(2), false);
+    let mut inquiry = Inquiry {
+        configuration: Configuration::new(["a", "b", "c"].map(|id| Server::voter(id, id)).to_vec()),
+        leaders: [(1, "c"), (2, "b"), (4, "a")].map(|(term, id)| (Term(term), id.into())).into(),
+        statements: [("a".into(), Statement::new(doubt.result(), Term(4)))].into(),
+        ..Inquiry::default()
+    };
+    assert_eq!(doubt.witnesses(&inquiry).len(), 3);
+    inquiry.idle_terms.insert(Term(3));
+    assert_eq!(doubt.witnesses(&inquiry), ["a".into(), "b".into()].into());
 }
 
 #[test]

@@ -8,17 +8,21 @@ use std::time::Duration;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::{Method, StatusCode};
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use raft::fence::Side;
 use raft::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
-use raft::{ServerId, Term};
+use raft::{Raft, ServerId, Term};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::cluster::client::ClusterClient;
+use crate::cluster::leaders::Leaders;
 use crate::cluster::peer_client::cluster_of;
 use crate::cluster::read::staleness;
 use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::fetch;
-use crate::cluster::reports::report::TIMEOUT;
+use crate::cluster::reports::report::{Report, TIMEOUT};
 use crate::cluster::status::Status;
 use crate::machine::CommandIndex;
 use crate::machine::doubts::{Answer, Question};
@@ -29,6 +33,12 @@ const ACCEPT_LOSS: &str = "/v1/operator/raft/accept-loss";
 /// The pauses between the questions about one entry double, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A shorter wait, as for a server that restarts, is not worth an operator's attention.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// How long gossip may need to find the members after a start.
+const SEARCH_TIME: Duration = Duration::from_secs(10);
+const IDLE_TERMS_MAX: usize = 1024;
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nobody waits for a member that lacks the entry, and trails the leader by more than this.
 const STALENESS_MAX: Duration = Duration::from_secs(5);
 
@@ -72,20 +82,30 @@ impl Response {
 
 /// Runs until the server stops.
 pub(crate) async fn run(replica: Arc<Replica>) {
+    if replica.application.is_typed() {
+        let leaders = Leaders::load(&replica.config.data_dir).await;
+        tokio::join!(leaders.watch(&replica.raft), decide_all(&replica, &leaders));
+    }
+}
+
+async fn decide_all(replica: &Replica, leaders: &Leaders) {
     let progress = &replica.progress;
-    // Until gossip has found the members after a start, none of them would respond.
-    let _ = replica.raft.status_changes().wait_for(|metrics| metrics.leader.is_some()).await;
+    let mut changes = replica.raft.status_changes();
+    let _ = tokio::time::timeout(SEARCH_TIME, changes.wait_for(|it| it.leader.is_some())).await;
     let mut pause = PAUSE_MIN;
+    let mut waiting_since = None;
     loop {
         let question = progress.doubts.next().await;
-        let (inquiry, through) = inquire(&replica, &question).await;
+        let (inquiry, through) = inquire(replica, leaders, &question).await;
         let answer = match question.doubt.decide(&replica.cluster.id, &inquiry) {
             Decision::Stands => Answer::Stands { through },
             Decision::Block => Answer::Block {
                 is_accepted: inquiry.statements.values().any(|it| it.result == MemberResult::Accepted),
             },
             decision => {
-                report_wait(&replica, &question, &decision);
+                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_DELAY {
+                    report_wait(replica, &question, &decision);
+                }
                 tokio::time::sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
                 continue;
@@ -93,17 +113,61 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         };
         progress.doubts.answer(question.index, answer);
         pause = PAUSE_MIN;
+        waiting_since = None;
     }
 }
 
+/// Before a stop, lets a member take the results that only this server can tell, because it is the last of its build.
+pub(crate) async fn hand_over_results(Replica { application, cluster, halted, raft, .. }: &Replica) {
+    if !application.is_typed() {
+        return;
+    }
+    let metrics = raft.current_metrics();
+    let last = if metrics.leader.is_some() { metrics.last.index } else { metrics.commit_index };
+    let hand_over = async {
+        loop {
+            let others = metrics.configuration.all_servers().filter(|it| it.id != cluster.id);
+            let live = others.filter(|it| cluster.live_peer(&it.id).is_some());
+            let reports: Vec<_> =
+                join_all(live.map(|it| fetch(cluster, &it.id))).await.into_iter().flatten().collect();
+            let can_tell = |it: &Report| {
+                it.member.build == Some(application.build_id)
+                    || it.applied_index.is_none_or(|at| at >= last.0)
+            };
+            if reports.is_empty() || reports.iter().any(can_tell) {
+                return;
+            }
+            tokio::time::sleep(PAUSE_MAX).await;
+        }
+    };
+    if Status::of_data(&metrics) == Status::Serving {
+        halted.run_until_cancelled(tokio::time::timeout(HAND_OVER_TIMEOUT, hand_over)).await;
+    }
+}
+
+/// Returns the terms after this one that have no entry in the committed log, and never will.
+async fn idle_terms(raft: &Raft, first: Term) -> BTreeSet<Term> {
+    let Ok(Side { history, .. }) = raft.side().await else { return BTreeSet::new() };
+    // A history has only the latest terms.
+    if history.mark_of(first).is_none() {
+        return BTreeSet::new();
+    }
+    let terms = (first.0..history.last().term.0).take(IDLE_TERMS_MAX).map(Term);
+    terms.filter(|term| history.mark_of(*term).is_none()).collect()
+}
+
 /// Asks the members once. Also returns the command up to which none of them has recorded a rejection.
-async fn inquire(replica: &Replica, question: &Question) -> (Inquiry, CommandIndex) {
+async fn inquire(replica: &Replica, leaders: &Leaders, question: &Question) -> (Inquiry, CommandIndex) {
     let Replica { application, cluster, progress, raft, .. } = replica;
     let Question { index, doubt, .. } = question;
     let metrics = raft.current_metrics();
     let mut inquiry = Inquiry::default();
     inquiry.configuration = raft.configuration().configuration;
-    inquiry.leader = metrics.leader.as_ref().map(|leader| (leader.id.clone(), metrics.term));
+    inquiry.leaders = leaders.get();
+    inquiry.leaders.extend(metrics.leader.as_ref().map(|leader| (metrics.term, leader.id.clone())));
+    if metrics.term > doubt.term {
+        inquiry.idle_terms = idle_terms(raft, doubt.term).await;
+    }
     inquiry.is_loss_accepted = index.log_index().0 <= progress.loss_accepted_through.load(Ordering::Acquire);
     let mut own = Statement::new(doubt.result(), metrics.term);
     own.may_have_forgotten = progress.runs.may_be_foreign(index.log_index());

@@ -9,6 +9,7 @@ pub(crate) mod client;
 pub(crate) mod disk_guard;
 pub(crate) mod doubts;
 pub(crate) mod formats;
+mod leaders;
 pub(crate) mod membership;
 pub(crate) mod peer_client;
 pub(crate) mod proposer;

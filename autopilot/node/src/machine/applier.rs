@@ -256,7 +256,9 @@ impl Applier {
         let (kind, reason) = match &cause {
             Cause::Unreadable(reason) | Cause::Format(reason) => (DoubtKind::Build, reason.clone()),
             Cause::Schema(why) => (DoubtKind::Build, misfit(why)),
-            Cause::Data(why) => (DoubtKind::Data, misfit(why)),
+            Cause::Data(why) => {
+                (DoubtKind::Data, format!("this build rejects a command of format {format} ({why})"))
+            }
             Cause::Budget => (DoubtKind::Build, "a command is over its budget with this build".to_owned()),
             Cause::OtherMeter => (
                 DoubtKind::Acceptance,

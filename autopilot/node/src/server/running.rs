@@ -24,6 +24,7 @@ use super::report::Reporter;
 use super::routes;
 use crate::cluster::client::ClusterClient;
 use crate::cluster::disk_guard::{self, DiskGuard};
+use crate::cluster::doubts;
 use crate::cluster::membership::{
     Membership, bootstrap, gossip_sync, leader, leave, removed, transfer, watchdog,
 };
@@ -184,6 +185,7 @@ impl Server {
     pub(crate) fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.transfer_leadership().await;
+            doubts::hand_over_results(&self.replica).await;
             self.stop_immediately().await;
         })
     }
@@ -212,6 +214,7 @@ impl Server {
         Box::pin(async {
             // It still leads if it is the last server, or was not allowed to leave.
             self.transfer_leadership().await;
+            doubts::hand_over_results(&self.replica).await;
             self.cluster.members.leave().await;
             self.shut_down().await;
         })
