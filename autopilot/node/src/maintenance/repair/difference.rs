@@ -2,7 +2,8 @@
 //! before it decides on a departure.
 //!
 //! It is stored as the exclusion of a server that does not exist, because release 0.1.4 stops at an unknown command or
-//! record. The id is [`PREFIX`] and the groups as JSON. The generation is [`GENERATION_MIN`] plus the comparison's log index.
+//! record. The id is [`PREFIX`] and the groups as JSON, and perhaps [`ACROSS_BUILDS`].
+//! The generation is [`GENERATION_MIN`] plus the comparison's log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ use crate::machine::control::fields::ID_BYTES_MAX;
 use crate::machine::control::{Control, ControlState};
 
 const PREFIX: &str = "distinct states: ";
+const ACROSS_BUILDS: &str = " across builds";
 /// Above that of any server, because the exclusion with the lowest generation is the first to be forgotten.
 const GENERATION_MIN: u64 = 1 << 63;
 
@@ -24,8 +26,9 @@ impl Difference {
     /// Returns the stored difference, as far as it concerns these members.
     pub(crate) fn load(control: &ControlState, members: &Configuration) -> Self {
         let latest = records(control).max_by_key(|(_, generation)| *generation);
-        let mut groups: Vec<BTreeSet<ServerId>> =
-            latest.and_then(|(id, _)| serde_json::from_str(&id[PREFIX.len()..]).ok()).unwrap_or_default();
+        let mut groups: Vec<BTreeSet<ServerId>> = latest
+            .and_then(|(id, _)| serde_json::from_str(id[PREFIX.len()..].trim_end_matches(ACROSS_BUILDS)).ok())
+            .unwrap_or_default();
         let was_open = groups.len() > 1;
         for group in &mut groups {
             group.retain(|id| members.all_servers().any(|server| server.id == *id));
@@ -36,6 +39,13 @@ impl Difference {
             groups.clear();
         }
         Self(groups)
+    }
+
+    /// Returns whether the stored difference was found between builds.
+    pub(super) fn is_across_builds(control: &ControlState) -> bool {
+        records(control)
+            .max_by_key(|(_, generation)| *generation)
+            .is_some_and(|(id, _)| id.ends_with(ACROSS_BUILDS))
     }
 
     /// Returns whether an operator has yet to choose a state.
@@ -74,9 +84,15 @@ impl Difference {
     }
 
     /// Replicates the result of the comparison at `index`, if it is new. Only the leader can.
-    pub(super) async fn store(&self, control: &Control, index: LogIndex) -> Result<(), ProposeError> {
+    pub(super) async fn store(
+        &self,
+        control: &Control,
+        index: LogIndex,
+        is_across_builds: bool,
+    ) -> Result<(), ProposeError> {
         let (state, generation) = (control.state(), GENERATION_MIN | index.0);
-        let id = (!self.0.is_empty()).then(|| self.encode());
+        let id =
+            (!self.0.is_empty()).then(|| self.encode() + if is_across_builds { ACROSS_BUILDS } else { "" });
         let latest = records(&state).max_by_key(|(_, generation)| *generation);
         // A later comparison has overtaken this one.
         if latest.is_some_and(|(_, stored)| stored > generation) {
@@ -97,7 +113,7 @@ impl Difference {
         let mut groups = self.0.clone();
         loop {
             let id = format!("{PREFIX}{}", serde_json::to_string(&groups).expect("texts are always JSON"));
-            if id.len() <= ID_BYTES_MAX {
+            if id.len() + ACROSS_BUILDS.len() <= ID_BYTES_MAX {
                 return id;
             }
             groups.iter_mut().max_by_key(|group| group.len()).and_then(BTreeSet::pop_last);

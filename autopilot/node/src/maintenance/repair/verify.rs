@@ -36,7 +36,7 @@ const CHOOSE_ACROSS_BUILDS: &str = "choose the state to keep, by stale reads aga
     also changes the digest; if the build that stays has all the data, upgrade the other servers, or remove them, the last one \
     with `autopilot leave --force` or, if it is down, `operator raft remove-peer --force`; otherwise fix that build or stop the \
     writes, and run: autopilot operator raft verify --keep NAME";
-const CHOOSE: &str = "choose the state to keep, which after an upgrade is usually that of the server upgraded last; fix apply \
+const CHOOSE: &str = "choose the state to keep, by stale reads against each side; fix apply \
     if it is not deterministic, and run: autopilot operator raft verify --keep NAME";
 
 pub(crate) struct Verifier {
@@ -108,6 +108,11 @@ impl Verifier {
 
     fn difference(&self) -> Difference {
         Difference::load(&self.replica.control.state(), &self.replica.raft.configuration().configuration)
+    }
+
+    /// The servers of one build may all be wrong, and stay so after an upgrade. So their majority overrules nobody.
+    fn awaits_choice(&self) -> bool {
+        self.difference().is_open() && Difference::is_across_builds(&self.replica.control.state())
     }
 
     fn describe_difference(&self) -> Option<String> {
@@ -202,7 +207,9 @@ impl Verifier {
         let before = self.difference();
         let after =
             if *result == Verdict::Agree { Difference::default() } else { before.after(&states, has_chosen) };
-        after.store(&self.replica.control, index).await.map_err(|error| {
+        let builds: BTreeSet<_> = digests.values().flatten().map(|digest| digest.program).collect();
+        let is_across_builds = builds.len() > 1 || self.awaits_choice();
+        after.store(&self.replica.control, index, is_across_builds).await.map_err(|error| {
             ApiError::OutcomeUnknown(format!(
                 "the result was not stored: {error}; it is safe to repeat the command"
             ))
@@ -221,8 +228,13 @@ impl Verifier {
         keep: Option<&ServerId>,
     ) -> Result<Comparison, ApiError> {
         let cluster = &self.replica.cluster;
-        let known =
-            digests.iter().filter_map(|(id, digest)| Some((id.clone(), *digest.as_ref().ok()?))).collect();
+        let awaits_choice = self.awaits_choice();
+        let mut known = BTreeMap::new();
+        for (id, digest) in digests {
+            if let Ok(digest) = digest {
+                known.insert(id.clone(), digest.copied(digest.is_copy || awaits_choice));
+            }
+        }
         let comparison =
             Comparison::new(&cluster.id, configuration, index, &known, keep).map_err(|reason| {
                 ApiError::Conflict(format!(
