@@ -342,7 +342,7 @@ impl<M: Migrate> StateMachine for Envelope<M> {
 
 impl<M> Drop for Envelope<M> {
     fn drop(&mut self) {
-        self.progress.runs.end(LogIndex(self.progress.index.load(Ordering::Acquire)));
+        self.progress.end_run();
     }
 }
 

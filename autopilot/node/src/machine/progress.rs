@@ -88,6 +88,11 @@ impl Progress {
         self.format.load(Ordering::Acquire)
     }
 
+    /// Records how far this build has applied the log. Blocks.
+    pub(crate) fn end_run(&self) {
+        self.runs.end(LogIndex(self.index.load(Ordering::Acquire)));
+    }
+
     /// Records why the server must stop, and returns that as an error.
     pub(crate) fn fail(&self, reason: String) -> io::Error {
         io::Error::other(self.failure.get_or_init(|| reason).clone())

@@ -21,7 +21,7 @@ const OPEN: u64 = u64::MAX;
 struct Run {
     build: u32,
     through: u64,
-    /// False after a crash: it may have applied fewer.
+    /// False after a crash: it may have applied fewer, and another build may apply them again.
     is_certain: bool,
 }
 
@@ -30,6 +30,7 @@ pub(crate) struct Runs {
     /// `None` unless the state is typed.
     state: Mutex<Option<State>>,
     has_begun: AtomicBool,
+    has_ended: AtomicBool,
     /// The end of the last certain run of another build. It spares later commands the lock.
     foreign_through: AtomicU64,
 }
@@ -67,6 +68,11 @@ impl Runs {
         });
     }
 
+    /// A crash excuses the replay of a tail, but not that of all that a lost database held.
+    pub(super) fn observe_empty_database(&self) {
+        self.update(|runs| runs.iter_mut().for_each(|run| run.is_certain = true));
+    }
+
     /// No earlier process has applied more than the log had at this start, and nothing compacted is applied again. Blocks.
     pub(crate) fn observe_log(&self, compacted: LogIndex, last: LogIndex) {
         self.update(|runs| {
@@ -88,9 +94,10 @@ impl Runs {
         }
     }
 
-    /// Call it once nothing more is applied. Blocks.
+    /// Call it once nothing more is acknowledged. Later calls do nothing. Blocks.
     pub(super) fn end(&self, applied: LogIndex) {
-        if applied > LogIndex::ZERO || self.has_begun.load(Ordering::Acquire) {
+        let has_run = applied > LogIndex::ZERO || self.has_begun.load(Ordering::Acquire);
+        if has_run && !self.has_ended.swap(true, Ordering::AcqRel) {
             self.store(Some(applied.0));
         }
     }
@@ -178,6 +185,9 @@ mod tests {
         let runs = Runs::default();
         runs.open(directory, build);
         runs.observe_state(LogIndex(applied), applied > 0);
+        if applied == 0 {
+            runs.observe_empty_database();
+        }
         runs.observe_log(LogIndex::ZERO, LogIndex(last));
         runs.begin();
         runs
@@ -199,7 +209,7 @@ mod tests {
         let third = start(path, 3, 20, 25);
         assert_eq!(foreign(&third), [20, 25]);
         third.end(LogIndex(30));
-        assert_eq!(foreign(&start(path, 3, 0, 30)), [20, 25], "the database is lost");
+        assert_eq!(foreign(&start(path, 3, 0, 30)), [25, 25], "the database is lost");
     }
 
     #[test]
@@ -210,6 +220,17 @@ mod tests {
         assert_eq!(foreign(&first), [5, 5]);
         first.end(LogIndex(10));
         assert_eq!(foreign(&start(path, 1, 15, 18)), [15, 15], "after a rollback");
+    }
+
+    #[test]
+    fn lost_database_makes_all_of_the_log_count_as_applied() {
+        for has_file in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            if has_file {
+                start(directory.path(), 1, 0, 0);
+            }
+            assert_eq!(foreign(&start(directory.path(), 2, 0, 12)), [12, 12]);
+        }
     }
 
     #[test]

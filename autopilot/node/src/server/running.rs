@@ -274,6 +274,9 @@ impl Server {
         leader.set_local(Vec::new());
         self.take_last_snapshot().await;
         raft.shutdown().await;
+        // The state machine does that itself, unless a command outlasts the stop.
+        let progress = Arc::clone(&self.replica.progress);
+        let _ = spawn_blocking(move || progress.end_run()).await;
         self.transport.stopped().await;
         tracing::info!("stopped");
         if let Some(logger) = self.reloader.logger.clone() {

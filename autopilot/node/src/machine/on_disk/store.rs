@@ -299,6 +299,9 @@ impl<D: Durable> Store for DiskStore<D> {
             is_orderly = shape.is_sampled();
         }
         self.progress.runs.observe_state(checkpoint.applied.index, is_orderly);
+        if checkpoint.applied == EntryId::default() {
+            self.progress.runs.observe_empty_database();
+        }
         self.applied = checkpoint.applied;
         self.progress.restart_recording(|| self.encode());
         Ok(Some((checkpoint, header)))
