@@ -132,6 +132,10 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
+    let is_free = replica.progress.check_not_waiting();
+    is_free.map_err(|reason| {
+        ApiError::Conflict(format!("nothing was restored: the leader says that {reason}"))
+    })?;
     check_members(replica, &staged.control, staged.format).await?;
     let actor = call.actor()?;
     let (file, control) = match &replica.restore_trial {
