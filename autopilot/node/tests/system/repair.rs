@@ -225,6 +225,26 @@ async fn last_server_of_a_build_leaves_once_the_others_have_copied_its_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_of_the_last_server_with_a_state_lets_no_majority_overrule_it() {
+    let mut cluster = start(3, || tags().version("2")).await;
+    let old = cluster.add_with(|| tags().version("1")).await;
+    cluster.ready().await;
+    wait_for_verification(cluster.node(0), "agree").await;
+    diverge(&cluster, &[old], 1).await;
+    let kept = cluster.node(old).read(|state| state.tags.clone()).await;
+    wait_for_verification(cluster.node(0), "differ-across-versions").await;
+
+    cluster.upgrade(old, || tags().version("2")).await;
+    let node = cluster.node(0);
+    wait_for_verification(node, "no-majority").await;
+    let (status, body) = http(node, "POST /v1/operator/raft/verify?keep=n3", b"").await;
+    assert_ne!(status, 409, "{}", text(&body));
+    wait_for_verification(node, "agree").await;
+    assert_eq!(node.read(|state| state.tags.clone()).await, kept);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_does_not_outvote_the_sound_replica() {
     let mut cluster = start(3, tags).await;
     let leader = cluster.leader().await;
