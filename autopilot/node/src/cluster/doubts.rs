@@ -8,11 +8,10 @@ use std::time::Duration;
 use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
 use axum::http::{Method, StatusCode};
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use raft::fence::Side;
 use raft::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
-use raft::{Raft, ServerId, Term};
+use raft::{LogIndex, Raft, ServerId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -37,6 +36,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long gossip may need to find the members after a start.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
+const NAMED_REJECTIONS_MAX: usize = 512;
 const IDLE_TERMS_MAX: usize = 1024;
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nobody waits for a member that lacks the entry, and trails the leader by more than this.
@@ -60,6 +60,16 @@ struct Details {
     may_have_forgotten: bool,
     /// It has recorded no rejection from the entry up to this command, which it has applied.
     unrejected_through: CommandIndex,
+    /// Its next rejections, so that a server which lags behind needs no round trip for each.
+    rejections: Vec<CommandIndex>,
+}
+
+/// The rejections that a member has named in its last response.
+struct Named {
+    id: ServerId,
+    rejections: Vec<CommandIndex>,
+    /// They hold until this server's state is replaced, because another history may reuse the indexes.
+    restored: LogIndex,
 }
 
 impl Response {
@@ -94,9 +104,10 @@ async fn decide_all(replica: &Replica, leaders: &Leaders) {
     let _ = tokio::time::timeout(SEARCH_TIME, changes.wait_for(|it| it.leader.is_some())).await;
     let mut pause = PAUSE_MIN;
     let mut waiting_since = None;
+    let mut named = None;
     loop {
         let question = progress.doubts.next().await;
-        let (inquiry, through) = inquire(replica, leaders, &question).await;
+        let (inquiry, through) = inquire(replica, leaders, &question, &mut named).await;
         let answer = match question.doubt.decide(&replica.cluster.id, &inquiry) {
             Decision::Stands => Answer::Stands { through },
             Decision::Block => Answer::Block {
@@ -128,13 +139,16 @@ pub(crate) async fn hand_over_results(Replica { application, cluster, halted, ra
         loop {
             let others = metrics.configuration.all_servers().filter(|it| it.id != cluster.id);
             let live = others.filter(|it| cluster.live_peer(&it.id).is_some());
-            let reports: Vec<_> =
-                join_all(live.map(|it| fetch(cluster, &it.id))).await.into_iter().flatten().collect();
-            let can_tell = |it: &Report| {
-                it.member.build == Some(application.build_id)
-                    || it.applied_index.is_none_or(|at| at >= last.0)
-            };
-            if reports.is_empty() || reports.iter().any(can_tell) {
+            let mut reports: FuturesUnordered<_> = live.map(|it| fetch(cluster, &it.id)).collect();
+            let mut is_any_behind = false;
+            while let Some(report) = reports.next().await {
+                let Some(Report { member, applied_index, .. }) = report else { continue };
+                if member.build == Some(application.build_id) || applied_index.is_none_or(|at| at >= last.0) {
+                    return;
+                }
+                is_any_behind = true;
+            }
+            if !is_any_behind {
                 return;
             }
             tokio::time::sleep(PAUSE_MAX).await;
@@ -143,6 +157,22 @@ pub(crate) async fn hand_over_results(Replica { application, cluster, halted, ra
     if Status::of_data(&metrics) == Status::Serving {
         halted.run_until_cancelled(tokio::time::timeout(HAND_OVER_TIMEOUT, hand_over)).await;
     }
+}
+
+/// Fails if the state machine is held at a doubt. Work that needs it would wait too, and then run at an unknown time.
+pub(crate) async fn check_not_waiting(Replica { progress, .. }: &Replica) -> Result<(), String> {
+    let open = || progress.doubts.open().map(|it| it.index);
+    let (first, deadline) = (open(), Instant::now() + SEARCH_TIME + 2 * REPORT_DELAY);
+    while first.is_some() && open() == first {
+        if let Some(reason) = progress.cannot_apply() {
+            return Err(format!("this server {reason}"));
+        }
+        if Instant::now() > deadline {
+            return Err("this server waits for the other servers' results for an entry".to_owned());
+        }
+        tokio::time::sleep(PAUSE_MAX).await;
+    }
+    Ok(())
 }
 
 /// Returns the terms after this one that have no entry in the committed log, and never will.
@@ -157,11 +187,23 @@ async fn idle_terms(raft: &Raft, first: Term) -> BTreeSet<Term> {
 }
 
 /// Asks the members once. Also returns the command up to which none of them has recorded a rejection.
-async fn inquire(replica: &Replica, leaders: &Leaders, question: &Question) -> (Inquiry, CommandIndex) {
+async fn inquire(
+    replica: &Replica,
+    leaders: &Leaders,
+    question: &Question,
+    named: &mut Option<Named>,
+) -> (Inquiry, CommandIndex) {
     let Replica { application, cluster, progress, raft, .. } = replica;
     let Question { index, doubt, .. } = question;
     let metrics = raft.current_metrics();
     let mut inquiry = Inquiry::default();
+    if let Some(Named { id, rejections, restored }) = named
+        && *restored == metrics.restored_index
+        && rejections.binary_search(index).is_ok()
+    {
+        inquiry.statements.insert(id.clone(), Statement::new(MemberResult::Rejected, metrics.term));
+        return (inquiry, *index);
+    }
     inquiry.configuration = raft.configuration().configuration;
     inquiry.leaders = leaders.get();
     inquiry.leaders.extend(metrics.leader.as_ref().map(|leader| (metrics.term, leader.id.clone())));
@@ -184,7 +226,10 @@ async fn inquire(replica: &Replica, leaders: &Leaders, question: &Question) -> (
     while let Some(response) = responses.next().await {
         let Some(response) = response else { continue };
         let statement = response.statement(question, application.build_id);
-        ends.extend(response.details.map(|it| it.unrejected_through).filter(|end| end >= index));
+        if let Some(Details { unrejected_through, rejections, .. }) = response.details {
+            ends.extend((unrejected_through >= *index).then_some(unrejected_through));
+            *named = Some(Named { id: response.id.clone(), rejections, restored: metrics.restored_index });
+        }
         inquiry.statements.insert(response.id, statement);
         if doubt.is_settled_by(&statement) {
             break;
@@ -246,13 +291,16 @@ fn respond(Replica { application, cluster, raft, progress, .. }: &Replica, index
         None => MemberResult::Unable,
     };
     let unapplied = CommandIndex::first_in(metrics.applied_index.next());
-    let end = progress.doubts.next_rejection(index).map_or(unapplied, |next| next.min(unapplied));
+    let rejections =
+        if is_able { progress.doubts.rejections(index, NAMED_REJECTIONS_MAX) } else { Vec::new() };
+    let end = rejections.first().map_or(unapplied, |next| unapplied.min(*next));
     let details = Details {
         term: metrics.term,
         build: application.build_id,
         meter: application.meter,
         may_have_forgotten: is_applied || progress.runs.may_be_foreign(index.log_index()),
         unrejected_through: if is_able { end.get().saturating_sub(1) } else { 0 }.into(),
+        rejections,
     };
     Response { id: cluster.id.clone(), result, format: Some(application.format), details: Some(details) }
 }

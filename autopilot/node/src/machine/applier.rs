@@ -112,8 +112,8 @@ impl Applier {
     }
 
     /// Asks the members, and fails unless this server may go on. Returns the response, if the command has been applied.
-    pub(super) fn settle(&mut self, doubted: Box<Doubted>) -> io::Result<Option<Bytes>> {
-        let Doubted { cause, question, response } = *doubted;
+    pub(super) fn settle(&mut self, doubted: Doubted) -> io::Result<Option<Bytes>> {
+        let Doubted { cause, question, response } = doubted;
         let progress = &self.progress;
         let is_accepted = match progress.ask(&question)? {
             Answer::Block { is_accepted } => is_accepted,

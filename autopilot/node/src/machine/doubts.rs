@@ -167,9 +167,9 @@ impl Doubts {
         }
     }
 
-    /// The first recorded rejection from this command on.
-    pub(crate) fn next_rejection(&self, from: CommandIndex) -> Option<CommandIndex> {
-        self.state.lock().rejected.range(from..).next().copied()
+    /// The first recorded rejections from this command on.
+    pub(crate) fn rejections(&self, from: CommandIndex, count: usize) -> Vec<CommandIndex> {
+        self.state.lock().rejected.range(from..).take(count).copied().collect()
     }
 }
 

@@ -126,11 +126,6 @@ impl Progress {
         }
     }
 
-    /// Fails while the state machine awaits a missing result. Work that needs it would wait too, and run at an unknown time.
-    pub(crate) fn check_not_waiting(&self) -> Result<(), String> {
-        self.awaited.lock().as_ref().map_or(Ok(()), |reason| Err(format!("this server {reason}")))
-    }
-
     /// Why this server applies no entries, if it is blocked or awaits a result that may never come.
     pub(crate) fn cannot_apply(&self) -> Option<String> {
         self.blocked.lock().clone().or_else(|| self.awaited.lock().clone())

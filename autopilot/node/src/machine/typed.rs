@@ -97,7 +97,7 @@ impl<S: Store> StateMachine for TypedMachine<S> {
                 .map_err(|error| store.apply_failed(&applier.location(), error))?;
             // The wait is outside of `write`, which keeps readers from a state in memory.
             if let Some(doubted) = doubted {
-                let response = applier.settle(doubted).inspect_err(|_| store.discard())?;
+                let response = applier.settle(*doubted).inspect_err(|_| store.discard())?;
                 responses.extend(response);
             }
         }

@@ -184,8 +184,7 @@ impl Server {
 
     pub(crate) fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.transfer_leadership().await;
-            doubts::hand_over_results(&self.replica).await;
+            self.hand_over().await;
             self.stop_immediately().await;
         })
     }
@@ -213,11 +212,25 @@ impl Server {
     fn finish_leaving(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // It still leads if it is the last server, or was not allowed to leave.
-            self.transfer_leadership().await;
-            doubts::hand_over_results(&self.replica).await;
+            self.hand_over().await;
             self.cluster.members.leave().await;
             self.shut_down().await;
         })
+    }
+
+    /// Gives up leadership, and the results that only this server knows.
+    async fn hand_over(&self) {
+        let raft = &self.cluster.raft;
+        // A successor that lags behind gives leadership back, and this server then has further results.
+        for _ in 0..2 {
+            self.transfer_leadership().await;
+            let term = raft.current_metrics().term;
+            doubts::hand_over_results(&self.replica).await;
+            let metrics = raft.current_metrics();
+            if metrics.role != Role::Leader || metrics.term == term {
+                return;
+            }
+        }
     }
 
     async fn transfer_leadership(&self) {

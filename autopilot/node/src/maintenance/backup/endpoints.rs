@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 use super::pack::Packer;
 use super::{ArchiveError, Meta, archive, database, unpack};
 use crate::cluster::disk_guard::DiskGuard;
+use crate::cluster::doubts;
 use crate::cluster::formats;
 use crate::cluster::peer_client::hops;
 use crate::cluster::read::{self, with_freshness, with_source};
@@ -132,7 +133,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
-    let is_free = replica.progress.check_not_waiting();
+    let is_free = doubts::check_not_waiting(replica).await;
     is_free.map_err(|reason| {
         ApiError::Conflict(format!("nothing was restored: the leader says that {reason}"))
     })?;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::introduction::Introduction;
 use super::relatives::Relatives;
 use super::{meeting, report, set_aside, summary, survivors};
+use crate::cluster::doubts;
 use crate::cluster::peer_client::{Peer, cluster_of};
 use crate::cluster::replica::Replica;
 use crate::cluster::status;
@@ -260,8 +261,8 @@ impl Recoverer {
 
     /// Checks that the recovered snapshot fits, because a failure to store it stops the server.
     async fn prepare_bootstrap(&self) -> Result<(), Failure> {
-        let Replica { application, budget, progress, raft, .. } = &*self.replica;
-        progress.check_not_waiting()?;
+        let Replica { application, budget, raft, .. } = &*self.replica;
+        doubts::check_not_waiting(&self.replica).await?;
         // A state machine on disk needs a snapshot to return to after a crash. One also makes the estimate exact.
         let is_in_memory = application.is_typed_in_memory() || application.is_builtin_kv_store();
         if budget.make_room_for_own().await.is_err() || !is_in_memory {
