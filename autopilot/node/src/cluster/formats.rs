@@ -21,9 +21,9 @@ use crate::cluster::replica::Replica;
 use crate::cluster::reports::fetch::{fetch, fetch_all};
 use crate::cluster::reports::report::Report;
 use crate::machine::control::ControlCommand;
+use crate::machine::entries::INITIAL_STATE;
 use crate::machine::format_change::FormatChange;
 use crate::machine::migration::{Attempt, Stage};
-use crate::machine::typed::INITIAL_STATE;
 use crate::system::tasks::spawn_blocking;
 
 /// How long the first commands of a cluster wait for an initial voter that does not respond.

@@ -15,10 +15,10 @@ use super::codec;
 use super::command_meta::{CommandMeta, LeaderMeta};
 use super::doubts::{Answer, Question};
 use super::durable::Rejection;
+use super::entries::{INITIAL_STATE, encode_response, error_response};
 use super::progress::{Progress, Unsupported};
 use super::replicated::{CommandIndex, Context, MissingApply};
 use super::store::{Header, Store};
-use super::typed::{INITIAL_STATE, encode_response, error_response};
 use crate::config::application::Application;
 
 /// What of a program decides the results of commands.

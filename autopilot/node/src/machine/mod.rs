@@ -9,6 +9,7 @@ pub(crate) mod applier;
 pub(crate) mod codec;
 pub(crate) mod command_meta;
 pub(crate) mod doubts;
+pub(crate) mod entries;
 pub(crate) mod envelope;
 pub(crate) mod format_change;
 pub(crate) mod in_memory;

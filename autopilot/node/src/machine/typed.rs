@@ -1,11 +1,4 @@
 //! Adapts typed commands and responses to Raft's byte-level state machine, wherever the state is kept.
-//!
-//! ```text
-//! command         the value; the extensions end with the command's metadata
-//! initial state   0xc1, then the value if the state is in memory; the extensions are "APi1"
-//! response        the value, then index:u64le if the command has metadata; or 0xc1 and the text of an error
-//! ```
-//! Values are encoded as `MessagePack`, in which no value starts with 0xc1. The bytes that follow a value are optional.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,18 +7,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::{Checkpoint, Configuration, Digester, LogIndex, SnapshotWriter, StateMachine};
-use serde::de::DeserializeOwned;
 
 use super::applier::{Applier, Build, time_of};
+use super::entries::{INITIAL_STATE, NO_VALUE};
 use super::migration::{Migrate, Migration, Outcome};
 use super::progress::Progress;
 use super::replicated::{CommandIndex, Context};
 use super::store::{Store, TypedState};
-use crate::machine::codec::{self, Encoder};
-
-/// The extensions of the entry that holds the initial state.
-pub(crate) const INITIAL_STATE: &[u8] = b"APi1";
-const NO_VALUE: u8 = 0xc1;
+use crate::machine::codec::Encoder;
 
 pub(crate) struct CommandEncoder<S: TypedState>(pub(crate) Encoder<S::Command>);
 
@@ -43,38 +32,6 @@ impl<S: Store> TypedMachine<S> {
     pub(crate) fn initial_state(&self) -> io::Result<Bytes> {
         Ok([&[NO_VALUE][..], &self.store.initial_state()?].concat().into())
     }
-}
-
-pub(super) fn encode_response<R: serde::Serialize + DeserializeOwned>(
-    response: &R,
-    index: Option<CommandIndex>,
-) -> Bytes {
-    match codec::encode_checked(response) {
-        Ok(mut bytes) => {
-            if let Some(index) = index {
-                bytes.extend_from_slice(&index.get().to_le_bytes());
-            }
-            bytes.into()
-        }
-        Err(error) => error_response(&error.to_string()),
-    }
-}
-
-/// The proposer gets an error, and the cluster keeps running.
-pub(super) fn error_response(text: &str) -> Bytes {
-    [&[NO_VALUE], text.as_bytes()].concat().into()
-}
-
-pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R> {
-    match bytes {
-        [NO_VALUE, text @ ..] => Err(io::Error::other(String::from_utf8_lossy(text))),
-        _ => codec::decode(bytes),
-    }
-}
-
-/// Returns the index of the command that has this response; `None` if the response has none.
-pub(crate) fn index_of_response(bytes: &[u8]) -> Option<CommandIndex> {
-    codec::trailing_bytes(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
 }
 
 impl<S: Store> StateMachine for TypedMachine<S> {

@@ -7,7 +7,8 @@ use autopilot_operator::http::ApiError;
 use bytes::Bytes;
 
 use super::Node;
-use crate::machine::typed::{CommandEncoder, decode_response, index_of_response};
+use crate::machine::entries::{decode_response, index_of_response};
+use crate::machine::typed::CommandEncoder;
 use crate::machine::{CommandIndex, Durable, OnDisk, TypedState};
 
 impl<S: TypedState> Node<S> {

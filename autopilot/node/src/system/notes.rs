@@ -47,8 +47,10 @@ pub(crate) const FEWER_VOTERS: &str = "fewer-voters";
 /// Some servers do not support the application's new format, or cannot run its migration, so the old one stays in force.
 /// Remedy: upgrade or remove them, or free the disk space that the note names.
 pub(crate) const FORMAT_PENDING: &str = "format-pending";
-/// A server's build cannot apply a command or a migration that another server can. It copies that server's state.
-/// Remedy: if the finding stays, start the previous version there, and deploy a build that also handles the format in force.
+/// A server's build cannot apply an entry. It copies the state of a server that can, or awaits the result of a server or
+/// version that is missing.
+/// Remedy: if the finding stays, start the previous version on the server that it names, and deploy a build that also handles
+/// the format in force. If that server or version is lost, run `operator raft accept-loss`.
 pub(crate) const CANNOT_APPLY: &str = "cannot-apply";
 /// The data rejects the migration to a new format, so the old one stays in force.
 /// Remedy: correct the data, and the migration is tried again; or deploy a corrected migration.

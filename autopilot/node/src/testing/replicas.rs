@@ -8,10 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::machine::codec::{self, SequenceOrder};
+use crate::machine::entries::decode_response;
 use crate::machine::on_disk::{checkpoint, rows};
 use crate::machine::progress::Recording;
 use crate::machine::store::Access;
-use crate::machine::typed::decode_response;
 use crate::machine::{Context, DatabaseResult, Durable, OnDisk, Replicated};
 use crate::node::Node;
 

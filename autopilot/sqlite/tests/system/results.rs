@@ -211,11 +211,19 @@ async fn careful_build_replays_ordinary_rejections_alone() {
     application!(Old, NAMES);
     application!(Careful, NAMES, "CREATE INDEX names ON users (name)");
     let mut cluster = start(1, || builder::<Old>("shop")).await;
+    let [database, runs] = ["sqlite.db", "applied-by"].map(|name| cluster.data_dir(0).join(name));
+    cluster.stop(0).await;
+    let synced = std::fs::read(&database).unwrap();
+    cluster.restart(0).await;
+    cluster.ready().await;
     for sql in ["INSERT INTO users VALUES (NULL)", "SELECT * FROM missing"] {
         cluster.node(0).propose(&Old(sql.into())).await.unwrap().unwrap_err();
     }
+    // A power cut leaves these two files as they were.
+    let running = std::fs::read(&runs).unwrap();
     cluster.crash(0).await;
-    std::fs::remove_file(cluster.data_dir(0).join("sqlite.db")).unwrap();
+    std::fs::write(database, synced).unwrap();
+    std::fs::write(runs, running).unwrap();
     cluster.upgrade(0, || builder::<Careful>("shop")).await;
     wait_for_rows::<Careful>(cluster.node_as(0), "SELECT count(*) FROM users", "0").await;
     cluster.shutdown().await;

@@ -133,7 +133,7 @@ impl Appender {
 
     /// Appends an entry that another server has forwarded.
     pub(super) async fn accept(&self, data: Bytes, extensions: Bytes) -> Outcome {
-        if [crate::machine::control::CONTROL_MARKER, crate::machine::typed::INITIAL_STATE, PACKED]
+        if [crate::machine::control::CONTROL_MARKER, crate::machine::entries::INITIAL_STATE, PACKED]
             .contains(&&*extensions)
         {
             return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
