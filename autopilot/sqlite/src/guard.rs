@@ -173,6 +173,12 @@ impl Guard {
         rusqlite::Error::UserFunctionError(message.into())
     }
 
+    /// Returns [`refuse`](Self::refuse) as a function that an SQL function can own.
+    pub(crate) fn refusal(&self) -> impl Fn(&str) -> rusqlite::Error + Clone + Send + use<> {
+        let guard = self.clone();
+        move |what| guard.refuse(what)
+    }
+
     fn update(&self, change: impl FnOnce(&mut Run)) {
         if let Some(run) = &mut *self.0.lock() {
             change(run);

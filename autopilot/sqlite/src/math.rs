@@ -11,7 +11,6 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
 use self::Function::{Binary, Constant, Rounding, Unary};
-use crate::guard::Guard;
 
 const EXACT: [(&str, Function); 9] = [
     ("ceil", Rounding(f64::ceil)),
@@ -71,13 +70,16 @@ pub(crate) fn install(db: &Connection) -> rusqlite::Result<()> {
 }
 
 /// Adds the functions to the writer, where a result that depends on the platform is refused.
-pub(crate) fn install_guarded(db: &Connection, guard: &Guard) -> rusqlite::Result<()> {
+pub(crate) fn install_guarded(
+    db: &Connection,
+    refuse: impl Fn(&str) -> rusqlite::Error + Clone + Send + 'static,
+) -> rusqlite::Result<()> {
     if *ARE_BUILT_IN {
         return Ok(());
     }
     add(db, &EXACT)?;
     for (name, function) in INEXACT {
-        let guard = guard.clone();
+        let refuse = refuse.clone();
         let is_power = matches!(name, "pow" | "power");
         // Without the flag for deterministic functions, SQLite keeps them out of indexes and generated columns.
         db.create_scalar_function(
@@ -93,7 +95,7 @@ pub(crate) fn install_guarded(db: &Connection, guard: &Guard) -> rusqlite::Resul
                         return Ok(Some(result));
                     }
                 }
-                Err(guard.refuse(&format!("{name}(), whose result depends on the platform,")))
+                Err(refuse(&format!("{name}(), whose result depends on the platform,")))
             },
         )?;
     }

@@ -94,7 +94,7 @@ impl Writer {
         let mut db = Connection::open_with_flags(path, OpenFlags::default() - OpenFlags::SQLITE_OPEN_CREATE)?;
         let guard = Guard::default();
         // SQLite looks up the functions of indexes and generated columns when it first reads the schema.
-        math::install_guarded(&db, &guard)?;
+        math::install_guarded(&db, guard.refusal())?;
         db.execute_batch(SETUP)?;
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         db.set_prepared_statement_cache_capacity(256);
@@ -272,7 +272,7 @@ impl Writer {
         if follows_0_1_4 {
             math::remove(&self.db)?;
         } else {
-            math::install_guarded(&self.db, &self.guard)?;
+            math::install_guarded(&self.db, self.guard.refusal())?;
         }
         self.follows_0_1_4.set(follows_0_1_4);
         Ok(())
