@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft::fence::Side;
 use raft::repair::{Decision, DoubtKind, Inquiry, MemberResult, Statement};
-use raft::{LogIndex, Raft, ServerId, Term};
+use raft::{LogIndex, Raft, Role, ServerId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -160,15 +160,25 @@ pub(crate) async fn hand_over_results(Replica { application, cluster, halted, ra
 }
 
 /// Fails if the state machine is held at a doubt. Work that needs it would wait too, and then run at an unknown time.
-pub(crate) async fn check_not_waiting(Replica { progress, .. }: &Replica) -> Result<(), String> {
-    let open = || progress.doubts.open().map(|it| it.index);
-    let (first, deadline) = (open(), Instant::now() + SEARCH_TIME + 2 * REPORT_DELAY);
-    while first.is_some() && open() == first {
-        if let Some(reason) = progress.cannot_apply() {
+pub(crate) async fn check_not_waiting(
+    Replica { application, progress, raft, .. }: &Replica,
+) -> Result<(), String> {
+    let metrics = raft.current_metrics();
+    // A new leader may not have reached the doubt yet.
+    let last = if metrics.role == Role::Leader { metrics.last.index } else { metrics.commit_index };
+    let is_applying = || {
+        let metrics = raft.current_metrics();
+        metrics.applied_index < last && Status::of_data(&metrics) == Status::Serving
+    };
+    let deadline = Instant::now() + SEARCH_TIME + 2 * REPORT_DELAY;
+    while application.is_typed() && is_applying() {
+        if let Some(reason) = &*progress.awaited.lock() {
             return Err(format!("this server {reason}"));
         }
         if Instant::now() > deadline {
-            return Err("this server waits for the other servers' results for an entry".to_owned());
+            let is_in_doubt = progress.doubts.open().is_some();
+            let reason = "this server waits for the other servers' results for an entry";
+            return if is_in_doubt { Err(reason.to_owned()) } else { Ok(()) };
         }
         tokio::time::sleep(PAUSE_MAX).await;
     }
