@@ -263,9 +263,10 @@ fn report_wait(Replica { cluster, progress, .. }: &Replica, question: &Question,
         question.reason
     );
     let mut awaited = progress.awaited.lock();
-    // A recovery may have answered meanwhile.
-    if awaited.as_ref() != Some(&text) && progress.doubts.open().is_some_and(|it| it.index == question.index)
-    {
+    // A recovery or an operator may have ended the wait meanwhile.
+    let is_open = progress.doubts.open().is_some_and(|it| it.index == question.index)
+        && index.0 > progress.loss_accepted_through.load(Ordering::Acquire);
+    if is_open && awaited.as_ref() != Some(&text) {
         tracing::warn!("this server {text}");
         *awaited = Some(text);
     }
@@ -329,6 +330,8 @@ fn accept_loss(Replica { config, progress, raft, .. }: &Replica, call: &Call) ->
     let through = raft.current_metrics().last.index.0;
     tracing::warn!(by, "accepting the loss of the missing results for log indexes {index} to {through}");
     progress.loss_accepted_through.store(through, Ordering::Release);
+    // The operator's next command must not be refused for this wait.
+    *progress.awaited.lock() = None;
     Ok(Reply::json(call, &serde_json::json!({ "Through": through })))
 }
 
