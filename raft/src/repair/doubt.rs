@@ -31,6 +31,8 @@ pub enum DoubtKind {
     Acceptance,
     /// It would apply an entry whose effect another build has already decided.
     Replay,
+    /// Like `Replay`, for a log that an earlier release has left without its database. Such a log must open.
+    UnprovenReplay,
 }
 
 /// What a member knows about an entry that is in doubt.
@@ -110,7 +112,7 @@ impl Doubt {
     pub const fn result(&self) -> MemberResult {
         match self.kind {
             DoubtKind::Acceptance => MemberResult::Behind,
-            DoubtKind::Replay => MemberResult::Unable,
+            DoubtKind::Replay | DoubtKind::UnprovenReplay => MemberResult::Unable,
             _ => MemberResult::InDoubt { is_author: self.is_author },
         }
     }
@@ -131,7 +133,7 @@ impl Doubt {
     #[must_use]
     pub const fn stands_alone(&self) -> bool {
         match self.kind {
-            DoubtKind::Data | DoubtKind::Acceptance => true,
+            DoubtKind::Data | DoubtKind::Acceptance | DoubtKind::UnprovenReplay => true,
             DoubtKind::Build | DoubtKind::Migration => self.is_author,
             DoubtKind::Replay => false,
         }
@@ -171,12 +173,15 @@ impl Doubt {
             DoubtKind::Acceptance if is_result_coming && !any(MemberResult::Accepted) => Decision::Wait,
             // To accept loses no acknowledged write, and a comparison finds a server that has rejected it.
             DoubtKind::Acceptance => Decision::Stands,
-            DoubtKind::Replay if is_applied || any(MemberResult::Rejected) => Decision::Block,
+            DoubtKind::Replay | DoubtKind::UnprovenReplay if is_applied || any(MemberResult::Rejected) => {
+                Decision::Block
+            }
             _ if any(MemberResult::Accepted) => Decision::Block,
             _ if any(MemberResult::Rejected) => Decision::Stands,
             _ if is_applied => Decision::Block,
             _ if is_result_coming => Decision::Wait,
             _ if inquiry.is_loss_accepted => Decision::Stands,
+            DoubtKind::UnprovenReplay => Decision::Stands,
             DoubtKind::Replay => Decision::Missing(BTreeSet::from([own.clone()])),
             _ => self.decide_without_result(inquiry),
         }

@@ -284,6 +284,7 @@ fn without_a_result_every_server_that_may_have_acknowledged_must_respond() {
         (Acceptance, false, 2, [behind, behind_with_meter], Wait),
         (Acceptance, false, 2, [behind, None], Stands),
         (Replay, false, 2, [unable, unable], missing(&["a"])),
+        (DoubtKind::UnprovenReplay, false, 2, [unable, unable], Stands),
     ] {
         let doubt = Doubt::new(kind, Term(2), is_author);
         assert_eq!(decide(&doubt, term, &others, false), expected, "{doubt:?} in term {term}: {others:?}");

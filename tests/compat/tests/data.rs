@@ -287,8 +287,7 @@ fn sqlite_budgets_row_ids_and_format_index_are_kept() {
             request("POST", &format!("http://{}/rows", node.addresses().http), b"x")?.ok()
         });
         let rows = autopilot_sqlite::read(&node, |db| {
-            // Another build than the leader's gets half of the budget.
-            let sql = "SELECT min(rowid), count(*) FROM budgets WHERE budget IN (?1, ?1 / 2)";
+            let sql = "SELECT min(rowid), count(*) FROM budgets WHERE budget = ?1";
             db.query_one(sql, [sqlite::BUDGET], |row| <(u32, u32)>::try_from(row))
         });
         assert_eq!(runtime.block_on(rows).expect("a read"), (8, 100), "{name} without {deleted:?}");

@@ -124,6 +124,7 @@ impl Applier {
                         progress.doubts.record_acceptance(self.index);
                     }
                     Cause::Replay => {
+                        tracing::warn!("replaying the log with this build, although {}", question.reason);
                         progress.runs.forget();
                         // The command gets the same index when it is applied.
                         self.index = (self.index.get() - 1).into();
@@ -263,6 +264,10 @@ impl Applier {
             Cause::OtherMeter => (
                 DoubtKind::Acceptance,
                 "this build accepts a command that the others have rejected".to_owned(),
+            ),
+            Cause::Replay if self.progress.runs.is_unrecorded(entry.id.index) => (
+                DoubtKind::UnprovenReplay,
+                "an earlier release may have applied it, and the database is lost".to_owned(),
             ),
             Cause::Replay => (
                 DoubtKind::Replay,

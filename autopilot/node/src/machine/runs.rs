@@ -70,7 +70,11 @@ impl Runs {
 
     /// A crash excuses the replay of a tail, but not that of all that a lost database held.
     pub(super) fn observe_empty_database(&self) {
-        self.update(|runs| runs.iter_mut().for_each(|run| run.is_certain = true));
+        self.update(|runs| {
+            for run in runs {
+                run.is_certain = true;
+            }
+        });
     }
 
     /// No earlier process has applied more than the log had at this start, and nothing compacted is applied again. Blocks.
@@ -111,6 +115,12 @@ impl Runs {
     /// Whether another build has certainly applied this entry here.
     pub(super) fn is_foreign(&self, index: LogIndex) -> bool {
         index.0 <= self.foreign_through.load(Ordering::Acquire) && self.first_is_foreign(index, true)
+    }
+
+    /// Whether only a release that kept no record can have applied this entry here.
+    pub(super) fn is_unrecorded(&self, index: LogIndex) -> bool {
+        let Some(State { earlier, .. }) = &*self.state.lock() else { return false };
+        earlier.iter().find(|it| index.0 <= it.through).is_some_and(|it| it.build == UNKNOWN_BUILD)
     }
 
     pub(crate) fn may_be_foreign(&self, index: LogIndex) -> bool {
